@@ -204,6 +204,10 @@ pub enum Bug {
     AnsweredOnce = 157,
     /// A replica without a vote never asks whether it is a member.
     LearnerNotTold = 158,
+    /// A witness that leads takes commands, and answers what it can't know.
+    WitnessAnswers = 159,
+    /// A witness leads for as long as it is heard.
+    WitnessStays = 160,
 }
 } // bugs!
 
@@ -283,6 +287,8 @@ pub const BUGS: &[Bug] = &[
     Bug::ReplacedCopied,
     Bug::VoteLeftBehind,
     Bug::EpochRepeated,
+    Bug::WitnessAnswers,
+    Bug::WitnessStays,
 ];
 
 /// Those that lives of a directory must have found (`storage/tests/moves.rs`, `storage/tests/redistribute.rs`).

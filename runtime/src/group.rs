@@ -318,6 +318,15 @@ pub struct GroupOptions {
     /// Whether the log is compacted only when the application asks for it (`GroupHandle::compact`), so that it decides
     /// when snapshots are made. On a full disk the node compacts it all the same.
     pub compact_by_hand: bool,
+    /// Whether this node is only a witness of the group: its replica votes and keeps the log, and no state machine is opened.
+    /// Two members with data and a witness go on while any one of the three is away, for the price of two copies. A witness
+    /// has no snapshot to give: a member that lacks more than the witness's log retains waits for another one with data.
+    /// Witnesses must be fewer than half of the voters.
+    ///
+    /// A witness refuses proposals and reads with `NotLeader`. It leads only to bring the others entries that nobody else
+    /// has, and then hands over. To get the data to this node after all, start it without this option; if its log was
+    /// compacted the group then fails here, and `GroupHandle::restart` has the others refill it.
+    pub witness: bool,
 }
 
 /// A factory of state machines, and the options of their groups: see [`StateMachineFactory::with_options`].

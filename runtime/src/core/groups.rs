@@ -179,7 +179,7 @@ impl Core {
                     return self.lifecycle.destroy_engine(&mut self.host, slot, reply);
                 }
                 let machines = Arc::clone(&self.host.cx.machines);
-                let fresh = failed.then_some(|| machines.open(group));
+                let fresh = (failed && !self.host.groups[slot].is_witness).then_some(|| machines.open(group));
                 if let Err(MachineFailed { reason, .. }) = self.host.groups[slot].destroy_machine(fresh) {
                     tracing::warn!(%group, %reason, "the removed group's state machine may have left data behind");
                 }
@@ -283,8 +283,8 @@ impl Core {
         recovered: RecoveredGroup,
         snapshot: Option<Vec<u8>>,
     ) {
-        if let Some(engine) = &self.host.groups[slot].engine {
-            let cell = engine.cell.clone();
+        if self.host.cx.has_engines() {
+            let cell = self.host.groups[slot].engine.as_ref().map(|engine| engine.cell.clone()).unwrap_or_default();
             return self.lifecycle.open_engine(&self.host, Purpose::Reopen(slot), cell, recovered, snapshot);
         }
         self.host.groups[slot].discard_machine();

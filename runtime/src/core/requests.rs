@@ -13,6 +13,7 @@ use crate::mail::{
 };
 use crate::outcome::ProposeError;
 use bytes::Bytes;
+use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
     ConfigurationEntry, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Role,
 };
@@ -48,6 +49,10 @@ impl Host {
         let slot = match self.slot_for_read(group) {
             Ok(slot) => slot,
             Err(error) => return self.cx.answer(Answer::Read(reply, Err(error.into()))),
+        };
+        let begin = |replica: &mut Replica| match replica.is_witness {
+            true => Err(raftyard_raft::ReadError::NotLeader { leader: replica.other_leader() }),
+            false => begin(replica),
         };
         self.update(slot, |replica, cx| match begin(replica) {
             Ok(wait) => {
@@ -166,7 +171,7 @@ impl Host {
     /// Proposes a command whose group still has room in its share of this turn.
     pub(super) fn take_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
         let bytes = data.len();
-        let proposed = self.update(slot, |replica, cx| match replica.raft.propose(data) {
+        let proposed = self.update(slot, |replica, cx| match replica.propose(data) {
             Ok(position) => {
                 replica.wait(position, expires, reply, &mut cx.outputs);
                 Ok(())
@@ -234,6 +239,21 @@ impl Host {
                 false
             }
         })
+    }
+}
+
+impl Replica {
+    /// Proposes a command, which no witness can answer.
+    fn propose(&mut self, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
+        if self.is_witness && !planted(Bug::WitnessAnswers) {
+            return Err(raftyard_raft::ProposeError::NotLeader { leader: self.other_leader() });
+        }
+        self.raft.propose(data)
+    }
+
+    /// The group's leader, if that is not this replica.
+    fn other_leader(&self) -> Option<Member> {
+        self.raft.leader().filter(|leader| leader.replica != self.raft.replica())
     }
 }
 

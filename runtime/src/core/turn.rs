@@ -157,6 +157,7 @@ impl Core {
         self.host.groups[slot].check_leadership(&mut self.host.cx.outputs);
         self.host.end_poll(slot);
         self.leadership.note_leader(&mut self.host, slot);
+        self.host.hand_over_as_witness(slot);
     }
 
     fn apply(&mut self, slot: Slot) {

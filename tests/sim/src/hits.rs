@@ -112,6 +112,7 @@ pub const CLASSES: &[&str] = &[
     "leadership transferred",
     "transfer failed",
     "leadership given back",
+    "witness led",
     "campaign",
     // Clients.
     "minority away, and groups went on",

@@ -3,6 +3,7 @@
 use crate::copies::{Copy, MetBy};
 use crate::cores::NodeCores;
 use crate::jobs::Jobs;
+use crate::lone::FIRST_GROUP;
 use crate::machine::{Kind, Machines, TOLD_TO_PANIC};
 use crate::rng::Rng;
 use crate::starting::Options;
@@ -61,6 +62,8 @@ pub(crate) struct Shape {
     pub(crate) log_bytes_max: Option<usize>,
     /// Nodes are told of no others when they start. They find those that groups name, as long as these run: a bit for each.
     pub(crate) names: Option<Arc<AtomicU64>>,
+    /// This node is a witness of every other group.
+    pub(crate) witness: Option<NodeId>,
 }
 
 /// Most cores of a node.
@@ -108,14 +111,21 @@ impl Shape {
             },
             log_bytes_max: rng.chance(20).then(|| (24 << 10) + rng.below(64 << 10) as usize),
             names: None,
+            witness: None,
         };
         shape.machines.engines = rng.chance(40);
         shape.names = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
+        shape.witness = (!alone && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.all() as u64)));
         shape
     }
 
     pub(crate) fn all(&self) -> usize {
         self.nodes + self.spares
+    }
+
+    /// Whether a node has none of a group's data.
+    pub(crate) fn is_witness(&self, node: NodeId, group: GroupId) -> bool {
+        self.witness == Some(node) && group.0 < FIRST_GROUP && group.0 % 2 == 1
     }
 
     fn settings(&self) -> Settings {

@@ -491,7 +491,7 @@ impl World {
             return;
         }
         let after = if before.is_joint() { None } else { before.changed(&changes).ok() };
-        if after.as_ref().is_some_and(|after| !self.survives(after, None)) {
+        if after.as_ref().is_some_and(|after| !self.survives(group, after, None)) {
             return;
         }
         let joint = after.as_ref().is_some_and(Configuration::is_joint);
@@ -503,10 +503,11 @@ impl World {
     }
 
     /// Whether the nodes whose disks are whole are a majority, also without `lost`; and still are when learners got the votes
-    /// that they wait for.
-    fn survives(&self, configuration: &Configuration, lost: Option<usize>) -> bool {
+    /// that they wait for. A witness counts as lost: of what its log no longer has it can give nothing.
+    fn survives(&self, group: GroupId, configuration: &Configuration, lost: Option<usize>) -> bool {
         let whole = |replica| {
-            let node = configuration.node_of(replica).map(|node| node.0 as usize - 1);
+            let node = configuration.node_of(replica).filter(|node| !self.shape.is_witness(*node, group));
+            let node = node.map(|node| node.0 as usize - 1);
             node.is_some_and(|node| Some(node) != lost && !self.nodes[node].lost && !self.nodes[node].rotten)
         };
         let mut next = configuration.clone();
@@ -525,7 +526,7 @@ impl World {
     pub(crate) fn can_lose(&self, lost: usize) -> bool {
         let survives = |raft: &Raft| {
             let configuration = raft.configuration();
-            configuration.is_empty() || self.survives(configuration, Some(lost))
+            configuration.is_empty() || self.survives(raft.group(), configuration, Some(lost))
         };
         // Of a node that is down nobody knows what its replicas see.
         let all_up = self.nodes.iter().all(|node| node.core.is_some() && node.ailing.is_empty());

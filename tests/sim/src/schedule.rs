@@ -120,8 +120,12 @@ impl World {
         for group in self.operator.groups() {
             let Some((_, leader)) = self.leader(group) else { return Err(format!("group {group} has no leader")) };
             let configuration = leader.configuration();
-            let preferred = preferred_leaders(group, configuration).next();
-            if self.shape.hands_back && preferred != configuration.node_of(leader.replica()) {
+            let leads = configuration.node_of(leader.replica());
+            if leads.is_some_and(|node| self.shape.is_witness(node, group)) {
+                return Err(format!("group {group} is led by a witness"));
+            }
+            let preferred = preferred_leaders(group, configuration).find(|node| !self.shape.is_witness(*node, group));
+            if self.shape.hands_back && preferred != leads {
                 return Err(format!("group {group} is led by replica {}, not on node {preferred:?}", leader.replica()));
             }
             if configuration.is_joint() || leader.configuration_index() > leader.commit() {
@@ -155,8 +159,9 @@ impl World {
         }
         for group in self.operator.groups() {
             let (_, leader) = self.leader(group).expect("it was there a moment ago");
-            let nodes: Vec<usize> =
-                leader.configuration().members().iter().map(|member| member.node.0 as usize - 1).collect();
+            let nodes = leader.configuration().members().iter().map(|member| member.node);
+            let nodes = nodes.filter(|node| !self.shape.is_witness(*node, group));
+            let nodes: Vec<usize> = nodes.map(|node| node.0 as usize - 1).collect();
             assert!(leader.applied() > LogIndex(0), "a leader has committed in its term");
             let applied: Vec<Vec<u64>> = nodes
                 .into_iter()

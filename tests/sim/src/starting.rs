@@ -10,7 +10,7 @@ use raftyard_runtime::Core;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::engine::ApplyThreads;
-use raftyard_runtime::group::StateMachineFactory;
+use raftyard_runtime::group::{GroupOptions, StateMachineFactory};
 use raftyard_storage::io::{Disk, IoError, IoId, IoOp, IoResult, WalId};
 use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
@@ -181,11 +181,16 @@ impl SimNode {
         let (mut lost, mut opened) = (false, Vec::new());
         for (mut wal, mut recovered) in logs {
             lost |= !wal.settle_moves(disk, &mut recovered, &settled, &home)?.is_empty();
-            let machines = self.machines.clone();
+            let (machines, node, witnesses) = (self.machines.clone(), self.id, shape.clone());
+            let options = move |group| {
+                let mut options = GroupOptions::default();
+                options.witness = witnesses.is_witness(node, group);
+                options
+            };
             let factory: Arc<dyn StateMachineFactory> = if shape.machines.engines {
-                Arc::new(ApplyThreads::new(0, move |group| Ok(machines.open(group))))
+                Arc::new(ApplyThreads::new(0, move |group| Ok(machines.open(group))).with_options(options))
             } else {
-                Arc::new(move |group| machines.open(group))
+                Arc::new((move |group| machines.open(group)).with_options(options))
             };
             let core = CoreId(wal.config().wal.0);
             let config = shape.core(&self.options, core, self.id, (self.store, boot, &starts));

@@ -394,7 +394,7 @@ impl World {
 
     fn turn(&mut self, node: usize) -> Result<(), String> {
         let local = self.nodes[node].local(self.now);
-        let SimNode { core, turn_due, counted, standing, .. } = &mut self.nodes[node];
+        let SimNode { id, core, turn_due, counted, standing, .. } = &mut self.nodes[node];
         *turn_due = false;
         let Some(core) = core else { return Ok(()) };
         let count = core.cores.len();
@@ -413,6 +413,9 @@ impl World {
         let uncommitted_bytes_max = self.shape.uncommitted_bytes_max + UNCOMMITTED_SLACK_BYTES;
         for raft in core.replicas() {
             self.checks.observe(node, raft)?;
+            if raft.role() == Role::Leader && self.shape.is_witness(*id, raft.group()) {
+                self.hits.hit("witness led");
+            }
             // What a leader found in its log it knows to be committed only when it has committed something itself.
             let knows = raft.role() == Role::Leader && raft.entry_term(raft.commit()) == Some(raft.term());
             if knows && raft.uncommitted_bytes() > uncommitted_bytes_max {

@@ -1,7 +1,7 @@
 //! Wrappers for state machines. A panic in one stops only its own group.
 
 use super::engine::EngineCell;
-use crate::group::{Commands, Responses, StateMachine, StateMachineFactory};
+use crate::group::{Commands, GroupOptions, Responses, StateMachine, StateMachineFactory};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, GroupId, LogIndex, Term};
 use std::io;
@@ -74,6 +74,17 @@ impl StateMachine for Gone {
 pub(in crate::core) enum Machine {
     OnCore(Contained<dyn StateMachine>),
     Engine(EngineCell, Option<Base>),
+    /// This node is a witness of the group, and has no data.
+    None,
+}
+
+/// The options of a group, if it has any.
+pub(in crate::core) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
+    let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
+        tracing::error!(%group, reason = failed.reason, "the group's options are unknown, so it has the node's");
+        GroupOptions::default()
+    });
+    (options != GroupOptions::default()).then(|| Box::new(options))
 }
 
 impl Machine {
@@ -84,6 +95,10 @@ impl Machine {
         group: GroupId,
         cell: EngineCell,
     ) -> Result<Machine, MachineFailed> {
+        if options_of(machines, group).is_some_and(|options| options.witness) {
+            drop(cell.open().take());
+            return Ok(Machine::None);
+        }
         let Some(threads) = machines.apply_threads() else {
             return Ok(Machine::OnCore(Contained::new(contain(|| Ok(machines.open(group)))?)));
         };
@@ -102,6 +117,7 @@ impl Machine {
                 *durable = cell.call(|engine| contain(|| engine.durable()))?;
                 Ok(durable.clone())
             }
+            Machine::None => Ok(None),
         }
     }
 
@@ -113,6 +129,7 @@ impl Machine {
                 Ok(())
             }),
             Machine::Engine(cell, _) => cell.call(|engine| contain(|| engine.on_open(base, term))),
+            Machine::None => Ok(()),
         }
     }
 
@@ -142,6 +159,7 @@ impl Machine {
                     Machine::Engine(cell, durable)
                 }))
             }
+            Machine::None => Ok(Some(Machine::None)),
         }
     }
 }

@@ -12,6 +12,7 @@ pub(super) mod prefetch;
 pub(super) mod reads;
 pub(super) mod removed;
 pub(super) mod replica;
+mod witness;
 
 use deadlines::{Deadlines, Slot};
 use index::GroupIndex;

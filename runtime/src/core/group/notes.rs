@@ -59,6 +59,8 @@ pub(in crate::core) struct Coalescing {
     pub(in crate::core) seats: u32,
     /// Leader: the members that know that everything up to `last` is committed.
     pub(in crate::core) commit_known: u32,
+    /// Leader: the members that have said, as they agreed, that they are witnesses.
+    pub(in crate::core) witnesses: u32,
     pub(in crate::core) last: LogIndex,
     /// Leader: only answers to heartbeats sent after this time count as acknowledgements.
     pub(in crate::core) since: Instant,

@@ -7,6 +7,7 @@ use super::machine::{Contained, Gone, Machine, MachineFailed, contain, panic_tex
 use super::notes::{Coalescing, Kept, Led};
 use super::prefetch::Prefetcher;
 use super::reads::Reads;
+use super::witness::Witness;
 use crate::core::placement::preferred_leaders;
 use crate::engine::Engine;
 use crate::group::{
@@ -40,6 +41,8 @@ pub(in crate::core) struct Replica {
     machine: Contained<dyn StateMachine>,
     /// Its engine, if it has one instead, which runs elsewhere.
     pub(in crate::core) engine: Option<Box<HostedEngine>>,
+    /// It has neither, because this node is a witness of the group.
+    pub(in crate::core) is_witness: bool,
     /// Invariant: indexes rise from front to back.
     pub(super) pending: VecDeque<Pending>,
     pub(in crate::core) reads: Reads,
@@ -76,7 +79,9 @@ pub(in crate::core) struct Replica {
 
 impl Replica {
     pub(in crate::core) fn new(raft: Raft, machine: Machine) -> Replica {
+        let is_witness = matches!(machine, Machine::None);
         let (machine, engine) = match machine {
+            Machine::None => (Contained::new(Box::new(Witness) as Box<dyn StateMachine>), None),
             Machine::OnCore(machine) => (machine, None),
             Machine::Engine(cell, durable) => {
                 let engine = HostedEngine::new(cell, durable, raft.applied());
@@ -87,6 +92,7 @@ impl Replica {
             raft,
             machine,
             engine,
+            is_witness,
             pending: VecDeque::new(),
             reads: Reads::default(),
             control: None,
@@ -317,6 +323,10 @@ impl Replica {
 
     /// What the state machine holds durably, as far as it has said; `None` if it is kept in memory.
     pub(in crate::core) fn durable(&self) -> Result<Option<Base>, MachineFailed> {
+        if self.is_witness {
+            // Nobody will miss here what is applied.
+            return Ok(Some(self.raft.base_at(self.raft.applied()).unwrap_or_else(|| self.raft.base())));
+        }
         match &self.engine {
             None => contain(|| Ok(self.machine.durable())),
             Some(engine) => Ok(engine.durable.clone()),

@@ -87,7 +87,7 @@ pub(super) struct Balancing {
 
 /// Whether to hand over the leadership of a group.
 enum Verdict {
-    /// This core leads it no more, or is its preferred leader.
+    /// This core leads it no more, or is its preferred leader. No witness is one.
     Done,
     /// No preferred leader is healthy. Checked again when the health of any node changes.
     NoTarget,
@@ -150,7 +150,8 @@ impl Leadership {
             return;
         }
         let first = preferred_leaders(held.raft.group(), held.raft.configuration()).next();
-        let misplaced = first.is_some_and(|node| node != host.cx.config.node);
+        // A witness hands over by itself.
+        let misplaced = first.is_some_and(|node| node != host.cx.config.node) && !held.is_witness;
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
         let listed = held.led.listed;
@@ -184,7 +185,9 @@ impl Leadership {
             self.balancing.unchecked -= 1;
             let verdict = self.evaluate_handover(host, now, slot);
             if matches!(verdict, Verdict::Done) {
-                host.groups[slot].led.listed = false;
+                let led = &mut host.groups[slot].led;
+                self.balancing.misplaced -= usize::from(std::mem::take(&mut led.misplaced));
+                led.listed = false;
                 continue;
             }
             self.balancing.list.push_back(slot);
@@ -284,7 +287,14 @@ impl Leadership {
             return Verdict::Done;
         }
         let (group, configuration) = (held.raft.group(), held.raft.configuration());
-        for node in preferred_leaders(group, configuration).take_while(|node| *node != host.cx.config.node) {
+        let is_witness =
+            |node| configuration.member_on(node).is_some_and(|member| held.knows_as_witness(member.replica));
+        let rather = preferred_leaders(group, configuration).take_while(|node| *node != host.cx.config.node);
+        let mut rather = rather.filter(|node| !is_witness(*node)).peekable();
+        if rather.peek().is_none() {
+            return Verdict::Done;
+        }
+        for node in rather {
             let session = host.session_with(node, slot).map(|place| &host.heartbeats.sessions[place]);
             match (self.health(host, now, session, node), configuration.member_on(node), session) {
                 (Health::Healthy, Some(member), Some(session)) => {

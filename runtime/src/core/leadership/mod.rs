@@ -2,6 +2,7 @@
 
 pub(super) mod balancing;
 pub(super) mod campaigns;
+mod witness;
 
 use crate::core::group::notes::Led;
 use balancing::Balancing;

@@ -8,7 +8,7 @@ use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::engine::EngineCell;
 use crate::core::group::life::Life;
-use crate::core::group::machine::{Machine, OpenedMachine, contain};
+use crate::core::group::machine::{Machine, OpenedMachine, options_of};
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::core::jobs::Lane;
@@ -17,7 +17,7 @@ use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::placement::preferred_leaders;
 use crate::core::snapshot::restoring::{MachineError, open_machine_with};
-use crate::group::{GroupConfig, GroupOptions, StateMachineFactory};
+use crate::group::GroupConfig;
 use crate::mail::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Unavailable};
 use crate::outcome::RemoveError;
 use raftyard_raft::planted::{Bug, planted};
@@ -388,15 +388,6 @@ impl Host {
         held.kept.reset_due = held.raft.base().position != group.base;
         Ok(held)
     }
-}
-
-/// The options of a group, if it has any.
-fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
-    let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
-        tracing::error!(%group, reason = failed.reason, "the group's options are unknown, so it has the node's");
-        GroupOptions::default()
-    });
-    (options != GroupOptions::default()).then(|| Box::new(options))
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// Groups of a core that are examined for one bucket of a request.
 const BUCKET_GROUPS_MAX: usize = 256;
+/// Groups that an answer names because this node is a witness of them.
+const WITNESSED_MAX: usize = 1 << 14;
 /// The same for the bucket of a heartbeat.
 const COMPARED_MAX: usize = 16;
 /// Buckets in one request.
@@ -133,8 +135,10 @@ impl Host {
             }
         }
         let Some(requested) = self.heartbeats.sessions[place].digests.requested.take() else { return };
-        let buckets = disjoint(requested).filter(|bucket| !stalled && self.accept_bucket(place, bucket)).collect();
-        self.send_in_session(place, FrameKind::CoalesceAnswer, Vec::new(), buckets);
+        let mut witnessed = Vec::new();
+        let accepts = |bucket: &Bucket| !stalled && self.accept_bucket(place, bucket, &mut witnessed);
+        let buckets = disjoint(requested).filter(accepts).collect();
+        self.send_in_session(place, FrameKind::CoalesceAnswer, Vec::new(), buckets, &witnessed);
     }
 
     /// Requests coalescing for all idle groups that are led here and followed by the peer's core, bucket by bucket.
@@ -154,7 +158,7 @@ impl Host {
         let recoalescing = if buckets.is_empty() { Recoalescing::Done } else { Recoalescing::Requested };
         self.heartbeats.sessions[place].digests.recoalescing = recoalescing;
         for buckets in buckets.chunks(BUCKETS_MAX) {
-            self.send_in_session(place, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec());
+            self.send_in_session(place, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec(), &[]);
         }
     }
 
@@ -194,8 +198,8 @@ impl Host {
     }
 
     /// Answers a request for a whole bucket. This core agrees to all its groups, as if each had been requested by
-    /// itself, or to none.
-    fn accept_bucket(&mut self, place: usize, bucket: &Bucket) -> bool {
+    /// itself, or to none. Adds those of which this node is a witness to `witnessed`, as far as a frame has room for them.
+    fn accept_bucket(&mut self, place: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
         for (_, slot) in self.groups.index.between(bucket.first, bucket.last) {
             let raft = &self.groups[slot].raft;
@@ -208,7 +212,13 @@ impl Host {
             self.cx.counters.digests_differed += 1;
             return false;
         }
-        agreed.into_iter().for_each(|slot| self.coalesce(slot, place, bucket.number));
+        for slot in agreed {
+            let held = &self.groups[slot];
+            if held.is_witness && witnessed.len() < WITNESSED_MAX {
+                witnessed.push(held.raft.group());
+            }
+            self.coalesce(slot, place, bucket.number);
+        }
         true
     }
 

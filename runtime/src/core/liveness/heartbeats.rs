@@ -262,23 +262,26 @@ impl Host {
         for place in 0..self.heartbeats.sessions.len() {
             let requests = std::mem::take(&mut self.heartbeats.sessions[place].requests_to_send);
             if !requests.is_empty() {
-                self.send_in_session(place, FrameKind::CoalesceRequest, requests, Vec::new());
+                self.send_in_session(place, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
             }
         }
     }
 
-    /// Sends a coalescing request or answer, in order with the messages.
+    /// Sends a coalescing request or answer, in order with the messages. An answer names the groups of which this node is a
+    /// witness.
     pub(super) fn send_in_session(
         &mut self,
         place: usize,
         kind: FrameKind,
         groups: Vec<CoalescedGroup>,
         buckets: Vec<Bucket>,
+        witnessed: &[GroupId],
     ) {
         let session = &self.heartbeats.sessions[place];
         let (node, core) = (session.node, session.core);
+        let witnessed: Vec<u8> = witnessed.iter().flat_map(|group| group.0.to_le_bytes()).collect();
         let body = session.compose(self.links.sent_to(node, core), groups, buckets).encode();
-        self.links.send_to_core(node, core, kind, &body);
+        self.links.send_to_core(node, core, kind, &witnessed, &body);
     }
 
     /// How long a leader may send no heartbeat to followers that are not coalesced.
@@ -379,6 +382,8 @@ impl Host {
                 some.iter().for_each(|answer| self.handle_coalesced(now, place, answer));
             }
             self.handle_buckets(now, place, buckets);
+            let (witnessed, _) = frame.payload.as_chunks();
+            witnessed.iter().for_each(|group| self.note_witness(place, GroupId(u64::from_le_bytes(*group))));
         }
         Ok(())
     }
@@ -443,7 +448,10 @@ impl Host {
             let agreed: Vec<CoalescedGroup> =
                 requests.into_iter().filter(|request| !stalled && self.accept_request(place, request)).collect();
             if !agreed.is_empty() {
-                self.send_in_session(place, FrameKind::CoalesceAnswer, agreed, Vec::new());
+                let is_witness =
+                    |group: &GroupId| self.groups.index.get(group).is_some_and(|slot| self.groups[*slot].is_witness);
+                let witnessed: Vec<_> = agreed.iter().map(|answer| answer.group).filter(is_witness).collect();
+                self.send_in_session(place, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
             }
             self.exchange_digests(place, stalled);
         }

@@ -22,7 +22,7 @@ impl Host {
         let moved = self.log.wal.moved_to(group).map(|wal| CoreId(wal.0));
         let Some(core) = moved.or((home != self.cx.config.core).then_some(home)) else { return };
         let body = Redirect { group, core }.encode();
-        self.links.send_to_core(speaker.from.node, speaker.core, FrameKind::Redirect, &body);
+        self.links.send_to_core(speaker.from.node, speaker.core, FrameKind::Redirect, &[], &body);
     }
 
     /// A replica sent a message from that core, so the core hosts it.

@@ -48,6 +48,8 @@ pub(super) struct Incoming {
     members_in: Option<BatchSeq>,
     /// The last chunk was received.
     complete: bool,
+    /// This node is a witness: it takes the position and the members, and waits for no chunk.
+    without_data: bool,
     progress_at: Instant,
 }
 
@@ -273,7 +275,8 @@ impl Snapshots {
         let envelope_bytes = head.len() as u64;
         let log = in_memory.then(|| InLog { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
         let (link, begin, members_in) = (Some(link), begin.clone(), None);
-        let (received, told, checksum, complete, progress_at) = (0, 0, 0, false, now);
+        let without_data = host.groups[slot].is_witness && !imported;
+        let (received, told, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
         Ok(Incoming {
             slot,
             link,
@@ -286,6 +289,7 @@ impl Snapshots {
             log,
             members_in,
             complete,
+            without_data,
             progress_at,
         })
     }
@@ -301,7 +305,7 @@ impl Snapshots {
         let chunk_bytes_max = host.chunk_bytes_max();
         let Some(place) = self.receiving.find(link, chunk.transfer) else { return };
         let incoming = &mut self.receiving.incoming[place];
-        if chunk.offset < incoming.received {
+        if chunk.offset < incoming.received || incoming.without_data {
             return;
         }
         let bytes_max = WINDOW_CHUNKS * chunk_bytes_max as u64;
@@ -336,6 +340,9 @@ impl Snapshots {
     ) {
         let Some(place) = self.receiving.find(link, end.transfer) else { return };
         let incoming = &mut self.receiving.incoming[place];
+        if incoming.without_data {
+            return;
+        }
         if (end.bytes, end.checksum) != (incoming.received, incoming.checksum) {
             return self.fail_receiving(host, place);
         }

@@ -1,6 +1,6 @@
 //! Opens the machine of a replica: as its own disk has it, or from the snapshot in the log.
 
-use super::saving::{open_envelope, read_members};
+use super::saving::{is_empty_envelope, open_envelope, read_members};
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
@@ -57,14 +57,16 @@ pub(in crate::core) fn open_machine_with(
     snapshot: Option<&[u8]>,
 ) -> Result<OpenedMachine, MachineError> {
     let mut opened = complete_machine(machine, group, snapshot)?;
-    let base = opened.holds.clone().unwrap_or_else(|| Base {
-        position: group.base,
-        configuration: Arc::clone(&group.configuration),
-        configuration_index: group.configuration_index,
-    });
+    let base = opened.holds.clone().unwrap_or_else(|| log_base(group));
     let term = group.hard_state.term.max(base.position.term);
     opened.machine.on_open(&base, term).map_err(|failed| MachineError::Machine(failed.reason))?;
     Ok(opened)
+}
+
+/// What a log begins after.
+fn log_base(group: &RecoveredGroup) -> Base {
+    let (configuration, configuration_index) = (Arc::clone(&group.configuration), group.configuration_index);
+    Base { position: group.base, configuration, configuration_index }
 }
 
 /// A machine in memory is restored from the snapshot in the log.
@@ -74,6 +76,11 @@ fn complete_machine(
     snapshot: Option<&[u8]>,
 ) -> Result<OpenedMachine, MachineError> {
     let failed = |failed: MachineFailed| MachineError::Machine(failed.reason);
+    if let Machine::None = machine {
+        // A witness lacks nothing of what its log no longer has.
+        let holds = Some(log_base(group));
+        return Ok(OpenedMachine { machine, holds, members_lost: false });
+    }
     if let Some(mut holds) = machine.durable().map_err(failed)? {
         let mut members_lost = false;
         // A machine that keeps the position of its last command may have applied members after it.
@@ -94,7 +101,9 @@ fn complete_machine(
         }
         return Ok(OpenedMachine { machine, holds: Some(holds), members_lost });
     }
-    let (Some((position, _)), Some(bytes)) = (group.snapshot, snapshot) else {
+    // The log of one that was a witness has the members of a snapshot, and no state.
+    let (Some((position, _)), Some(bytes)) = (group.snapshot, snapshot.filter(|bytes| !is_empty_envelope(bytes)))
+    else {
         return Ok(OpenedMachine { machine, holds: None, members_lost: false });
     };
     let (base, bytes) = open_envelope(position, bytes).ok_or(MachineError::Unreadable)?;
@@ -119,8 +128,12 @@ pub(in crate::core) enum Misfit {
 
 /// Checks a state machine that was opened against the log.
 pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), Misfit> {
-    let Some(holds) = &opened.holds else { return Ok(()) };
-    let (LogPosition { index: applied, term }, base) = (holds.position, group.base.index);
+    let base = group.base.index;
+    let Some(holds) = &opened.holds else {
+        // A log without a snapshot that begins later was that of a witness.
+        return if base > LogIndex(0) { Err(Misfit::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
+    };
+    let LogPosition { index: applied, term } = holds.position;
     if (applied == LogIndex(0)) != (term == Term(0)) {
         Err(Misfit::Impossible(holds.position))
     } else if applied < base {

@@ -220,6 +220,11 @@ pub(super) fn empty_envelope(base: &Base) -> Bytes {
     encode_envelope(EMPTY, base)
 }
 
+/// Whether this is an [`empty_envelope`].
+pub(super) fn is_empty_envelope(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&EMPTY)
+}
+
 fn encode_envelope(version: u8, base: &Base) -> Bytes {
     let mut bytes = vec![version];
     let mut members = Vec::new();

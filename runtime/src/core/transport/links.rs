@@ -238,14 +238,21 @@ impl Links {
     /// Returns false if it was dropped.
     pub(in crate::core) fn send_apart(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
         let Some(place) = self.route(node, group, Purpose::Messages) else { return false };
-        self.put_apart(place, kind, body)
+        self.put_apart(place, kind, &[], body)
     }
 
     /// The same, to a given core.
-    pub(in crate::core) fn send_to_core(&mut self, node: NodeId, core: CoreId, kind: FrameKind, body: &[u8]) -> bool {
+    pub(in crate::core) fn send_to_core(
+        &mut self,
+        node: NodeId,
+        core: CoreId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
         let known = self.peers.get(&node).and_then(|peer| peer.cores).is_some_and(|cores| core.0 < cores);
         let place = known.then(|| self.link_to(node, core, Purpose::Messages));
-        place.is_some_and(|place| self.put_apart(place, kind, body))
+        place.is_some_and(|place| self.put_apart(place, kind, payload, body))
     }
 
     /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped while the
@@ -281,14 +288,15 @@ impl Links {
         place.is_none_or(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
     }
 
-    fn put_apart(&mut self, place: usize, kind: FrameKind, body: &[u8]) -> bool {
+    fn put_apart(&mut self, place: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
         let out = &mut self.out[place];
-        let room = out.buffer.len() + out.writer.open_bytes(&out.buffer) + body.len() < self.send_buffer_bytes_max;
+        let bytes = payload.len() + body.len();
+        let room = out.buffer.len() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
         if !matches!(out.state, Dialled::Up { .. }) || !room {
             return false;
         }
         out.writer.finish(&mut out.buffer);
-        put_frame(out, kind, &[], body);
+        put_frame(out, kind, payload, body);
         true
     }
 

@@ -1,107 +1,18 @@
 //! Groups that are written to files, and begin anew from them.
 
+use crate::text::{Text, eventually, read, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, BackupError, Base, Bytes, Commands, Configuration, Engine, EngineSink, GroupId, LogIndex, Member,
-    MemberChange, Node, NodeId, ReadMode, ReplicaId, Responses, SnapshotError, SnapshotSink, SnapshotSource,
-    StateMachine,
+    ApplyThreads, BackupError, Bytes, Commands, Configuration, GroupId, LogIndex, Member, MemberChange, Node, NodeId,
+    ReplicaId, Responses, SnapshotError, SnapshotSink, SnapshotSource, StateMachine,
 };
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 const OLD: GroupId = GroupId(1);
 const NEW: GroupId = GroupId(2);
-
-/// All its commands, one behind the other.
-#[derive(Clone, Default)]
-struct Text(Vec<u8>);
-
-impl StateMachine for Text {
-    fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
-        commands.for_each(|command| self.0.extend_from_slice(command.data));
-    }
-
-    fn read(&mut self, _: &Bytes) -> Bytes {
-        self.0.clone().into()
-    }
-
-    fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(self.clone()))
-    }
-
-    fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(Text::default()))
-    }
-}
-
-impl Engine for Text {
-    fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
-        StateMachine::apply(self, commands, responses);
-        Ok(())
-    }
-
-    fn read(&mut self, _: &Bytes) -> io::Result<Bytes> {
-        Ok(self.0.clone().into())
-    }
-
-    fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        Ok(Some(Box::new(self.clone())))
-    }
-
-    fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
-        Ok(Some(Box::new(Text::default())))
-    }
-}
-
-impl SnapshotSource for Text {
-    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let piece: Bytes = self.0.drain(..self.0.len().min(bytes_max)).collect();
-        Ok((!piece.is_empty()).then_some(piece))
-    }
-}
-
-impl SnapshotSink for Text {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.0.extend_from_slice(piece);
-        Ok(())
-    }
-
-    fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
-        Ok(self)
-    }
-}
-
-impl EngineSink for Text {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        SnapshotSink::write(self, piece)
-    }
-
-    fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn Engine>> {
-        Ok(self)
-    }
-}
-
-fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(began.elapsed() < Duration::from_secs(30), "no {what} in time");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-fn write(nodes: &[Node], group: GroupId, text: &str) {
-    eventually("leader", || nodes.iter().find(|node| node.group(group).propose(text.to_owned()).wait().is_ok()));
-}
-
-fn read(node: &Node, group: GroupId) -> Bytes {
-    eventually("answer", || node.group(group).read(ReadMode::Follower, "").wait().ok()).response
-}
 
 /// A group of one node with a state of 500,000 bytes, written to a file.
 fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) -> Node) -> Bytes {

@@ -1,0 +1,6 @@
+//! What a program can do with groups, on nodes in the memory of the test.
+
+mod backup;
+mod options;
+mod text;
+mod witnesses;

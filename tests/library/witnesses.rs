@@ -1,0 +1,83 @@
+//! Two members with data, and node 3 as their witness.
+
+use crate::text::{Text, eventually, read, write};
+use raftyard::testing::TestCluster;
+use raftyard::{
+    ApplyThreads, GroupConfig, GroupId, GroupOptions, Node, NodeId, NotProposed, ProposeError, ReadError, ReadMode,
+    StateMachineFactory,
+};
+
+const GROUP: GroupId = GroupId(1);
+
+fn open(cluster: &TestCluster, id: u64, witness: bool, engines: bool) -> Node {
+    let mut options = GroupOptions::default();
+    options.witness = witness;
+    let machine = move |_: GroupId| {
+        assert!(!witness, "a witness opens no state machine");
+        Text::default()
+    };
+    match engines {
+        true => cluster
+            .open(NodeId(id), ApplyThreads::new(1, move |group| Ok(machine(group))).with_options(move |_| options)),
+        false => cluster.open(NodeId(id), machine.with_options(move |_| options)),
+    }
+}
+
+fn begin(preferred: u64, engines: bool) -> (TestCluster, Vec<Node>) {
+    let cluster = TestCluster::new(3);
+    let nodes: Vec<Node> = (1..=3).map(|id| open(&cluster, id, id == 3, engines)).collect();
+    for node in &nodes {
+        let config = GroupConfig { preferred_leader: Some(NodeId(preferred)), ..cluster.group_of_all(GROUP) };
+        node.create_group(config).wait().expect("created");
+    }
+    write(&nodes[..2], GROUP, "a");
+    (cluster, nodes)
+}
+
+#[test]
+fn what_only_the_witness_has_reaches_the_member_that_is_left() {
+    for engines in [false, true] {
+        let (cluster, mut nodes) = begin(1, engines);
+        cluster.lose_power(nodes.remove(1));
+        write(&nodes, GROUP, "b");
+        nodes.drain(..).for_each(|node| cluster.lose_power(node));
+        let nodes = [2, 3].map(|id| open(&cluster, id, id == 3, engines));
+        write(&nodes[..1], GROUP, "c");
+        assert_eq!(read(&nodes[0], GROUP), "abc");
+    }
+}
+
+#[test]
+fn a_witness_answers_no_client_even_if_it_is_the_preferred_leader() {
+    let (_cluster, nodes) = begin(3, false);
+    let witness = nodes[2].group(GROUP);
+    let proposed = witness.propose("x").wait();
+    assert!(matches!(proposed, Err(ProposeError::NotProposed(NotProposed::NotLeader { .. }))), "{proposed:?}");
+    for read in [witness.read(ReadMode::Follower, ""), witness.read_stale(std::time::Duration::MAX, "")] {
+        let read = read.wait();
+        assert!(matches!(read, Err(ReadError::NotLeader { .. })), "{read:?}");
+    }
+}
+
+#[test]
+fn a_witness_catches_up_without_data_and_gets_them_when_it_is_one_no_more() {
+    for engines in [false, true] {
+        let (cluster, mut nodes) = begin(1, engines);
+        cluster.lose_power(nodes.remove(2));
+        write(&nodes, GROUP, "b");
+        let applied = |node: &Node| node.group(GROUP).status().wait().expect("it is here").applied_index;
+        for node in &nodes {
+            read(node, GROUP);
+            node.group(GROUP).compact(applied(node)).wait().expect("it is applied");
+        }
+        let witness = open(&cluster, 3, true, engines);
+        eventually("witness that has caught up", || (applied(&witness) >= applied(&nodes[0])).then_some(()));
+        witness.shutdown().expect("it ends");
+
+        let third = open(&cluster, 3, false, engines);
+        let failure = third.group(GROUP).status().wait().expect("it is here").failure.expect("it lacks the data");
+        assert!(failure.reason.contains("restart the group"), "{}", failure.reason);
+        third.group(GROUP).restart().wait().expect("the others have them");
+        assert_eq!(read(&third, GROUP), "ab");
+    }
+}
