@@ -318,6 +318,11 @@ pub struct GroupOptions {
     /// Whether the log is compacted only when the application asks for it (`GroupHandle::compact`), so that it decides
     /// when snapshots are made. On a full disk the node compacts it all the same.
     pub compact_by_hand: bool,
+    /// How much this node's replica should lead, from 0 to 254. When the group needs a leader, a replica
+    /// refuses its pre-vote to one with an equal log and a lower priority, and campaigns itself. It deposes no leader, and a
+    /// majority may still elect another. Above 0 it keeps the leadership when leaders are spread over the nodes, and gives it
+    /// only to a leader that the members name ([`GroupConfig::preferred_leader`]).
+    pub election_priority: u8,
     /// Whether this node is only a witness of the group: its replica votes and keeps the log, and no state machine is opened.
     /// Two members with data and a witness go on while any one of the three is away, for the price of two copies. A witness
     /// has no snapshot to give: a member that lacks more than the witness's log retains waits for another one with data.

@@ -1,5 +1,6 @@
 //! Settings of single groups and of a running node, and what a program can tell of them.
 
+use crate::text::{eventually, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
     Bytes, Commands, EntriesError, GroupHandle, GroupId, GroupOptions, LogIndex, Node, NodeId, Responses,
@@ -108,4 +109,25 @@ fn a_status_can_be_written_as_json() {
     assert_eq!((&json["group"], &json["role"], &json["configuration"]), (&1.into(), &"leader".into(), &members));
     let load = node.load().wait().expect("it runs");
     assert_eq!(serde_json::to_value(&load).expect("it can be written")[0]["groups"], 3);
+}
+
+#[test]
+fn of_those_who_are_left_the_one_with_the_higher_priority_leads() {
+    let cluster = TestCluster::new(3);
+    let groups = || (1..=20).map(GroupId);
+    let open = |id: u8| {
+        let mut options = GroupOptions::default();
+        options.election_priority = id;
+        cluster.open(NodeId(id.into()), (|_: GroupId| Nothing).with_options(move |_| options))
+    };
+    // The third never runs, so nobody is elected without the consent of both.
+    let nodes = [open(1), open(2)];
+    for node in &nodes {
+        node.create_groups(groups().map(|group| cluster.group_of_all(group)).collect()).wait().expect("created");
+    }
+    groups().for_each(|group| write(&nodes, group, "x"));
+    eventually("node 2 that leads all, and for nobody else", || {
+        let core = nodes[1].load().wait().expect("it runs").remove(0);
+        (core.leads == 20 && core.leads_for_others == 0).then_some(())
+    });
 }

@@ -135,7 +135,8 @@ impl Core {
         let slot = self.restore(created, machine, Duration::ZERO, now);
         let slot = slot.expect("a fresh replica with a fresh machine fits");
         if preferred {
-            self.host.groups[slot].raft.set_priority(1);
+            let held = &mut self.host.groups[slot];
+            held.raft.set_priority(held.election_priority().max(u8::from(!held.is_witness)));
             self.leadership.campaign_first(&mut self.host, slot);
         }
         let alone = self.host.groups[slot].raft.is_alone();

@@ -114,6 +114,12 @@ impl Replica {
         }
     }
 
+    /// Its priority in the protocol, where 1 is left to the first leader of a new group.
+    pub(in crate::core) fn election_priority(&self) -> u8 {
+        let given = self.options.as_ref().map_or(0, |options| options.election_priority);
+        if given == 0 { 0 } else { given.saturating_add(1) }
+    }
+
     /// Whether the replica takes part in its group.
     pub(in crate::core) const fn runs(&self) -> bool {
         self.life.runs()

@@ -290,7 +290,8 @@ impl Leadership {
         let is_witness =
             |node| configuration.member_on(node).is_some_and(|member| held.knows_as_witness(member.replica));
         let rather = preferred_leaders(group, configuration).take_while(|node| *node != host.cx.config.node);
-        let mut rather = rather.filter(|node| !is_witness(*node)).peekable();
+        let yields_to = |node| held.election_priority() == 0 || configuration.preferred_leader() == Some(node);
+        let mut rather = rather.filter(|node| !is_witness(*node) && yields_to(*node)).peekable();
         if rather.peek().is_none() {
             return Verdict::Done;
         }

@@ -378,6 +378,7 @@ impl Host {
         let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
         let mut held = Replica::new(raft, machine);
         held.options = options_of(&*self.cx.machines, group.group);
+        held.raft.set_priority(held.election_priority());
         if let Some(engine) = &mut held.engine {
             engine.core = self.cx.jobs.core_of(Lane::of(group.group));
         }
