@@ -10,6 +10,7 @@ mod backup;
 pub mod beacon;
 mod config;
 mod creation;
+pub mod errors;
 mod group;
 mod log_reader;
 mod node;
@@ -41,8 +42,8 @@ pub use bytes::Bytes;
 #[cfg(feature = "executor")]
 pub use glommio;
 pub use raftyard_raft::{
-    Base, Configuration, ConfigurationError, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId,
-    Term,
+    Base, Configuration, ConfigurationError, DecodeError, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId,
+    ReplicaId, RestoreError, Term,
 };
 #[cfg(feature = "executor")]
 pub use raftyard_runtime::block_on;

@@ -42,7 +42,9 @@ impl Port {
             .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
         let server = match tls {
-            Some(tls) => server.tls_config(tls.server()).map_err(|error| StartBeaconError::TlsRefused { error })?,
+            Some(tls) => server
+                .tls_config(tls.server())
+                .map_err(|error| StartBeaconError::TlsRefused { error: std::io::Error::other(error) })?,
             None => server,
         };
         Ok(Port { server, incoming })

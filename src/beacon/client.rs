@@ -59,7 +59,7 @@ pub enum ClientError {
         /// Whose.
         address: Address,
         /// What the library said.
-        error: tonic::transport::Error,
+        error: std::io::Error,
     },
     /// No answer came in time.
     #[error("{address}: no answer in {waited:?}: is a beacon running there?")]
@@ -327,7 +327,8 @@ fn causes_of(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
 fn connect(runtime: &Runtime, address: &Address, tls: Option<&Tls>) -> Result<OperatorClient<Channel>, ClientError> {
     let _on_runtime = runtime.enter();
     let endpoint = endpoint(address, tls, ANSWER_MAX);
-    let endpoint = endpoint.map_err(|error| ClientError::Connect { address: address.clone(), error })?;
+    let endpoint = endpoint
+        .map_err(|error| ClientError::Connect { address: address.clone(), error: std::io::Error::other(error) })?;
     Ok(OperatorClient::new(endpoint.connect_lazy()))
 }
 

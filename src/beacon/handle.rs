@@ -66,7 +66,7 @@ pub enum StartBeaconError {
     #[error("TLS: the certificate, its key and the authority don't go together: {}", causes(error))]
     TlsRefused {
         /// What the library said.
-        error: tonic::transport::Error,
+        error: io::Error,
     },
     /// Nobody could reach it.
     #[error("listen = {listen}: {error}")]
@@ -127,7 +127,7 @@ impl Beacon {
         let (server, peers) = {
             // Connections belong to the runtime that they are made on.
             let _on_runtime = runtime.enter();
-            let refused = |error| StartBeaconError::TlsRefused { error };
+            let refused = |error| StartBeaconError::TlsRefused { error: io::Error::other(error) };
             let peers = Peers::new(&config, tls.as_ref(), mail).map_err(refused)?;
             let server = |listener: TcpListener| -> Result<Server, StartBeaconError> {
                 let port = Port::new(listener.try_clone()?, tls.clone())?;
