@@ -71,6 +71,11 @@ pub trait Engine: Send {
         let _ = (leader, term);
     }
 
+    /// The group has failed on this node: see [`StateMachine::on_fatal`].
+    fn on_fatal(&mut self, reason: &str) {
+        let _ = reason;
+    }
+
     /// This node's replica is being removed for good: delete everything that the engine has stored. See
     /// [`StateMachine::destroy`].
     ///

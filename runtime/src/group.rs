@@ -223,6 +223,12 @@ pub trait StateMachine: Send {
         let _ = (leader, term);
     }
 
+    /// The group has failed on this node, because this state machine or a snapshot of it panicked or returned an error. It
+    /// is the last call: the state may be half changed, and a restart opens another state machine.
+    fn on_fatal(&mut self, reason: &str) {
+        let _ = reason;
+    }
+
     /// This node's replica of the group is being removed for good: delete everything that this state machine has stored.
     /// It must be deleted durably: the group can't come back to this node while there is something left of it.
     /// If it is dropped without this call, it will be opened again. Called before the removal is durable; if the node ends

@@ -45,7 +45,7 @@ impl EngineCell {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Calls the engine. One that fails is closed at once, because nobody knows what it holds.
+    /// Calls the engine. One that fails is told so and closed at once, because nobody knows what it holds.
     pub(in crate::core) fn call<T>(
         &self,
         call: impl FnOnce(&mut Contained<dyn Engine>) -> Result<T, MachineFailed>,
@@ -53,7 +53,11 @@ impl EngineCell {
         let mut place = self.open();
         let engine = place.as_mut().ok_or_else(|| MachineFailed { reason: "it is closed".to_owned(), at: None })?;
         let result = call(engine);
-        if result.is_err() {
+        if let Err(failed) = &result {
+            drop(contain(|| {
+                engine.on_fatal(&failed.reason);
+                Ok(())
+            }));
             drop(place.take());
         }
         result
@@ -261,6 +265,22 @@ impl Replica {
         jobs.give(Lane::of(raft.group()), move || {
             let result = cell.call(|engine| fodder.feed_to(engine));
             Outcome::Fed { slot, engine: cell, result }
+        });
+    }
+
+    /// Tells the state machine or the engine that its group has failed.
+    pub(in crate::core) fn notify_fatal(&mut self, reason: &str, jobs: &Jobs) {
+        let Some(engine) = &self.engine else {
+            return drop(contain(|| {
+                self.machine.on_fatal(reason);
+                Ok(())
+            }));
+        };
+        let (cell, failed) = (engine.cell.clone(), MachineFailed { reason: reason.to_owned(), at: None });
+        // If one of its own calls failed, it was told then, and is closed.
+        jobs.give(Lane::of(self.raft.group()), move || {
+            drop(cell.call(|_| Err::<(), _>(failed)));
+            Outcome::Stirred
         });
     }
 

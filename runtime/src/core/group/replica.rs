@@ -38,7 +38,7 @@ pub(super) struct Pending {
 pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Raft,
     /// Its state machine, if that runs on this core.
-    machine: Contained<dyn StateMachine>,
+    pub(super) machine: Contained<dyn StateMachine>,
     /// Its engine, if it has one instead, which runs elsewhere.
     pub(in crate::core) engine: Option<Box<HostedEngine>>,
     /// It has neither, because this node is a witness of the group.

@@ -146,6 +146,7 @@ impl Host {
         let times = before.map_or(0, |entry| entry.times) + 1;
         self.groups.failing.insert(group, FailingEntry { index, times });
         tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
+        self.groups[slot].notify_fatal(&failed.reason, &self.cx.jobs);
         self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);
         // The voter with most of the log takes over at once. If that fails, the others elect a leader after an election
         // time-out.
