@@ -26,6 +26,9 @@ pub type Propose = Pending<Result<Applied, ProposeError>>;
 /// The answer to [`GroupHandle::entries`].
 pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;
 
+/// The answer to [`GroupHandle::first_index`].
+pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
+
 /// The answer to [`GroupHandle::read`] and [`GroupHandle::read_stale`].
 pub type Read = Pending<Result<ReadAnswer, ReadError>>;
 
@@ -158,6 +161,12 @@ impl GroupHandle {
             Bound::Unbounded => LogIndex(u64::MAX),
         };
         self.ask_for_entries(first, last, bytes_max, false)
+    }
+
+    /// The index of the first entry that this node's log has, or will have: all before it are compacted. Reads nothing from
+    /// the disk.
+    pub fn first_index(&self) -> FirstIndex {
+        ask(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
     }
 
     /// Every committed entry from `first` on, as it is applied on this node: for change capture. On any member; the order

@@ -10,6 +10,7 @@ mod backup;
 pub mod beacon;
 mod config;
 mod creation;
+mod deadline;
 pub mod errors;
 mod group;
 mod log_reader;
@@ -25,9 +26,10 @@ pub mod testing;
 pub use backup::{BackupError, Export, Import};
 pub use config::{ConfigError, Durability, NodeConfig};
 pub use creation::{CreateGroups, CreateGroupsError};
+pub use deadline::ProposeWithin;
 pub use group::{
-    Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, ForceMembership, GroupHandle,
-    Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
+    Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
+    GroupHandle, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
 };
 pub use log_reader::CommittedEntries;
 pub use node::{Node, OpenError, Shutdown};

@@ -150,6 +150,13 @@ pub enum Mail {
         /// Receives the answer.
         reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
     },
+    /// Report where the log begins.
+    FirstIndex {
+        /// The group.
+        group: GroupId,
+        /// Receives the answer.
+        reply: Reply<Result<LogIndex, Unavailable>>,
+    },
     /// Transfer the leadership to the replica on another node.
     TransferLeadership {
         /// The group.
@@ -336,6 +343,8 @@ pub enum Answer {
     Read(Reply<Result<ReadAnswer, ReadError>>, Result<ReadAnswer, ReadError>),
     /// To [`Mail::Entries`].
     Entries(Reply<Result<Vec<LogEntry>, EntriesError>>, Result<Vec<LogEntry>, EntriesError>),
+    /// To [`Mail::FirstIndex`].
+    FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),
     /// To [`Mail::TransferLeadership`].
     Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
     /// To [`Mail::ChangeMembership`].
@@ -378,6 +387,7 @@ impl Answer {
             Answer::RemoveGroup(reply, result) => drop(reply.send(result)),
             Answer::Read(reply, result) => drop(reply.send(result)),
             Answer::Entries(reply, result) => drop(reply.send(result)),
+            Answer::FirstIndex(reply, result) => drop(reply.send(result)),
             Answer::Transfer(reply, result) => drop(reply.send(result)),
             Answer::Change(reply, result) => drop(reply.send(result)),
             Answer::ChangeIf(reply, result) => drop(reply.send(result)),

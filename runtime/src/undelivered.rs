@@ -15,6 +15,7 @@ impl Mail {
             | Mail::Read { group, .. }
             | Mail::ReadStale { group, .. }
             | Mail::Entries { group, .. }
+            | Mail::FirstIndex { group, .. }
             | Mail::TransferLeadership { group, .. }
             | Mail::ChangeMembership { group, .. }
             | Mail::ChangeMembershipIf { group, .. }
@@ -62,6 +63,7 @@ impl Mail {
                 Answer::Read(reply, Err(ReadError::Unavailable(why)))
             }
             Mail::Entries { reply, .. } => Answer::Entries(reply, Err(why.into())),
+            Mail::FirstIndex { reply, .. } => Answer::FirstIndex(reply, Err(why)),
             Mail::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),
             Mail::ChangeMembership { reply, .. } => Answer::Change(reply, Err(not_changed(why))),
             Mail::ChangeMembershipIf { reply, .. } => Answer::ChangeIf(reply, Err(not_changed(why).into())),

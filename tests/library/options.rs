@@ -3,10 +3,11 @@
 use crate::text::{eventually, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    Bytes, Commands, EntriesError, GroupHandle, GroupId, GroupOptions, LogIndex, Node, NodeId, Responses,
-    SnapshotSource, StateMachine, StateMachineFactory,
+    Bytes, Commands, EntriesError, GroupHandle, GroupId, GroupOptions, LogIndex, Node, NodeId, ProposeError, Responses,
+    SnapshotSource, StateMachine, StateMachineFactory, Unknown,
 };
 use std::io;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 /// Holds nothing, and has a snapshot of that.
@@ -73,6 +74,7 @@ fn a_group_keeps_as_much_of_its_log_as_its_own_options_say() {
     assert_eq!([first(&by_hand), first(&node.group(AS_THE_NODE))], [LogIndex(1); 2]);
     by_hand.compact(LogIndex(50)).wait().expect("it is applied");
     assert!(first(&by_hand) > LogIndex(50));
+    assert_eq!(by_hand.first_index().wait(), Ok(first(&by_hand)));
 }
 
 #[test]
@@ -130,4 +132,29 @@ fn of_those_who_are_left_the_one_with_the_higher_priority_leads() {
         let core = nodes[1].load().wait().expect("it runs").remove(0);
         (core.leads == 20 && core.leads_for_others == 0).then_some(())
     });
+}
+
+/// Holds its core until the test lets it go on.
+struct Stuck(Arc<Mutex<()>>);
+
+impl StateMachine for Stuck {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {
+        drop(self.0.lock());
+    }
+}
+
+#[test]
+fn a_proposal_is_answered_at_its_own_deadline_though_its_core_stands_still() {
+    let (cluster, gate) = (TestCluster::new(1), Arc::new(Mutex::new(())));
+    let shared = Arc::clone(&gate);
+    let node = [cluster.open(NodeId(1), move |_| Stuck(Arc::clone(&shared)))];
+    node[0].create_group(cluster.group_of_all(SHORT)).wait().expect("created");
+    write(&node, SHORT, "x");
+    let (group, timeout) = (node[0].group(SHORT), Duration::from_millis(20));
+    let executor = tokio::runtime::Builder::new_current_thread().build().expect("an executor without timers");
+    executor.block_on(group.propose_within(Duration::MAX, "x")).expect("applied");
+    let (_closed, began) = (gate.lock(), Instant::now());
+    let answers = [executor.block_on(group.propose_within(timeout, "x")), group.propose_within(timeout, "x").wait()];
+    assert!(answers.iter().all(|answer| *answer == Err(ProposeError::Unknown(Unknown::TimedOut))), "{answers:?}");
+    assert!(began.elapsed() >= timeout * 2);
 }

@@ -74,6 +74,11 @@ impl Host {
         Ok(slot)
     }
 
+    pub(super) fn handle_first_index(&mut self, group: GroupId, reply: Reply<Result<LogIndex, Unavailable>>) {
+        let first = self.available(group).map(|slot| self.groups[slot].raft.base().position.index.next());
+        self.cx.answer(Answer::FirstIndex(reply, first));
+    }
+
     pub(super) fn handle_change(
         &mut self,
         now: Instant,

@@ -1,0 +1,54 @@
+//! Proposals with a deadline of their own.
+
+use crate::{Applied, Bytes, GroupHandle, NodeConfig, Propose, ProposeError, Unknown};
+use futures_timer::Delay;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
+
+/// The answer to [`GroupHandle::propose_within`]. Await it on any executor, or call [`wait`](ProposeWithin::wait) on a thread
+/// that may block.
+#[must_use = "the answer tells whether the command was done"]
+#[derive(Debug)]
+pub struct ProposeWithin {
+    answer: Propose,
+    deadline: Instant,
+    /// Set when the answer is awaited and not there yet.
+    timer: Option<Delay>,
+}
+
+impl GroupHandle {
+    /// Proposes a command like [`propose`](GroupHandle::propose), and answers [`Unknown::TimedOut`] when `timeout` has passed
+    /// since this call, even if the core stands still. The command may be applied after that. The node's
+    /// [`proposal_timeout`](NodeConfig::proposal_timeout) holds too, so this only shortens the wait. All who await such an
+    /// answer share one timer thread.
+    pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
+        let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
+        ProposeWithin { answer: self.propose(command), deadline, timer: None }
+    }
+}
+
+impl ProposeWithin {
+    /// Blocks this thread until the answer or the deadline. Don't call this on an executor or on a core.
+    ///
+    /// # Errors
+    /// The command was not applied, or nobody knows yet.
+    pub fn wait(self) -> Result<Applied, ProposeError> {
+        self.answer.wait_timeout(self.deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(TIMED_OUT))
+    }
+}
+
+impl Future for ProposeWithin {
+    type Output = Result<Applied, ProposeError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let ProposeWithin { answer, deadline, timer } = self.get_mut();
+        if let Poll::Ready(answer) = Pin::new(answer).poll(context) {
+            return Poll::Ready(answer);
+        }
+        let timer = timer.get_or_insert_with(|| Delay::new(deadline.saturating_duration_since(Instant::now())));
+        Pin::new(timer).poll(context).map(|()| Err(TIMED_OUT))
+    }
+}
