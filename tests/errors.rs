@@ -16,6 +16,7 @@ macro_rules! errors {
 
 errors!(OF_THE_LIBRARY:
     raftyard::BackupError,
+    raftyard::BackupGroupsError,
     raftyard::CampaignError,
     raftyard::ChangeError,
     raftyard::ChangeIfError,

@@ -85,6 +85,7 @@ impl Restored {
 
 /// Why a replica can't be opened with what was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum RestoreError {
     /// A setting can't be.
     #[error(transparent)]
@@ -121,6 +122,11 @@ pub enum RestoreError {
     /// The state machine is at no position of a log, or the members there came after it.
     #[error("the position of the state machine is out of range")]
     Machine,
+    /// The state machine of a new replica holds data, which no entry would bring to the others.
+    #[error(
+        "its state machine holds data that other members would lack: export that, empty the machine, and import it"
+    )]
+    NotEmpty,
     /// The bound of a limit is no position of a log of this replica's term.
     #[error("the bound of the limit is out of range")]
     Bound,

@@ -31,6 +31,14 @@ pub trait Engine: Send {
         Ok(None)
     }
 
+    /// Whether it holds no data: see [`StateMachine::is_empty`].
+    ///
+    /// # Errors
+    /// Its storage can't be read.
+    fn is_empty(&self) -> io::Result<bool> {
+        Ok(true)
+    }
+
     /// What the replica begins with: see [`StateMachine::on_open`].
     ///
     /// # Errors

@@ -188,6 +188,13 @@ pub trait StateMachine: Send {
         None
     }
 
+    /// Whether it holds no data. Asked when its group is created or joined, which is refused otherwise: no entry of the log
+    /// would bring that data to other members. Implement it if the storage may be older than the group; `export_state` and
+    /// `Node::import_group` begin a group with such data.
+    fn is_empty(&self) -> bool {
+        true
+    }
+
     /// The replica is opened with this state machine: its group is created or joined, the node starts, or the group
     /// restarts after a failure. Called once, before any command. `base` is the position that it goes on from, and the
     /// members there; later changes of them follow with [`apply_membership`](StateMachine::apply_membership). The members

@@ -3,8 +3,9 @@
 use crate::text::{Text, eventually, read, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, BackupError, Bytes, Commands, Configuration, GroupId, LogIndex, Member, MemberChange, Node, NodeId,
-    ReplicaId, Responses, SnapshotError, SnapshotSink, SnapshotSource, StateMachine,
+    ApplyThreads, BackupError, BackupGroupsError, Bytes, Commands, Configuration, CreateGroupError, GroupId, LogIndex,
+    Member, MemberChange, Node, NodeId, ReplicaId, Responses, RestoreError, SnapshotError, SnapshotSink,
+    SnapshotSource, StateMachine,
 };
 use std::io;
 use std::path::Path;
@@ -148,4 +149,61 @@ fn a_file_that_is_not_whole_begins_nothing() {
     assert!(node.group(NEW).status().wait().is_err(), "nothing was begun");
     let missing = node.import_group(config, dir.path().join("nowhere")).wait().expect_err("there is none");
     assert!(matches!(missing, BackupError::File { .. }), "{missing}");
+}
+
+#[test]
+fn data_from_before_the_group_is_refused_unless_it_is_imported() {
+    let (cluster, old) = (TestCluster::new(3), || Text(b"old".to_vec()));
+    let engines = ApplyThreads::new(1, move |_| Ok(old()));
+    for node in [cluster.open(NodeId(1), move |_| old()), cluster.open(NodeId(2), engines)] {
+        let refused = Err(CreateGroupError::Machine { group: NEW, error: RestoreError::NotEmpty });
+        assert_eq!(node.create_group(cluster.group_of_all(NEW)).wait(), refused);
+        assert_eq!(node.join_group(NEW, ReplicaId(4)).wait(), refused);
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("old");
+    raftyard::export_state(&mut old(), &path).expect("written");
+    let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Text::default()));
+    for node in &nodes[..2] {
+        node.import_group(cluster.group_of_all(NEW), &path).wait().expect("created");
+    }
+    write(&nodes, NEW, " and new");
+    nodes[2].join_group(NEW, ReplicaId(3)).wait().expect("created");
+    assert_eq!(read(&nodes[2], NEW), "old and new");
+}
+
+#[test]
+fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let directory = dir.path().join("backups/today");
+    let (groups, text) =
+        ((1..=30).map(GroupId).collect::<Vec<_>>(), |group: GroupId| format!("{group:?}").repeat(3_000));
+    let cluster = TestCluster::new(1);
+    let node = [cluster.open(NodeId(1), |_| Text::default())];
+    for &group in &groups {
+        node[0].create_group(cluster.group_of_all(group)).wait().expect("created");
+        write(&node, group, &text(group));
+    }
+    // One is not there, and one has no state yet.
+    node[0].join_group(GroupId(99), ReplicaId(2)).wait().expect("created");
+    let exported = node[0].export_groups([&[GroupId(98), GroupId(99)], &groups[..]].concat(), &directory).wait();
+    let Err(BackupGroupsError::Failed(failed)) = exported else { panic!("{exported:?}") };
+    assert!(failed.iter().map(|(group, _)| group.0).eq([98, 99]), "{failed:?}");
+    for other in ["group-31.state.1.part", "group-032.state", "group-33.txt"] {
+        std::fs::write(directory.join(other), "").expect("written");
+    }
+    assert_eq!(raftyard::exported_groups(&directory).expect("it is there"), groups);
+
+    let cluster = TestCluster::new(3);
+    let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), ApplyThreads::new(1, |_| Ok(Text::default()))));
+    let import =
+        |node: &Node| node.import_groups(groups.iter().map(|group| cluster.group_of_all(*group)).collect(), &directory);
+    for imported in [import(&nodes[0]), import(&nodes[1])] {
+        imported.wait().expect("created");
+    }
+    groups.iter().for_each(|group| write(&nodes, *group, "!"));
+    import(&nodes[2]).wait().expect("created");
+    for group in groups {
+        assert!(nodes.iter().all(|node| read(node, group) == text(group) + "!"), "group {group}");
+    }
 }

@@ -12,6 +12,10 @@ use std::time::{Duration, Instant};
 pub(crate) struct Text(pub(crate) Vec<u8>);
 
 impl StateMachine for Text {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
         commands.for_each(|command| self.0.extend_from_slice(command.data));
     }
@@ -30,6 +34,10 @@ impl StateMachine for Text {
 }
 
 impl Engine for Text {
+    fn is_empty(&self) -> io::Result<bool> {
+        Ok(self.0.is_empty())
+    }
+
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
         StateMachine::apply(self, commands, responses);
         Ok(())

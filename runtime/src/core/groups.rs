@@ -94,7 +94,7 @@ impl Core {
             true => Machine::Engine(EngineCell::default(), Some(holds.clone())),
             false => Machine::OnCore(Contained::new(Box::new(Gone))),
         };
-        let stopped = OpenedMachine { machine, holds: Some(holds), members_lost: false };
+        let stopped = OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost: false };
         let slot = self.restore(group, stopped, promise, now);
         let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
         self.fail_group(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
@@ -507,6 +507,7 @@ impl Core {
         let no_machine = OpenedMachine {
             machine: Machine::OnCore(Contained::new(Box::new(Gone))),
             holds: None,
+            preloaded: false,
             members_lost: false,
         };
         let mut vacant = self

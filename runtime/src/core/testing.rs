@@ -106,7 +106,7 @@ impl TestHost {
 
     fn fresh_replica(&self, group: GroupId, members: Configuration) -> Replica {
         let machine = Machine::OnCore(Contained::new(self.cx.machines.open(group)));
-        let opened = OpenedMachine { machine, holds: None, members_lost: false };
+        let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
         let created = RecoveredGroup::created(group, ReplicaId(self.cx.config.node.0), Arc::new(members));
         self.restored(created, opened, Duration::ZERO, self.cx.now).expect("a fresh replica")
     }

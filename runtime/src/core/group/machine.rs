@@ -121,6 +121,15 @@ impl Machine {
         }
     }
 
+    /// Whether it says that it holds no data.
+    pub(in crate::core) fn is_empty(&self) -> Result<bool, MachineFailed> {
+        match self {
+            Machine::OnCore(machine) => contain(|| Ok(machine.is_empty())),
+            Machine::Engine(cell, _) => cell.call(|engine| contain(|| engine.is_empty())),
+            Machine::None => Ok(true),
+        }
+    }
+
     /// Tells it what its replica begins with.
     pub(in crate::core) fn on_open(&mut self, base: &Base, term: Term) -> Result<(), MachineFailed> {
         match self {
@@ -168,6 +177,8 @@ impl Machine {
 pub(in crate::core) struct OpenedMachine {
     pub(in crate::core) machine: Machine,
     pub(in crate::core) holds: Option<Base>,
+    /// It holds data, though its log has never had an entry.
+    pub(in crate::core) preloaded: bool,
     /// The disk lost part of the log, the state machine is ahead of what is left, and neither contains the members at
     /// that position. The replica would act on an outdated configuration, so it counts as lost completely. The replica
     /// that replaces it learns the members from the leader.

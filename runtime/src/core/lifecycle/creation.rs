@@ -79,13 +79,14 @@ impl BulkCreation {
     }
 }
 
-/// Checks that the machine of a new group has applied nothing.
+/// Checks that the machine of a new group has applied nothing, and holds nothing.
 fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, CreateGroupError> {
     match &opened.holds {
         Some(holds) if holds.position.index > LogIndex(0) => {
             let (applied, base, last) = (holds.position.index, LogIndex(0), LogIndex(0));
             Err(CreateGroupError::Machine { group, error: RestoreError::AppliedOutsideLog { applied, base, last } })
         }
+        _ if opened.preloaded => Err(CreateGroupError::Machine { group, error: RestoreError::NotEmpty }),
         // The machine is on disk, and empty.
         _ => Ok(OpenedMachine { holds: None, ..opened }),
     }

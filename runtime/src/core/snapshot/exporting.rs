@@ -107,7 +107,9 @@ impl Snapshots {
         let chunk_bytes_max = host.chunk_bytes_max();
         if export.source.is_none() {
             let held = &host.groups[slot];
-            let base = held.raft.base_at(held.raft.applied()).ok_or(SnapshotError::None)?;
+            // No group could begin with the state of one that has applied nothing.
+            let base = held.raft.base_at(held.raft.applied()).filter(|base| base.position != LogPosition::default());
+            let base = base.ok_or(SnapshotError::None)?;
             export.source = match host.snapshot_of(slot, base) {
                 Ok(Snapshot::OnCore(base, source)) => Some((base.position, source)),
                 Ok(Snapshot::OfEngine(base, source)) => {

@@ -222,6 +222,11 @@ impl Snapshots {
         let newest = terms.max().max(Some(host.groups[slot].raft.term()));
         // What is imported has no leader; its term is that of its last entry.
         let imported = sender.node == host.cx.config.node;
+        let imports = |other: &Incoming| other.slot == slot && other.sender.node == host.cx.config.node;
+        if !imported && self.receiving.incoming.iter().any(imports) {
+            // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
+            return Err(Said::Busy);
+        }
         let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
         if !late {
             self.end_receiving_of(host, slot);

@@ -57,9 +57,11 @@ pub(in crate::core) fn open_machine_with(
     snapshot: Option<&[u8]>,
 ) -> Result<OpenedMachine, MachineError> {
     let mut opened = complete_machine(machine, group, snapshot)?;
+    let failed = |failed: MachineFailed| MachineError::Machine(failed.reason);
+    opened.preloaded = group.last.index == LogIndex(0) && !opened.machine.is_empty().map_err(failed)?;
     let base = opened.holds.clone().unwrap_or_else(|| log_base(group));
     let term = group.hard_state.term.max(base.position.term);
-    opened.machine.on_open(&base, term).map_err(|failed| MachineError::Machine(failed.reason))?;
+    opened.machine.on_open(&base, term).map_err(failed)?;
     Ok(opened)
 }
 
@@ -79,7 +81,7 @@ fn complete_machine(
     if let Machine::None = machine {
         // A witness lacks nothing of what its log no longer has.
         let holds = Some(log_base(group));
-        return Ok(OpenedMachine { machine, holds, members_lost: false });
+        return Ok(OpenedMachine { machine, holds, preloaded: false, members_lost: false });
     }
     if let Some(mut holds) = machine.durable().map_err(failed)? {
         let mut members_lost = false;
@@ -99,16 +101,16 @@ fn complete_machine(
                 }
             };
         }
-        return Ok(OpenedMachine { machine, holds: Some(holds), members_lost });
+        return Ok(OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost });
     }
     // The log of one that was a witness has the members of a snapshot, and no state.
     let (Some((position, _)), Some(bytes)) = (group.snapshot, snapshot.filter(|bytes| !is_empty_envelope(bytes)))
     else {
-        return Ok(OpenedMachine { machine, holds: None, members_lost: false });
+        return Ok(OpenedMachine { machine, holds: None, preloaded: false, members_lost: false });
     };
     let (base, bytes) = open_envelope(position, bytes).ok_or(MachineError::Unreadable)?;
     let machine = machine.restored(&base, bytes).map_err(failed)?.ok_or(MachineError::TakesNone)?;
-    Ok(OpenedMachine { machine, holds: Some(base), members_lost: false })
+    Ok(OpenedMachine { machine, holds: Some(base), preloaded: false, members_lost: false })
 }
 
 /// Why a replica can't go on with the state machine that was opened: its own storage was lost, damaged, or is an older

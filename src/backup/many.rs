@@ -1,0 +1,78 @@
+//! Many groups in one directory, a file for each.
+
+use super::file::{failed, sync_name};
+use super::{BackupError, export, import, on_a_thread, when_free};
+use crate::{GroupConfig, GroupId, Node, Pending};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The answer to [`Node::export_groups`] and [`Node::import_groups`].
+pub type BackupGroups = Pending<Result<(), BackupGroupsError>>;
+
+/// Why not all groups were written to a directory, or created from one.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupGroupsError {
+    /// None was begun.
+    #[error(transparent)]
+    NotBegun(#[from] BackupError),
+    /// These failed. All others are done.
+    #[error("{} of the groups failed{}", .0.len(), first(.0))]
+    Failed(Vec<(GroupId, BackupError)>),
+}
+
+fn first(failed: &[(GroupId, BackupError)]) -> String {
+    failed.first().map(|(group, error)| format!("; the first is group {group}: {error}")).unwrap_or_default()
+}
+
+impl Node {
+    /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it is missing: group 7 to
+    /// `group-7.state`. One after the other, so each file is consistent in itself and they are of different moments. Files of
+    /// other groups stay, so each node can add those that it leads.
+    pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
+        let (cores, directory) = (Arc::clone(self.all()), directory.into());
+        on_a_thread(move || {
+            let missing: Vec<&Path> = directory.ancestors().take_while(|folder| !folder.exists()).collect();
+            let created =
+                std::fs::create_dir_all(&directory).and_then(|()| missing.into_iter().try_for_each(sync_name));
+            created.map_err(failed(&directory))?;
+            let export = |group| when_free(|| export(group, &cores, &file_of(&directory, group))).map(drop);
+            outcome(groups.into_iter().map(|group| (group, export(group))))
+        })
+    }
+
+    /// [Imports](Node::import_group) groups from a directory that [`export_groups`](Node::export_groups) wrote, one after the
+    /// other. [`exported_groups`] tells which it has. The members need not be those of before.
+    pub fn import_groups(&self, configs: Vec<GroupConfig>, directory: impl Into<PathBuf>) -> BackupGroups {
+        let (node, cores, directory) = (self.id(), Arc::clone(self.all()), directory.into());
+        on_a_thread(move || {
+            directory.read_dir().map_err(failed(&directory))?;
+            let import = |config: &GroupConfig| import(node, &cores, config, &file_of(&directory, config.group));
+            outcome(configs.iter().map(|config| (config.group, import(config))))
+        })
+    }
+}
+
+/// The groups that [`Node::export_groups`] has written to a directory, by rising id. Other files are passed over.
+///
+/// # Errors
+/// The directory can't be read.
+pub fn exported_groups(directory: impl AsRef<Path>) -> Result<Vec<GroupId>, BackupError> {
+    let (directory, mut groups) = (directory.as_ref(), Vec::new());
+    for entry in directory.read_dir().map_err(failed(directory))? {
+        let path = entry.map_err(failed(directory))?.path();
+        let id = path.file_stem().and_then(|stem| stem.to_str()?.strip_prefix("group-")?.parse().ok());
+        groups.extend(id.map(GroupId).filter(|group| file_of(directory, *group) == path));
+    }
+    groups.sort_unstable();
+    Ok(groups)
+}
+
+fn file_of(directory: &Path, group: GroupId) -> PathBuf {
+    directory.join(format!("group-{group}.state"))
+}
+
+fn outcome(results: impl Iterator<Item = (GroupId, Result<(), BackupError>)>) -> Result<(), BackupGroupsError> {
+    let failed: Vec<_> = results.filter_map(|(group, result)| Some((group, result.err()?))).collect();
+    if failed.is_empty() { Ok(()) } else { Err(BackupGroupsError::Failed(failed)) }
+}

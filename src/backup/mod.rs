@@ -1,0 +1,175 @@
+//! Groups in files: one is written from a running group, and new groups begin with what it holds.
+
+mod file;
+mod many;
+
+pub use many::{BackupGroups, BackupGroupsError, exported_groups};
+
+use crate::group;
+use crate::pending::{Pending, Unheard, ask};
+use crate::{
+    Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
+    SnapshotSource, Term,
+};
+use file::Pieces;
+use raftyard_runtime::cores::Cores;
+use raftyard_runtime::group::Joining;
+use raftyard_runtime::mail::{Exported, ImportStep, Mail, Overload, SnapshotError, Unavailable};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// How long a group waits for a core that is busy with other snapshots, and how long between two attempts.
+const BUSY_MAX: Duration = Duration::from_secs(30);
+const BUSY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The answer to [`GroupHandle::export`]: the last entry that is in the file.
+pub type Export = Pending<Result<LogPosition, BackupError>>;
+
+/// The answer to [`Node::import_group`].
+pub type Import = Pending<Result<(), BackupError>>;
+
+/// Why a group was not written to a file, or not created from one.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The file can't be written or read.
+    #[error("{}: {error}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        error: io::Error,
+    },
+    /// The file is no exported group, or was damaged.
+    #[error("{}: this is no exported group, or the file is damaged", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The group can't be created on this node.
+    #[error(transparent)]
+    Create(#[from] CreateGroupError),
+    /// The snapshot was not read from the group, or not given to it.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+}
+
+impl Unheard for SnapshotError {
+    const CLOSED: SnapshotError = SnapshotError::Unavailable(Unavailable::CLOSED);
+    const LOST: SnapshotError = SnapshotError::Unavailable(Unavailable::LOST);
+
+    fn full(overload: Overload) -> SnapshotError {
+        SnapshotError::Unavailable(Unavailable::full(overload))
+    }
+}
+
+impl GroupHandle {
+    /// Writes the present state of this node's replica to a file: a snapshot of its state machine, and up to where it has
+    /// applied the log. The group serves meanwhile. The file is complete, and synced, or not there. Any replica will do; the
+    /// leader's has everything that was acknowledged before. A process that is killed meanwhile leaves a file that ends in
+    /// `.part`.
+    pub fn export(&self, path: impl Into<PathBuf>) -> Export {
+        let (id, cores, path) = (self.id(), Arc::clone(self.cores()), path.into());
+        on_a_thread(move || export(id, &cores, &path))
+    }
+}
+
+impl Node {
+    /// Creates this node's replica of a group that begins with what an [exported](GroupHandle::export) file holds: a copy
+    /// of that group, or its successor after all of its nodes were lost. Call it on the nodes of all members, with the same
+    /// configuration and the same file. The group elects a leader when a majority has it. If it is cut short, call it again.
+    /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
+    /// head start here.
+    pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
+        let (node, cores, path) = (self.id(), Arc::clone(self.all()), path.into());
+        on_a_thread(move || import(node, &cores, &config, &path))
+    }
+}
+
+/// Writes data that no group has yet to a file, for [`Node::import_group`]: that is how a database that exists becomes a
+/// group. `source` gives it as a snapshot of the group's state machine would. Blocks until the file is complete and synced.
+///
+/// # Errors
+/// The source can't be read, or the file can't be written.
+pub fn export_state(source: &mut dyn SnapshotSource, path: impl AsRef<Path>) -> Result<(), BackupError> {
+    let path = path.as_ref();
+    // The group's log begins after this position, so every later member needs the state as a snapshot.
+    let position = LogPosition { index: LogIndex(1), term: Term(1) };
+    file::write(path, position, || source.next(file::PIECE_BYTES).map_err(file::failed(path)))
+}
+
+/// Runs this where it may block.
+fn on_a_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> Pending<Result<T, E>> {
+    let (reply, answer) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("raftyard-backup".to_owned());
+    // If the system has no thread left, the reply is dropped, and the caller is told so.
+    let _ = thread.spawn(move || drop(reply.send(work())));
+    Pending::sent(answer, || Err(BackupError::from(SnapshotError::Interrupted).into()))
+}
+
+fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, BackupError> {
+    let next = |number| ask(cores.mailbox_of(group), |reply| Mail::Export { group, number, reply }).wait();
+    let Exported { number, position, piece } = next(0)?;
+    let mut first = Some(piece);
+    file::write(path, position, || match first.take() {
+        Some(piece) => Ok(piece),
+        None => Ok(next(number)?.piece),
+    })?;
+    Ok(position)
+}
+
+fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Result<(), BackupError> {
+    let GroupConfig { group, configuration, preferred_leader } = config.clone();
+    let replica = configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?.replica;
+    let configuration = match preferred_leader {
+        Some(preferred) => configuration.preferring(preferred),
+        None => configuration,
+    };
+    // Nothing is begun with a file that is no good.
+    file::check(path)?;
+    let is_new = match group::join(cores.mailbox_of(group), Joining { group, replica }).wait() {
+        Ok(()) => true,
+        // A second attempt goes on with the replica of the first.
+        Err(CreateGroupError::Exists(_)) => false,
+        Err(error) => return Err(error.into()),
+    };
+    match when_free(|| read(group, cores, configuration.clone(), path)) {
+        // The other members were sooner, and their leader has sent the state.
+        Err(BackupError::Snapshot(SnapshotError::HasState)) if is_new => Ok(()),
+        result => result,
+    }
+}
+
+/// Tries again while the core has as many snapshots under way as it may.
+fn when_free<T>(mut attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
+    let began = Instant::now();
+    loop {
+        match attempt() {
+            Err(BackupError::Snapshot(SnapshotError::Busy)) if began.elapsed() < BUSY_MAX => {
+                std::thread::sleep(BUSY_PAUSE)
+            }
+            result => return result,
+        }
+    }
+}
+
+fn read(group: GroupId, cores: &Cores, configuration: Configuration, path: &Path) -> Result<(), BackupError> {
+    static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
+    let mut pieces = Pieces::open(path)?;
+    let number = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
+    let step = |step| ask(cores.mailbox_of(group), |reply| Mail::Import { group, number, step, reply }).wait();
+    let configuration_index = pieces.position.index;
+    let base = Base { position: pieces.position, configuration: Arc::new(configuration), configuration_index };
+    if step(ImportStep::Begin(base))? {
+        return Ok(());
+    }
+    while let Some(piece) = pieces.next()? {
+        step(ImportStep::Piece(piece))?;
+    }
+    step(ImportStep::End)?;
+    Ok(())
+}
