@@ -188,6 +188,14 @@ pub enum ConfigError {
     Wal(#[from] WalConfigError),
 }
 
+/// Checks that each field's value is from 1 to its highest.
+pub(crate) fn check_ranges(fields: &[(&'static str, usize, usize)]) -> Result<(), ConfigError> {
+    match fields.iter().find(|(_, value, max)| !(1..=*max).contains(value)) {
+        Some(&(field, value, max)) => Err(ConfigError::Range { field, value, max }),
+        None => Ok(()),
+    }
+}
+
 impl Default for NodeConfig {
     fn default() -> NodeConfig {
         let core = CoreConfig::default();
@@ -276,7 +284,7 @@ impl NodeConfig {
     /// The first invalid value, with its name and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_identity()?;
-        for (field, value, max) in [
+        check_ranges(&[
             ("wal_depth", self.wal_depth, WalConfig::DEPTH_MAX),
             ("batch_bytes_max", self.batch_bytes_max, WalConfig::SEGMENT_BYTES_MAX as usize),
             ("entry_bytes_max", self.entry_bytes_max, WalConfig::SEGMENT_BYTES_MAX as usize),
@@ -290,11 +298,7 @@ impl NodeConfig {
             ("log_bytes_max", self.log_bytes_max, Self::LOG_BYTES_MAX),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max, Self::LOG_BYTES_MAX),
             ("send_buffer_bytes_max", self.send_buffer_bytes_max, Self::SEND_BUFFER_BYTES_MAX),
-        ] {
-            if !(1..=max).contains(&value) {
-                return Err(ConfigError::Range { field, value, max });
-            }
-        }
+        ])?;
         for (field, value) in [
             ("heartbeat_interval", self.heartbeat_interval),
             ("proposal_timeout", self.proposal_timeout),
@@ -321,7 +325,7 @@ impl NodeConfig {
             let (interval, election) = (self.heartbeat_interval, self.election_timeout_min);
             return Err(ConfigError::Heartbeat { interval, election });
         }
-        self.raft().validate()?;
+        self.raft(Settings::default()).validate()?;
         Ok(())
     }
 
@@ -352,8 +356,7 @@ impl NodeConfig {
         self.peers.keys().copied().filter(|&node| node != self.node)
     }
 
-    fn raft(&self) -> Settings {
-        let defaults = Settings::default();
+    fn raft(&self, defaults: Settings) -> Settings {
         // Whatever is sent to a peer at a time must fit into an empty send buffer, or a follower that is far behind
         // never catches up.
         let sendable = self.send_buffer_bytes_max.saturating_sub(Self::SEND_OVERHEAD_BYTES).max(1);
@@ -369,9 +372,15 @@ impl NodeConfig {
         }
     }
 
-    /// The configuration of one core.
-    pub(crate) fn core(&self, core: CoreId, store: StoreId, boot: u64, starts: &Starts) -> CoreConfig {
-        let defaults = CoreConfig::default();
+    /// The configuration of one core. What this one does not say is as in `defaults`.
+    pub(crate) fn core(
+        &self,
+        defaults: CoreConfig,
+        core: CoreId,
+        store: StoreId,
+        boot: u64,
+        starts: &Starts,
+    ) -> CoreConfig {
         CoreConfig {
             cluster: self.cluster,
             node: self.node,
@@ -382,7 +391,7 @@ impl NodeConfig {
             start: starts.last,
             names: starts.names,
             peers: self.others().collect(),
-            raft: self.raft(),
+            raft: self.raft(defaults.raft.clone()),
             heartbeat_interval: self.heartbeat_interval,
             proposal_timeout: self.proposal_timeout,
             proposals_max: self.proposals_max,
@@ -416,7 +425,7 @@ impl NodeConfig {
             entry_bytes_max: self.entry_bytes_max,
             depth: self.wal_depth,
             mode,
-            promise: if self.leases { self.raft().promise_after_restart() } else { Duration::ZERO },
+            promise: if self.leases { self.raft(Settings::default()).promise_after_restart() } else { Duration::ZERO },
             batch_groups_max: defaults.batch_groups_max.min(WalConfig::batch_groups_max_in(self.segment_bytes)),
             checkpoint_bytes: defaults.checkpoint_bytes.min(self.segment_bytes.saturating_mul(4)),
             zero_chunk_bytes: defaults.zero_chunk_bytes.min(self.segment_bytes),
@@ -522,7 +531,7 @@ mod tests {
             let send_buffer_bytes_max = entry_bytes_max + NodeConfig::SEND_OVERHEAD_BYTES;
             let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..good() };
             config.validate().expect("the smallest that is allowed");
-            let core = config.core(CoreId(0), StoreId(1), 1, &Starts::default());
+            let core = config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Starts::default());
             let largest = core.raft.append_bytes_max.max(entry_bytes_max) + NodeConfig::SEND_OVERHEAD_BYTES;
             assert!(largest <= core.send_buffer_bytes_max && largest <= core.frame_bytes_max);
             let one_less = NodeConfig { send_buffer_bytes_max: send_buffer_bytes_max - 1, ..config };

@@ -15,6 +15,7 @@ pub mod errors;
 mod group;
 mod log_reader;
 mod node;
+mod options;
 mod pending;
 mod preflight;
 mod session;
@@ -33,6 +34,7 @@ pub use group::{
 };
 pub use log_reader::CommittedEntries;
 pub use node::{Node, OpenError, Shutdown};
+pub use options::NodeOptions;
 pub use pending::Pending;
 pub use preflight::PreflightError;
 pub use session::{Session, SessionError, Sessions};

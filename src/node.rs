@@ -4,6 +4,7 @@
 use crate::config::{ConfigError, NodeConfig};
 use crate::creation::CreateGroups;
 use crate::group::{self, CreateGroup, GroupHandle, MoveGroup, RemoveGroup};
+use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::statuses::Statuses;
@@ -124,8 +125,7 @@ impl Node {
     /// # Errors
     /// The node could not start. No part of it is running, and its data is as usable as before.
     pub fn open(config: NodeConfig, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
-        let peers = Arc::new(config.peers.clone());
-        Node::open_with(config, peers, machines)
+        Node::open_with_options(config, NodeOptions::default(), machines)
     }
 
     /// Starts a node like [`open`](Node::open), but `resolver` provides the addresses of the other nodes, anew for each
@@ -140,7 +140,20 @@ impl Node {
         resolver: Arc<dyn Resolver>,
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
+        Node::open_with_options(config, NodeOptions { resolver: Some(resolver), ..NodeOptions::default() }, machines)
+    }
+
+    /// Starts a node like [`open`](Node::open), with further settings.
+    ///
+    /// # Errors
+    /// The same as for `open`.
+    pub fn open_with_options(
+        config: NodeConfig,
+        options: NodeOptions,
+        machines: impl StateMachineFactory + 'static,
+    ) -> Result<Node, OpenError> {
         config.validate()?;
+        options.validate()?;
         // This is checked before the limit for locked memory. Too many cores exceed that limit too, and their number is
         // what the user must change.
         let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
@@ -166,7 +179,7 @@ impl Node {
             None => StoreId(random()?),
         };
         let (starting, lost) =
-            open_cores(&config, store, &start, found.is_some(), cpus.as_deref(), &resolver, Arc::new(machines))?;
+            open_cores(&config, store, &start, found.is_some(), cpus.as_deref(), &options, Arc::new(machines))?;
         let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
         if let Some(manifest) = found.as_ref().filter(|manifest| manifest.forgetful != forgetful) {
             // Record this before any core serves: a group that is created may be one whose replica this node has lost.
@@ -453,17 +466,19 @@ fn open_cores(
     (boot, starts): &(u64, Starts),
     initialised: bool,
     cpus: Option<&[usize]>,
-    resolver: &Arc<dyn Resolver>,
+    options: &NodeOptions,
     machines: Arc<dyn StateMachineFactory>,
 ) -> Result<(Vec<CoreStarting>, bool), OpenError> {
     let mut starting = Vec::with_capacity(usize::from(config.cores));
     let mut failed = None;
+    let resolver = &options.resolver.clone().unwrap_or_else(|| Arc::new(config.peers.clone()));
+    let shared = options.shared();
     for number in 0..config.cores {
         let core = CoreId(number);
         let others = Arc::clone(resolver);
         let directory = Directory(Some(Arc::new(move |node| others.address(node, CoreId(0)).is_some())));
         let core_start = CoreStart {
-            config: CoreConfig { directory, ..config.core(core, store, *boot, starts) },
+            config: CoreConfig { directory, ..config.core(shared.clone(), core, store, *boot, starts) },
             wal: config.wal(core, initialised),
             data_dir: config.data_dir.clone(),
             listen: address_of_core(config.listen, core).expect("validated: every core has a port"),

@@ -3,6 +3,7 @@
 #[cfg(feature = "executor")]
 mod awaiting;
 mod joining;
+mod limits;
 #[cfg(feature = "executor")]
 mod tasks;
 

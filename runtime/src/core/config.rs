@@ -1,6 +1,7 @@
 //! The configuration of a core.
 
 use super::port::CoreId;
+use super::snapshot::permits::Permits;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_storage::starts::Names;
 use raftyard_storage::wal::StoreId;
@@ -82,6 +83,12 @@ pub struct CoreConfig {
     /// Most snapshot transfers to peers at a time. The same limit holds for transfers from peers, and for snapshots
     /// written to the log. The others wait.
     pub snapshots_max: usize,
+    /// For transfers to peers, shared by all cores of the node.
+    pub snapshots_out: Permits,
+    /// For transfers from peers, likewise.
+    pub snapshots_in: Permits,
+    /// Bytes of entries that an engine is given at a time.
+    pub apply_bytes_max: usize,
     /// Bytes of snapshots that a core sends to peers in a second, and as many that it takes from them.
     pub snapshot_bytes_per_second: u64,
     /// A snapshot transfer that makes no progress for this long is aborted and begun again.
@@ -122,6 +129,9 @@ impl Default for CoreConfig {
             retain_bytes: 16 << 20,
             retain_entries: 100_000,
             snapshots_max: 2,
+            snapshots_out: Permits::new(usize::MAX),
+            snapshots_in: Permits::new(usize::MAX),
+            apply_bytes_max: 1 << 20,
             snapshot_bytes_per_second: 100 << 20,
             snapshot_timeout: Duration::from_secs(10),
             creations_max: 1 << 20,

@@ -70,7 +70,7 @@ impl Host {
     /// Gives the engine of a replica what there is to do for it.
     pub(super) fn feed_engine(&mut self, slot: Slot) {
         let told = self.groups[slot].told();
-        self.groups[slot].feed_engine(slot, &self.cx.jobs, &mut self.cx.outputs);
+        self.groups[slot].feed_engine(slot, self.cx.config.apply_bytes_max, &self.cx.jobs, &mut self.cx.outputs);
         self.report_news(slot, told);
     }
 

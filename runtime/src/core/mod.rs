@@ -36,6 +36,7 @@ pub use config::{CoreConfig, Directory};
 pub use counters::Counters;
 pub use lifecycle::departure::CoreMessage;
 pub use placement::{core_of, preferred_leaders};
+pub use snapshot::permits::Permits;
 pub use snapshot::restoring::MachineError;
 
 use crate::group::{Responses, StateMachineFactory};

@@ -20,8 +20,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Bytes of entries that an engine is given at a time.
-const FED_BYTES_MAX: usize = 1 << 20;
 /// How often an engine may be given something before it has answered: once more than it works on, so that it never waits
 /// for its core.
 const FED_MAX: u32 = 2;
@@ -225,7 +223,13 @@ impl HostedEngine {
 
 impl Replica {
     /// Gives the engine what there is to do for it: committed entries, reads that these entries complete, a snapshot.
-    pub(in crate::core) fn feed_engine(&mut self, slot: Slot, jobs: &Jobs, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn feed_engine(
+        &mut self,
+        slot: Slot,
+        bytes_max: usize,
+        jobs: &Jobs,
+        answers: &mut impl Extend<Answer>,
+    ) {
         let leader = self.changed_leader();
         let Replica { raft, reads, engine: Some(engine), control, .. } = self else { return };
         if let Some(held) = control {
@@ -237,7 +241,7 @@ impl Replica {
             // What is left unsaid of the leader is found again at the next call.
             return;
         }
-        let (left, right) = raft.poll_committed(FED_BYTES_MAX).unwrap_or_default();
+        let (left, right) = raft.poll_committed(bytes_max).unwrap_or_default();
         let entries = [left, right].concat();
         let mut queries = Vec::new();
         if reads.len() > 0 {

@@ -3,6 +3,7 @@
 mod budget;
 pub(super) mod compaction;
 pub(super) mod exporting;
+pub(super) mod permits;
 pub(super) mod receiving;
 pub(super) mod restoring;
 pub(super) mod saving;

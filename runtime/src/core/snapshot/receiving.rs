@@ -11,6 +11,7 @@
 //! leaves the old log and the old snapshot.
 
 use super::budget::Budget;
+use super::permits::Permit;
 use super::saving::{TURN_BYTES_MAX, empty_envelope, envelope};
 use super::sending::{INSTALL_TIMEOUTS, REMINDERS, WINDOW_CHUNKS};
 use super::streams::Sink;
@@ -38,6 +39,8 @@ pub(super) struct Incoming {
     sender: Sender,
     begin: SnapshotBegin,
     sink: Sink,
+    /// `None` for what is imported.
+    _permit: Option<Permit>,
     received: u64,
     /// What the sender was told that this node has taken.
     told: u64,
@@ -254,7 +257,8 @@ impl Snapshots {
             // Its sender may never come back.
             self.fail_receiving(host, place);
         }
-        let full = self.receiving.incoming.len() >= snapshots_max;
+        let permit = if imported { None } else { host.cx.config.snapshots_in.take() };
+        let full = self.receiving.incoming.len() >= snapshots_max || permit.is_none() && !imported;
         let group = &mut host.groups[slot];
         if full || group.kept.reset_due || host.log.wal.is_full() {
             return Err(Said::Busy);
@@ -288,6 +292,7 @@ impl Snapshots {
             sender,
             begin,
             sink,
+            _permit: permit,
             received,
             told,
             checksum,

@@ -12,6 +12,7 @@
 //! not be kept for a peer that receives less than is written: that would fill the disk.
 
 use super::budget::Budget;
+use super::permits::Permit;
 use super::receiving::Receiving;
 use super::streams::EngineSource;
 use crate::core::config::CoreConfig;
@@ -71,6 +72,8 @@ struct Outgoing {
     begin: SnapshotBegin,
     /// `None`: it broke, or did not stand yet.
     link: Option<LinkId>,
+    /// Held while bytes may be on their way.
+    permit: Option<Permit>,
     source: Contained<dyn SnapshotSource>,
     /// Bytes that were read from the machine and are not sent yet.
     rest: Bytes,
@@ -223,6 +226,7 @@ impl Snapshots {
                 continue;
             }
             host.resume(&mut out);
+            out.permit.take_if(|_| out.patience > 0);
             match host.send_more(&mut out, &mut self.sending.budget) {
                 Ok(waits) => {
                     self.sending.waits |= waits;
@@ -253,6 +257,7 @@ impl Snapshots {
         let receiver = Receiver { slot, to, node, term };
         let Some(link) = host.links.snapshot_link(node, id) else { return false };
         let Some(base) = group.raft.base_at(group.raft.applied()) else { return false };
+        let Some(permit) = host.cx.config.snapshots_out.take() else { return false };
         let (base, source) = match host.snapshot_of(slot, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
             // The log begins later by now, so that the peer would lack what is between.
@@ -292,6 +297,7 @@ impl Snapshots {
             receiver,
             begin,
             link: Some(link),
+            permit: Some(permit),
             source,
             rest: Bytes::new(),
             unacked: VecDeque::new(),
@@ -348,7 +354,7 @@ impl Snapshots {
             return self.receiving.note_broken(link);
         }
         for out in self.sending.outgoing.iter_mut().filter(|out| out.link == Some(link)) {
-            out.link = None;
+            (out.link, out.permit) = (None, None);
         }
     }
 
@@ -469,7 +475,8 @@ impl Host {
             return;
         }
         let Some(link) = self.links.snapshot_link(out.receiver.node, out.begin.group) else { return };
-        out.link = Some(link);
+        let Some(permit) = self.cx.config.snapshots_out.take() else { return };
+        (out.link, out.permit) = (Some(link), Some(permit));
         self.cx.counters.snapshots_resumed += 1;
         self.begin_transfer(link, &out.begin);
         let mut offset = out.unacked_at;

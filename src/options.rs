@@ -1,0 +1,113 @@
+//! Settings of a node beyond its [`NodeConfig`].
+
+use crate::config::check_ranges;
+use crate::{ConfigError, NodeConfig, Resolver};
+use raftyard_raft::Settings;
+use raftyard_runtime::core::{CoreConfig, Permits};
+use std::fmt;
+use std::sync::Arc;
+
+/// Settings for [`Node::open_with_options`](crate::Node::open_with_options), which few programs need. Nodes of a cluster may
+/// differ in them. More may be added, so begin with [`NodeOptions::default`].
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct NodeOptions {
+    /// Says where the other nodes are, in the place of [`NodeConfig::peers`]: see [`Node::open_with`](crate::Node::open_with).
+    pub resolver: Option<Arc<dyn Resolver>>,
+    /// Most bytes of entries in one message to a follower; a larger entry travels alone. 1 MiB by default, at most
+    /// [`NodeOptions::APPEND_BYTES_MAX`], and lowered to what [`NodeConfig::send_buffer_bytes_max`] has room for.
+    pub append_bytes_max: usize,
+    /// Most such messages of a group that one follower has not answered. 256 by default, at most 65,536.
+    pub inflight_appends_max: usize,
+    /// No further one leaves while so many bytes are unanswered. 8 MiB by default, and lowered likewise.
+    pub inflight_bytes_max: usize,
+    /// Most bytes of entries that an [`Engine`](crate::Engine) is given in one call; a larger entry comes alone. As many
+    /// again may wait for it. 1 MiB by default.
+    pub apply_bytes_max: usize,
+    /// Most snapshots that all cores together send to other nodes at a time, and as many that they receive. The others wait.
+    /// By default only [`NodeConfig::snapshots_max`] of each core limits them.
+    pub snapshot_transfers_max: usize,
+}
+
+impl Default for NodeOptions {
+    fn default() -> NodeOptions {
+        let core = CoreConfig::default();
+        NodeOptions {
+            resolver: None,
+            append_bytes_max: core.raft.append_bytes_max,
+            inflight_appends_max: core.raft.inflight_appends_max,
+            inflight_bytes_max: core.raft.inflight_bytes_max,
+            apply_bytes_max: core.apply_bytes_max,
+            snapshot_transfers_max: usize::MAX,
+        }
+    }
+}
+
+impl NodeOptions {
+    /// Highest `append_bytes_max`: half of the frame that every node accepts.
+    pub const APPEND_BYTES_MAX: usize = 8 << 20;
+
+    /// Checks every value.
+    ///
+    /// # Errors
+    /// The first invalid value, with its name and the allowed range.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        check_ranges(&[
+            ("append_bytes_max", self.append_bytes_max, Self::APPEND_BYTES_MAX),
+            ("inflight_appends_max", self.inflight_appends_max, Settings::INFLIGHT_APPENDS_MOST),
+            ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
+            ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
+            ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
+        ])
+    }
+
+    /// What all cores of a node have in common beside their [`NodeConfig`].
+    pub(crate) fn shared(&self) -> CoreConfig {
+        let NodeOptions { append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max, .. } = *self;
+        CoreConfig {
+            raft: Settings { append_bytes_max, inflight_appends_max, inflight_bytes_max, ..Settings::default() },
+            apply_bytes_max,
+            snapshots_out: Permits::new(self.snapshot_transfers_max),
+            snapshots_in: Permits::new(self.snapshot_transfers_max),
+            ..CoreConfig::default()
+        }
+    }
+}
+
+impl fmt::Debug for NodeOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeOptions")
+            .field("append_bytes_max", &self.append_bytes_max)
+            .field("inflight_appends_max", &self.inflight_appends_max)
+            .field("inflight_bytes_max", &self.inflight_bytes_max)
+            .field("apply_bytes_max", &self.apply_bytes_max)
+            .field("snapshot_transfers_max", &self.snapshot_transfers_max)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::CoreId;
+    use raftyard_storage::starts::Starts;
+    use raftyard_storage::wal::StoreId;
+
+    #[test]
+    fn sizes_reach_the_core_as_far_as_its_send_buffer_has_room() {
+        let (append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max) = (3, 5, 1 << 30, 7);
+        let options = NodeOptions {
+            append_bytes_max,
+            inflight_appends_max,
+            inflight_bytes_max,
+            apply_bytes_max,
+            ..NodeOptions::default()
+        };
+        let config = NodeConfig::default();
+        let core = config.core(options.shared(), CoreId(0), StoreId(1), 1, &Starts::default());
+        assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
+        assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
+        let refused = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
+        assert_eq!(refused.to_string(), "inflight_appends_max = 0: allowed are 1 to 65536");
+    }
+}
