@@ -3,6 +3,7 @@
 
 use crate::config::{ConfigError, NodeConfig};
 use crate::creation::CreateGroups;
+use crate::ending::{self, Ending};
 use crate::group::{self, CreateGroup, GroupHandle, MoveGroup, RemoveGroup};
 use crate::options::NodeOptions;
 use crate::pending::Pending;
@@ -29,17 +30,20 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread;
 
-/// A running node. Its groups are used through [`GroupHandle`]s. Dropping the node shuts it down, and blocks until that
-/// is complete: on an async executor call [`begin_shutdown`](Node::begin_shutdown).
+/// A running node. Its groups are used through [`GroupHandle`]s.
+///
+/// Dropping the node shuts it down, and blocks until that is complete, except on a thread of an async executor: one of tokio's,
+/// or one that awaited its last answer from a node. Then the node ends in the background, and the next [`Node::open`] of this
+/// process waits for that. If the process ends first, nothing that was acknowledged is lost, as after a crash. To know when the
+/// node has ended call [`shutdown`](Node::shutdown), or await [`begin_shutdown`](Node::begin_shutdown).
 #[derive(Debug)]
 pub struct Node {
     cores: Vec<CoreRunning>,
     all: Arc<Cores>,
     node: NodeId,
     /// Held until every core has ended. `None`: it has no directory.
-    _lock: Option<DataDirLock>,
+    lock: Option<DataDirLock>,
 }
 
 /// The answer to [`Node::begin_shutdown`].
@@ -154,6 +158,7 @@ impl Node {
     ) -> Result<Node, OpenError> {
         config.validate()?;
         options.validate()?;
+        ending::wait_for_dropped();
         // This is checked before the limit for locked memory. Too many cores exceed that limit too, and their number is
         // what the user must change.
         let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
@@ -202,12 +207,12 @@ impl Node {
         }
         let (cores, all) = serve_cores(starting, forgetful)?;
         tracing::info!(node = %config.node, address = %cores[0].address, cores = cores.len(), "the node serves");
-        Ok(Node { cores, all, node: config.node, _lock: Some(lock) })
+        Ok(Node { cores, all, node: config.node, lock: Some(lock) })
     }
 
     /// A node in the memory of a test.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, all: Arc<Cores>) -> Node {
-        Node { cores: vec![core], all, node, _lock: None }
+        Node { cores: vec![core], all, node, lock: None }
     }
 
     pub(crate) const fn all(&self) -> &Arc<Cores> {
@@ -359,7 +364,7 @@ impl Node {
     /// # Errors
     /// A core was lost, before or during the shutdown. The others were shut down.
     pub fn shutdown(mut self) -> Result<(), CoreLost> {
-        self.end()
+        self.begin_to_end().wait()
     }
 
     /// Stops the node like [`shutdown`](Node::shutdown), without blocking this thread: for programs that run on an async
@@ -367,29 +372,28 @@ impl Node {
     /// node ends also if nobody waits for that.
     pub fn begin_shutdown(mut self) -> Shutdown {
         let (reply, answer) = oneshot::channel();
-        // Only a thread can wait for the ends of the cores' threads. If the system has none left, dropping the node waits.
-        let end = move || {
-            let ended = self.end();
-            drop(self);
-            let _ = reply.send(ended);
-        };
-        let _ = thread::Builder::new().name("raftyard-end".to_owned()).spawn(end);
+        self.begin_to_end().in_background(move |ended| drop(reply.send(ended)));
         Pending::sent(answer, || Err(CoreLost::ThreadPanicked))
     }
 
-    fn end(&mut self) -> Result<(), CoreLost> {
-        // Ask all cores before waiting for any, so that they end in parallel.
+    /// Asks all cores before it waits for any, so that they end in parallel.
+    fn begin_to_end(&mut self) -> Ending {
         self.cores.iter().for_each(CoreRunning::shut_down);
-        let ended: Vec<_> = self.cores.drain(..).map(CoreRunning::join).collect();
-        self.all.events().end();
-        ended.into_iter().collect()
+        Ending { cores: std::mem::take(&mut self.cores), all: Arc::clone(&self.all), _lock: self.lock.take() }
     }
 }
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if let Err(lost) = self.end() {
-            tracing::error!("{lost}");
+        if self.cores.is_empty() {
+            return;
+        }
+        let log = |ended: Result<(), CoreLost>| ended.unwrap_or_else(|lost| tracing::error!("{lost}"));
+        let ending = self.begin_to_end();
+        if !ending::must_not_block() {
+            log(ending.wait());
+        } else if let Some(thread) = ending.in_background(log) {
+            ending::add_dropped(thread);
         }
     }
 }

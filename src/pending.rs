@@ -1,5 +1,6 @@
 //! The answer to a request that was sent to a core: a future for any executor, which can also be awaited by blocking.
 
+use crate::ending::note_awaits;
 use oneshot::RecvTimeoutError;
 use raftyard_runtime::mail::{Mail, Overload, Reply};
 use raftyard_runtime::mailbox::{Mailbox, SendError};
@@ -76,6 +77,7 @@ impl<T> Pending<T> {
     /// # Panics
     /// If the answer was already taken by polling this as a future.
     pub fn wait(self) -> T {
+        note_awaits(false);
         let received = match self.state {
             State::Refused(answer) => return answer,
             State::Sent(answer) => answer.recv(),
@@ -94,6 +96,7 @@ impl<T> Pending<T> {
     /// # Panics
     /// If the answer was already taken by polling this as a future.
     pub fn wait_timeout(self, timeout: Duration) -> Result<T, Pending<T>> {
+        note_awaits(false);
         let Pending { state, lost } = self;
         let received = match state {
             State::Refused(answer) => return Ok(answer),
@@ -146,6 +149,7 @@ impl<T> Future for Pending<T> {
     /// # Panics
     /// If it is polled again after it has returned the answer.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        note_awaits(true);
         let this = self.get_mut();
         let mut answer = match std::mem::replace(&mut this.state, State::Done) {
             State::Refused(answer) => return Poll::Ready(answer),

@@ -58,6 +58,7 @@ impl TestCluster {
     /// If it runs already, is none of the cluster's, or can't go on with these state machines.
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
+        crate::ending::wait_for_dropped();
         let defaults = CoreConfig::default();
         let mut raft = defaults.raft.clone();
         (raft.election_timeout_min, raft.election_timeout_max) =
@@ -90,7 +91,7 @@ impl TestCluster {
     /// [opened](TestCluster::open) again. An engine that is at work completes the call that it is in, and gets no other.
     pub fn lose_power(&self, node: Node) {
         self.network.lose_power(node.id());
-        drop(node);
+        drop(node.shutdown());
     }
 
     /// Cuts a node off from the others, or connects it again.

@@ -29,6 +29,13 @@ pub(super) struct Cluster {
     handles: Vec<GroupHandle>,
 }
 
+impl Drop for Cluster {
+    /// The nodes have ended before their directories are removed, also after a run that failed.
+    fn drop(&mut self) {
+        self.nodes.drain(..).for_each(|node| drop(node.shutdown()));
+    }
+}
+
 /// Why a cluster doesn't serve.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
@@ -239,8 +246,9 @@ impl Cluster {
     }
 
     /// Ends all nodes, in order: no proposal is under way any more.
-    pub(super) fn shutdown(self) -> Result<(), ClusterError> {
-        for node in self.nodes {
+    pub(super) fn shutdown(mut self) -> Result<(), ClusterError> {
+        while !self.nodes.is_empty() {
+            let node = self.nodes.remove(0);
             let id = node.id();
             node.shutdown().map_err(|source| ClusterError::CoreLost { node: id, source })?;
         }

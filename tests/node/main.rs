@@ -2,6 +2,7 @@
 
 #[cfg(feature = "executor")]
 mod awaiting;
+mod dropped;
 mod joining;
 mod limits;
 #[cfg(feature = "executor")]

@@ -1,0 +1,54 @@
+//! Nodes that are dropped.
+
+use crate::{config, echo, free_addresses, group_config, temp_dir};
+use raftyard::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// Takes long to close: until the test says so, or its patience ends. Then it tells which it was.
+#[derive(Clone)]
+struct Closing {
+    go: Arc<Mutex<Receiver<()>>>,
+    patience: Duration,
+    closed: Sender<bool>,
+}
+
+struct Machine(Closing);
+
+impl StateMachine for Machine {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        let told = self.0.go.lock().expect("no panic while it is held").recv_timeout(self.0.patience).is_ok();
+        std::thread::sleep(Duration::from_millis(100));
+        self.0.closed.send(told).expect("the test listens");
+    }
+}
+
+#[test]
+fn a_dropped_node_blocks_a_plain_thread_and_no_executor() {
+    for on_executor in [true, false] {
+        let (dir, (go, wait), (closed, has_closed)) = (temp_dir(), channel(), channel());
+        let config = config(NodeId(1), &free_addresses(1), &dir);
+        let patience = Duration::from_secs(if on_executor { 20 } else { 0 });
+        let closing = Closing { go: Arc::new(Mutex::new(wait)), patience, closed };
+        let node = Node::open(config.clone(), move |_| Machine(closing.clone())).expect("it starts");
+        let created = node.create_group(group_config(1, 1));
+        if on_executor {
+            tokio::runtime::Builder::new_current_thread().build().expect("an executor").block_on(async {
+                created.await.expect("created");
+                drop(node);
+            });
+            go.send(()).expect("the machine is still closing");
+            let next = Node::open(config, echo).expect("it waits for the directory and the port");
+            next.group(GroupId(1)).status().wait().expect("it is there");
+        } else {
+            created.wait().expect("created");
+            drop(node);
+        }
+        assert_eq!(has_closed.try_recv(), Ok(on_executor));
+    }
+}
