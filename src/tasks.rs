@@ -13,8 +13,8 @@ pub struct TaskLost;
 impl Node {
     /// Runs a task on the thread of a core, beside the core's groups: for engines that have a thread for each core
     /// themselves. [glommio](crate::glommio) runs it, with its files, sockets and timers, and it may spawn others. A
-    /// [`GroupHandle`](crate::GroupHandle) works there as on any thread, and wakes the task's own core without a system
-    /// call. The result can be awaited anywhere; dropping it cancels nothing.
+    /// [`GroupHandle`](crate::GroupHandle) works there as on any thread, and reaches the groups of the task's own core
+    /// without its mailbox: through a queue of that thread alone, which has the same limits. The result can be awaited anywhere; dropping it cancels nothing.
     ///
     /// While a task computes, the core's groups wait, so it must never block or compute for long. When the node ends,
     /// requests to its groups are refused, and the tasks have a second to end.

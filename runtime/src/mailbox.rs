@@ -18,6 +18,8 @@
 //! cause elections.
 
 use crate::core::port::Aggregate;
+#[cfg(feature = "executor")]
+use crate::driver::local;
 use crate::mail::{Limit, Mail, Overload};
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
@@ -93,6 +95,10 @@ impl Mailbox {
         if self.closed.load(Ordering::Acquire) {
             return Err(SendError::Closed(mail));
         }
+        #[cfg(feature = "executor")]
+        if local::is_own(self) {
+            return local::send(self, mail);
+        }
         self.push(mail)?;
         // Pairs with the fences in `may_sleep` and `close`.
         fence(Ordering::SeqCst);
@@ -108,11 +114,20 @@ impl Mailbox {
     /// to no memory that the core uses.
     #[must_use]
     pub fn refuses(&self) -> Option<Overload> {
+        #[cfg(feature = "executor")]
+        if local::is_own(self) {
+            return None;
+        }
         let full = self.queue.is_full() && !self.closed.load(Ordering::Relaxed);
         full.then(|| self.overload(Limit::Mailbox))
     }
 
-    fn overload(&self, limit: Limit) -> Overload {
+    /// Whether a mail of so many bytes may join those that wait.
+    pub(crate) fn has_room(&self, waiting: usize, bytes: usize) -> bool {
+        waiting == 0 || bytes == 0 || waiting.saturating_add(bytes) <= self.bytes_max
+    }
+
+    pub(crate) fn overload(&self, limit: Limit) -> Overload {
         Overload { limit, retry_after: Duration::from_nanos(self.retry_after.load(Ordering::Relaxed)) }
     }
 
@@ -120,7 +135,7 @@ impl Mailbox {
         let refused = |limit, mail| Err(SendError::Full(mail, self.overload(limit)));
         let bytes = mail.bytes();
         let before = if bytes == 0 { 0 } else { self.bytes.fetch_add(bytes, Ordering::Relaxed) };
-        if before > 0 && before.saturating_add(bytes) > self.bytes_max {
+        if !self.has_room(before, bytes) {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             return refused(Limit::MailboxBytes, mail);
         }

@@ -105,3 +105,25 @@ fn a_task_that_panics_or_goes_on_too_long_takes_nobody_along() {
     assert_eq!((busy.wait(), endless.wait()), (Ok(()), Err(TaskLost)));
     assert!(received.recv().expect("it ended by itself") > 0);
 }
+
+#[test]
+fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let (node, [group, _]) = open(directory.path());
+    let (group, room) = (node.group(group), NodeConfig::default().mailbox_max);
+    let task = node.spawn_on(CoreId(0), move || async move {
+        // The core takes nothing until this task awaits.
+        let flood = || (0..=room).map(|_| group.status()).collect::<Vec<_>>();
+        let foreign = thread::scope(|scope| scope.spawn(flood).join().expect("no panic"));
+        let mut answered = Vec::new();
+        for answers in [foreign, flood()] {
+            let mut count = 0;
+            for answer in answers {
+                count += usize::from(answer.await.is_ok());
+            }
+            answered.push(count);
+        }
+        answered
+    });
+    assert_eq!(task.wait(), Ok(vec![room; 2]));
+}

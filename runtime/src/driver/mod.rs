@@ -10,6 +10,8 @@ pub mod clock;
 pub(crate) mod fibers;
 pub mod floor;
 mod link;
+#[cfg(feature = "executor")]
+pub(crate) mod local;
 pub mod memory;
 mod pace;
 mod ring;

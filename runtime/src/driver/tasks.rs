@@ -7,8 +7,8 @@
 
 use super::fibers::{self, Fiber};
 use super::state::Driver;
-use super::turn::SHUTDOWN_MAX;
-use super::{CoreLost, clock};
+use super::turn::{SHUTDOWN_MAX, mails_max};
+use super::{CoreLost, clock, local};
 use crate::core::jobs::{Done, Job};
 use crate::core::port::CoreId;
 use crate::engine::{ApplyThreads, HostingCore};
@@ -171,11 +171,15 @@ impl Driver {
         let (wake, running) = (Rc::new(Wake::default()), Rc::new(Cell::new(0)));
         glommio::spawn_local(watch(eventfd, Rc::clone(&wake))).detach();
         LOOP.set(Some(Rc::clone(&wake)));
+        local::open(&self.mailbox);
         let mut tasks_ran_at = clock::now();
         while !self.ending {
             let turn = |driver: &mut Driver| {
+                // Half of the turn's requests at most, so that other threads are served too.
+                let share = mails_max(&driver.core) / 2;
+                driver.mails.extend(std::iter::from_fn(local::receive).take(share));
                 let sleep = driver.turn()?;
-                Ok(!sleep.is_zero() && driver.ring.begin_sleep(sleep)?)
+                Ok(!sleep.is_zero() && local::is_empty() && driver.ring.begin_sleep(sleep)?)
             };
             let sleeps = self.contain(turn).unwrap_or_default();
             self.tasks.drain(..).for_each(|task| spawn(task, &running));
@@ -191,6 +195,7 @@ impl Driver {
             self.contain(|driver| driver.receive(Duration::ZERO));
         }
         LOOP.set(None);
+        local::close();
         if let Some(hosting) = hosting {
             self.serve_other_cores(&hosting.end(), &running).await;
         }

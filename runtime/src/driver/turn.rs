@@ -98,9 +98,9 @@ impl Driver {
         while let Some(aggregate) = mailbox.aggregate() {
             core.handle(now, Input::Aggregate(aggregate));
         }
-        let mails_max = core.free_proposals().clamp(MAILS_PER_TURN_MIN, MAILS_PER_TURN_MAX);
-        mails.extend(std::iter::from_fn(|| mailbox.receive()).take(mails_max));
-        let more = mails.len() == mails_max;
+        let mails_max = mails_max(core);
+        mails.extend(std::iter::from_fn(|| mailbox.receive()).take(mails_max.saturating_sub(mails.len())));
+        let more = mails.len() >= mails_max;
         pace.took(now, mails.len(), more);
         if more {
             // The time for half of the mailbox: senders that return then find room, and the core still has work until
@@ -240,6 +240,11 @@ impl Driver {
         }
         Ok(())
     }
+}
+
+/// How many requests a core takes in this turn.
+pub(super) fn mails_max(core: &Core) -> usize {
+    core.free_proposals().clamp(MAILS_PER_TURN_MIN, MAILS_PER_TURN_MAX)
 }
 
 /// Events that are handled when the ring is no longer borrowed.
