@@ -135,7 +135,8 @@ impl Node {
     /// Starts a node like [`open`](Node::open), but `resolver` provides the addresses of the other nodes, anew for each
     /// connection. Of [`NodeConfig::peers`] only the ids are used: these nodes are dialled from the beginning. Others that
     /// the resolver finds are dialled as soon as a group names them, and may connect. So nodes can be added to a cluster
-    /// that runs. One that no group names any more is forgotten with the next start.
+    /// that runs. One that is gone, and that no group names any more, is forgotten after 5 to 10 times
+    /// `election_timeout_max`.
     ///
     /// # Errors
     /// The same as for `open`.

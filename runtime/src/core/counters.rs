@@ -9,6 +9,8 @@ pub struct Counters {
     pub messages_refused: u64,
     /// Appends refused because the memory for entries or the disk was full.
     pub appends_refused: u64,
+    /// Nodes that are dialled no more, because they are gone and no group names them.
+    pub nodes_forgotten: u64,
     /// Logs of groups that were compacted.
     pub logs_compacted: u64,
     /// Snapshot transfers that ended because the peer has the snapshot or needs none any more.
@@ -65,6 +67,7 @@ impl std::ops::Add for Counters {
             snapshots_sent: self.snapshots_sent + other.snapshots_sent,
             snapshots_installed: self.snapshots_installed + other.snapshots_installed,
             snapshots_failed: self.snapshots_failed + other.snapshots_failed,
+            nodes_forgotten: self.nodes_forgotten + other.nodes_forgotten,
             snapshots_resumed: self.snapshots_resumed + other.snapshots_resumed,
             replicas_renewed: self.replicas_renewed + other.replicas_renewed,
             replicas_remembered: self.replicas_remembered + other.replicas_remembered,

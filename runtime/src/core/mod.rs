@@ -282,6 +282,7 @@ impl Core {
             self.admission.handle_heartbeat(now);
             self.host.drop_forgotten_snapshots(now);
             self.host.meet_wanted();
+            self.host.forget_unnamed();
         }
         // Unread input may hold messages or heartbeats of a leader. Until it is read, an election waits for one more
         // election time-out, or groups would be taken from leaders that are alive.

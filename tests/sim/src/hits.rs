@@ -113,6 +113,7 @@ pub const CLASSES: &[&str] = &[
     "transfer failed",
     "leadership given back",
     "witness led",
+    "node forgotten",
     "campaign",
     // Clients.
     "minority away, and groups went on",
@@ -161,7 +162,7 @@ impl Hits {
 }
 
 /// What the cores of a node count themselves, by class: before a turn, and after it.
-pub(crate) fn counted_by_cores(before: &Counters, now: &Counters) -> [(&'static str, u64, u64); 19] {
+pub(crate) fn counted_by_cores(before: &Counters, now: &Counters) -> [(&'static str, u64, u64); 20] {
     [
         ("proposal deferred", before.proposals_deferred, now.proposals_deferred),
         ("memory full", before.appends_refused, now.appends_refused),
@@ -176,6 +177,7 @@ pub(crate) fn counted_by_cores(before: &Counters, now: &Counters) -> [(&'static 
         ("bucket narrowed", before.buckets_narrowed, now.buckets_narrowed),
         ("log compacted", before.logs_compacted, now.logs_compacted),
         ("snapshot sent", before.snapshots_sent, now.snapshots_sent),
+        ("node forgotten", before.nodes_forgotten, now.nodes_forgotten),
         ("snapshot resumed", before.snapshots_resumed, now.snapshots_resumed),
         ("snapshot installed", before.snapshots_installed, now.snapshots_installed),
         ("snapshot failed", before.snapshots_failed, now.snapshots_failed),

@@ -5,12 +5,16 @@ pub(super) mod routing;
 pub(super) mod starts;
 
 use crate::core::context::Phase;
+use crate::core::group::life::Life;
 use crate::core::host::Host;
 use crate::core::port::{CoreId, Output};
 use crate::mail::Mail;
 use raftyard_raft::NodeId;
 use raftyard_storage::starts::PeerStart;
 use raftyard_storage::wal::{BatchSeq, StoreId};
+
+/// Election time-outs between two looks for nodes to forget.
+const SWEEP_TIMEOUTS: u32 = 5;
 
 /// What this core knows of another node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,7 +33,8 @@ impl Host {
     /// Whether a node is among the peers, or could be.
     pub(in crate::core) fn can_reach(&self, node: NodeId) -> bool {
         let can_meet = self.cx.phase == Phase::Running && node != self.cx.config.node;
-        self.links.peers.contains_key(&node) || can_meet && self.cx.config.directory.has(node)
+        self.links.peers.contains_key(&node)
+            || can_meet && (self.cx.config.peers.contains(&node) || self.cx.config.directory.has(node))
     }
 
     /// Adds the nodes that groups have named to the peers of all cores, if they can be found.
@@ -40,6 +45,32 @@ impl Host {
             } else if !self.links.peers.contains_key(&node) {
                 self.links.wanted.keep(node);
             }
+        }
+    }
+
+    /// Forgets the nodes that were absent at this look and the last, and that no group of this core names. Each core decides for
+    /// itself: a core that still needs another node dials its first core, which dials back, so heartbeats find their way again.
+    pub(in crate::core) fn forget_unnamed(&mut self) {
+        let now = self.cx.now;
+        if now.since(self.links.swept.0) < self.cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
+            return;
+        }
+        let absent = self.links.absent();
+        let mut unnamed = &absent & &self.links.swept.1;
+        self.links.swept = (now, absent);
+        for held in self.groups.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
+            if unnamed.is_empty() {
+                return;
+            }
+            for member in
+                held.raft.configuration().members().iter().chain(held.raft.committed_configuration().0.members())
+            {
+                unnamed.remove(&member.node);
+            }
+        }
+        for node in unnamed {
+            self.cx.counters.nodes_forgotten += 1;
+            self.links.forget(node, &mut self.cx.outputs);
         }
     }
 
@@ -95,6 +126,30 @@ mod tests {
         });
         // One connection is for messages, the other for heartbeats.
         assert!(told.eq([(NodeId(9), None), (NodeId(9), None), (NodeId(9), Some(CoreId(1)))]));
+    }
+
+    #[test]
+    fn a_node_that_is_gone_and_that_no_group_names_is_dialled_no_more() {
+        let mut host = TestHost::with(|config| config.directory = Directory(Some(Arc::new(|_| true))));
+        assert!([7, 8, 9].into_iter().all(|node| host.meet(NodeId(node))));
+        host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(1));
+        host.add_group(1, &[1, 8], &[]);
+        host.connect(7);
+        let mut dialled = Vec::new();
+        for round in 0..6 {
+            let now = host.pass(std::time::Duration::from_secs(10));
+            host.forget_unnamed();
+            let mut outputs = std::collections::VecDeque::new();
+            host.links.handle_deadline(now, &mut outputs);
+            dialled.extend(outputs.into_iter().filter_map(|output| match output {
+                Output::Dial { node, .. } if round > 1 => Some(node.0),
+                _ => None,
+            }));
+        }
+        assert!(dialled.contains(&8) && !dialled.contains(&9), "{dialled:?}");
+        assert!(host.links.peers.keys().map(|node| node.0).eq([7, 8]));
+        assert!(host.meet(NodeId(9)));
+        assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(2)), Identity::Foreign));
     }
 
     #[test]

@@ -62,6 +62,8 @@ impl Host {
 
     /// Records a peer's start that another core of this node has seen.
     pub(in crate::core) fn learn_start(&mut self, node: NodeId, lineage: Lineage) {
+        // This core may have forgotten the node while it was away.
+        self.meet(node);
         if self.outdated(node, Some(lineage)).is_none() {
             // If the batch has no room, the start is recorded when the peer connects to this core.
             self.record_start(node, lineage.start);

@@ -2,6 +2,7 @@
 //! accepted. This file decides which peers are let in, what waits to be sent, and when to dial again. It must never
 //! depend on what the messages mean.
 
+mod closing;
 mod error;
 mod hosting;
 pub(in crate::core) mod received;
@@ -20,7 +21,7 @@ use raftyard_raft::{GroupId, Instant, Message, NodeId, Sender};
 use raftyard_storage::starts::PeerStart;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use wanted::Wanted;
 
@@ -98,6 +99,8 @@ pub(in crate::core) struct Links {
     /// What the log has recorded of nodes that are not among the peers.
     remembered: BTreeMap<NodeId, Peer>,
     pub(in crate::core) wanted: Wanted,
+    /// When the core last looked for nodes to forget, and which were absent then.
+    pub(in crate::core) swept: (Instant, BTreeSet<NodeId>),
     out: Vec<OutLink>,
     out_by_place: FxHashMap<(NodeId, CoreId, Purpose), usize>,
     out_by_link: FxHashMap<LinkId, usize>,
@@ -145,6 +148,7 @@ impl Links {
             peers,
             remembered,
             wanted: Wanted::default(),
+            swept: Default::default(),
             out: Vec::new(),
             out_by_place: FxHashMap::default(),
             out_by_link: FxHashMap::default(),
@@ -184,7 +188,8 @@ impl Links {
     /// Adds a node to the peers, with what the log has recorded of it, and dials it.
     pub(in crate::core) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
-        self.peers.insert(node, peer);
+        self.peers.insert(node, Peer { cores: None, ..peer });
+        self.swept.1.remove(&node);
         self.dial_node(node, now, outputs);
     }
 
@@ -510,37 +515,6 @@ impl Links {
             _ => None,
         });
         out.chain(accepted).min()
-    }
-
-    /// Closes all connections and dials none again: the core's log has failed, or the core shuts down.
-    pub(in crate::core) fn close_all(&mut self, outputs: &mut VecDeque<Output>) {
-        self.close_but(None, outputs);
-        self.peers.clear();
-    }
-
-    /// Closes all connections except those for heartbeats, which are still dialled again when they end.
-    pub(in crate::core) fn close_all_but_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
-        self.close_but(Some(Purpose::Heartbeats), outputs);
-    }
-
-    fn close_but(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
-        let mut stays = |link, purpose| {
-            let stays = Some(purpose) == kept;
-            if !stays {
-                outputs.push_back(Output::Close(link));
-            }
-            stays
-        };
-        self.out_by_link.retain(|&link, place| stays(link, self.out[*place].purpose));
-        self.accepted.retain(|&link, accepted| stays(link, accepted.purpose));
-        self.out.retain(|out| Some(out.purpose) == kept);
-        self.out_by_place.clear();
-        for (place, out) in self.out.iter().enumerate() {
-            self.out_by_place.insert((out.node, out.core, out.purpose), place);
-            if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
-                *by_link = place;
-            }
-        }
     }
 
     fn out_link(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {

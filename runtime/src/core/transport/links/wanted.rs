@@ -17,6 +17,14 @@ impl Wanted {
         }
     }
 
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().copied()
+    }
+
+    pub(super) fn remove(&mut self, node: NodeId) {
+        self.nodes.retain(|wanted| *wanted != node);
+    }
+
     /// Whether one was added since they were last taken.
     pub(in crate::core) const fn has_new(&self) -> bool {
         self.has_new

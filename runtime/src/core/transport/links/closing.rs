@@ -1,0 +1,61 @@
+//! Connections that are not dialled again.
+
+use super::{Accepted, Dialled, Links, OutLink};
+use crate::core::port::Output;
+use crate::wire::Purpose;
+use raftyard_raft::NodeId;
+use std::collections::{BTreeSet, VecDeque};
+
+impl Links {
+    /// Closes all connections and dials none again: the core's log has failed, or the core shuts down.
+    pub(in crate::core) fn close_all(&mut self, outputs: &mut VecDeque<Output>) {
+        self.close_but(None, outputs);
+        self.peers.clear();
+    }
+
+    /// Closes all connections except those for heartbeats, which are still dialled again when they end.
+    pub(in crate::core) fn close_all_but_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
+        self.close_but(Some(Purpose::Heartbeats), outputs);
+    }
+
+    /// The nodes that are dialled or sought, and with which no connection stands in either direction.
+    pub(in crate::core) fn absent(&self) -> BTreeSet<NodeId> {
+        let mut absent: BTreeSet<NodeId> = self.peers.keys().copied().chain(self.wanted.nodes()).collect();
+        for out in self.out.iter().filter(|out| matches!(out.state, Dialled::Up { .. })) {
+            absent.remove(&out.node);
+        }
+        for accepted in self.accepted.values() {
+            if let Accepted::Recording { from } | Accepted::Up { from } = accepted.state {
+                absent.remove(&from.node);
+            }
+        }
+        absent
+    }
+
+    /// Ceases to dial an absent node. Its directory and its last start stay known, so no other can come under its id.
+    pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {
+        self.wanted.remove(node);
+        self.remembered.extend(self.peers.remove_entry(&node));
+        self.moved.retain(|(of, _), _| *of != node);
+        self.retain_dialled(|out| out.node != node, outputs);
+    }
+
+    fn close_but(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
+        self.retain_dialled(|out| Some(out.purpose) == kept, outputs);
+        let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
+        outputs.extend(closed.map(|(link, _)| Output::Close(link)));
+    }
+
+    fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {
+        let closed = self.out_by_link.extract_if(|_, place| !stays(&self.out[*place]));
+        outputs.extend(closed.map(|(link, _)| Output::Close(link)));
+        self.out.retain(stays);
+        self.out_by_place.clear();
+        for (place, out) in self.out.iter().enumerate() {
+            self.out_by_place.insert((out.node, out.core, out.purpose), place);
+            if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
+                *by_link = place;
+            }
+        }
+    }
+}
