@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Storage engines on a cluster that changes under load: nodes are killed, lose their disks and are followed by others, groups get other
+# The example's storage engine on a cluster that changes under load: nodes are killed, lose their disks and are followed by others, groups get other
 # members. After every few troubles all replicas are compared with what clients were told.
 # Usage: scripts/churn.sh [KILLS [SEED]]    (default 200 and 1; about a second a kill)
 set -euo pipefail

@@ -42,6 +42,9 @@ struct Counts {
     members_changed: u32,
     /// Changes of members that were under way when a node was killed.
     changes_killed: u32,
+    /// Snapshots that were installed, by nodes that lived to the end of the round.
+    snapshots: u32,
+    acknowledged: u64,
 }
 
 struct Churn {
@@ -115,6 +118,7 @@ impl Churn {
 
     /// One thing after the other happens to nodes that are in use, and to the members of groups.
     fn round(&mut self) {
+        let before = self.record.acknowledged();
         let load = Load::start(&self.record, self.random.next());
         for _ in 0..TROUBLES_A_ROUND {
             self.wait_for_more(50);
@@ -127,6 +131,9 @@ impl Churn {
         for group in (1..=GROUPS).map(GroupId) {
             self.wait_for(&format!("group {group} to serve again"), |churn| churn.record.serves(group));
         }
+        let installed = (0..PLACES).map(|place| self.ask(place, "snapshots 0").parse::<u32>().expect("a number"));
+        self.counts.snapshots += installed.sum::<u32>();
+        self.counts.acknowledged += self.record.acknowledged() - before;
     }
 
     fn trouble(&mut self) {

@@ -11,15 +11,16 @@
 //! | `has GROUP` | `has REPLICA`, or `none` |
 //! | `join GROUP REPLICA`, `leave GROUP` | `done`, or `failed WHY` |
 //! | `change GROUP INDEX ADDED:NODE REMOVED` | `done`, or `failed WHY`; 0 for no replica |
+//! | `snapshots 0` | how many this process has installed since it was last asked |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
 use super::PLACES;
-use super::engine::{Keeper, Store, open_store, sequence};
+use super::engine::{Partition, Store, command_of, open_store, sequence};
 use crate::connection;
-use crate::node::{command_of, dump_of, end_with_parent};
+use crate::node::{dump_of, end_with_parent};
 use crate::verify::OperationId;
 use raftyard::{
-    ApplyThreads, Configuration, CoreId, GroupConfig, GroupId, LogIndex, Member, MemberChange, Node, NodeConfig,
+    ApplyThreads, Configuration, CoreId, Event, GroupConfig, GroupId, LogIndex, Member, MemberChange, Node, NodeConfig,
     NodeId, NotProposed, ProposeError, ReplicaId, Resolver, RoleName,
 };
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// Set for a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF PLACE 1,ADDRESS OF PLACE 2,..`.
@@ -35,6 +37,9 @@ pub(crate) const ENVIRONMENT: &str = "RAFTYARD_CHURN_NODE";
 
 /// The shortest time-out of an election.
 const ELECTION: Duration = Duration::from_millis(200);
+
+/// Snapshots that were installed since the campaign last asked.
+static INSTALLED: AtomicU32 = AtomicU32::new(0);
 
 struct Places(Vec<SocketAddr>);
 
@@ -81,11 +86,19 @@ pub(crate) fn run(settings: &str) -> ! {
     std::fs::create_dir_all(directory).expect("the target directory takes a directory");
     let store = open_store(&Path::new(directory).join("engine.redb")).expect("the database opens");
     let opened = Arc::clone(&store);
-    let open = move |group: GroupId| Keeper::open(&opened, group.0).map_err(io::Error::other);
+    let open = move |group: GroupId| Partition::open(&opened, group.0).map_err(io::Error::other);
     let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(places), ApplyThreads::new(2, open));
     let node = node.unwrap_or_else(|error| {
         eprintln!("node {id} does not start: {error}");
         std::process::exit(1)
+    });
+    let mut events = node.events();
+    std::thread::spawn(move || {
+        while let Some(event) = events.wait() {
+            if matches!(event, Event::SnapshotInstalled { .. }) {
+                INSTALLED.fetch_add(1, Ordering::Relaxed);
+            }
+        }
     });
     let served = Served { node, store };
     connection::serve(control.parse().expect("an address"), move |request| served.answer(request))
@@ -144,6 +157,7 @@ impl Served {
                 let expected = LogIndex(number(words[2]));
                 done(group.change_membership_if(expected, changes.collect::<Vec<_>>(), "").wait())
             }
+            "snapshots" => INSTALLED.swap(0, Ordering::Relaxed).to_string(),
             "dump" => dump_of(&sequence(&self.store, id.0).expect("the database can be read")),
             other => panic!("{other}?"),
         }
