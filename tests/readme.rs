@@ -52,6 +52,27 @@ fn a_storage_engine_that_is_killed_at_any_moment_goes_on() {
     assert!((2..=6).contains(&run), "what the first run wrote is there: {told}");
 }
 
+/// A port with free ones 1 to 3 and 11 to 13 above it. Tests that run side by side differ in `offset`.
+fn free_ports(offset: u16) -> u16 {
+    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    // Below those that the system gives to whoever asks for any.
+    let mut ports = (10_000 + offset..32_000).step_by(20).cycle().skip(std::process::id() as usize % 1_000);
+    let port = ports.find(|port| (1..=3).all(|node| is_free(port + node) && is_free(port + 10 + node)));
+    port.expect("it looks for ever")
+}
+
+#[test]
+fn the_engine_of_the_guide_counts_each_run_once_also_where_its_file_was_lost() {
+    let (guide, text) = (include_str!("../docs/library.md"), include_str!("../examples/durable.rs"));
+    assert!(guide.contains(&format!("```rust\n{text}```\n")), "docs/library.md and examples/durable.rs differ");
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
+    for count in 1..=3 {
+        let told = run(Command::new(example("durable")).arg(free_ports(5).to_string()), dir.path());
+        assert_eq!(told, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
+        std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("it is there");
+    }
+}
+
 /// A node of the service, which ends with its test.
 struct Service(Child);
 
@@ -86,11 +107,7 @@ fn ask(port: u16, request: &str) -> String {
 #[test]
 fn a_service_takes_requests_on_every_node_and_ends_when_it_is_told_to() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    // Below those that the system gives to whoever asks for any.
-    let mut ports = (10_000..32_000).step_by(20).cycle().skip(std::process::id() as usize % 1_000);
-    let port = ports.find(|port| (1..=3).all(|node| is_free(port + node) && is_free(port + 10 + node)));
-    let port = port.expect("it looks for ever");
+    let port = free_ports(0);
     let start = |node: u16| {
         let mut service = Command::new(example("service"));
         service.args([node, port].map(|number| number.to_string())).current_dir(dir.path());
