@@ -24,7 +24,7 @@ pub(crate) fn nanos() -> u64 {
 
 /// Answers each command with the time at which it was applied: so what is measured is the cluster, and not how soon a busy
 /// load generator looks.
-struct Clock;
+pub(crate) struct Clock;
 
 impl StateMachine for Clock {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
@@ -75,6 +75,15 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Opens nodes of one core with the limits of `config`, and creates all groups.
     pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Cluster, Failure> {
+        Cluster::open_with(options, config, |config| Ok(Node::open(config, |_| Clock)?))
+    }
+
+    /// The same with other state machines.
+    pub(crate) fn open_with(
+        options: &Options,
+        config: &NodeConfig,
+        open: impl Fn(NodeConfig) -> Result<Node, Failure>,
+    ) -> Result<Cluster, Failure> {
         let dir = tempfile::Builder::new().prefix("raftyard-pressure-").tempdir_in(&options.dir)?;
         let held: Vec<_> =
             (0..options.nodes).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
@@ -87,8 +96,7 @@ impl Cluster {
             config.with_segment_bytes(options.segment_mib << 20)
         });
         let configs: Vec<NodeConfig> = configs.collect();
-        let nodes: Vec<Node> =
-            configs.iter().map(|config| Node::open(config.clone(), |_| Clock)).collect::<Result<_, _>>()?;
+        let nodes: Vec<Node> = configs.iter().cloned().map(open).collect::<Result<_, _>>()?;
         let members = (1..=options.nodes).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
         let configuration = Configuration::new(members)?;
         let group = |id| GroupConfig {
@@ -126,7 +134,7 @@ impl Cluster {
         }
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
     }
 

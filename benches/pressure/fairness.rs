@@ -2,7 +2,7 @@
 
 use crate::Failure;
 use crate::cluster::{Cluster, nanos};
-use crate::load::{Load, Tally};
+use crate::load::{Load, Tally, median};
 use clap::Args;
 use raftyard::NodeConfig;
 use raftyard_benches::random::Random;
@@ -57,8 +57,7 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
         }
         ratios.push(ratio);
     }
-    ratios.sort_by(f64::total_cmp);
-    println!("median: the light groups' p99 is {:.2} times theirs without the greedy one", ratios[ratios.len() / 2]);
+    println!("median: the light groups' p99 is {:.2} times theirs without the greedy one", median(ratios));
     cluster.shutdown()
 }
 

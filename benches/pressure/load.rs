@@ -162,3 +162,9 @@ fn poll(answer: &mut Propose) -> Option<Result<Applied, ProposeError>> {
         Poll::Pending => None,
     }
 }
+
+/// The middle one of some figures.
+pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}

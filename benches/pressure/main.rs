@@ -1,11 +1,13 @@
-//! What a cluster does with more than it can do, what one greedy group does to the others of its core, and what a node that
+//! What a cluster does with more than it can do, what one greedy, slow or large group does to the others of its core, and what a node that
 //! comes back does to those who write.
 //! `cargo run --release -p raftyard-benches --bin pressure -- --help`
 
 mod cluster;
 mod comeback;
+mod engine;
 mod fairness;
 mod load;
+mod neighbours;
 mod overload;
 
 use clap::{Parser, Subcommand};
@@ -46,6 +48,12 @@ enum What {
     Fairness(fairness::Options),
     /// Ends a node and starts it again under load: when leaders are even again, and latency until then
     Comeback(comeback::Options),
+    /// Latency of light groups beside one whose engine blocks, and without it
+    Blocking(neighbours::Blocking),
+    /// Latency of light groups while a large snapshot is sent, and without it
+    Snapshot(neighbours::Snapshot),
+    /// Throughput of the example's storage engine, replicated and alone
+    Engine(engine::Options),
 }
 
 fn main() -> ExitCode {
@@ -53,6 +61,9 @@ fn main() -> ExitCode {
     let done: Result<(), Failure> = match &options.what {
         What::Overload(overload) => overload::run(&options, overload),
         What::Fairness(fairness) => fairness::run(&options, fairness),
+        What::Blocking(blocking) => neighbours::blocking(&options, blocking),
+        What::Snapshot(snapshot) => neighbours::snapshot(&options, snapshot),
+        What::Engine(engine) => engine::run(&options, engine),
         What::Comeback(comeback) => comeback::run(&options, comeback),
     };
     match done {

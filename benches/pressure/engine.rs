@@ -1,0 +1,94 @@
+//! The storage engine of the example: replicated, and alone with and without a sync before each answer. In turns.
+
+#[path = "../../examples/partitions/engine.rs"]
+mod example;
+
+use crate::Failure;
+use crate::cluster::Cluster;
+use crate::load::median;
+use clap::Args;
+use example::{Partition, open_store};
+use raftyard::{ApplyThreads, Bytes, Command, GroupId, LogIndex, Node, NodeConfig, Term};
+use raftyard_benches::random::Random;
+use std::collections::VecDeque;
+use std::io;
+use std::time::{Duration, Instant};
+
+/// Keys of a partition.
+const KEYS: u64 = 100;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Options {
+    /// Rounds, each with new databases
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    rounds: u64,
+    /// Seconds of each part of a round
+    #[arg(long, value_name = "S", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// Writes under way; alone, so many share a sync
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=4096))]
+    writers: u64,
+}
+
+pub(crate) fn run(options: &crate::Options, engine: &Options) -> Result<(), Failure> {
+    println!("{:>8}{:>16}{:>16}{:>16}{:>16}", "writes/s", "alone, unsynced", "alone, synced", "one node", "replicated");
+    let print = |name: &str, [a, b, c, d]: [f64; 4]| println!("{name:>8}{a:>16.0}{b:>16.0}{c:>16.0}{d:>16.0}");
+    let (one, mut rounds) = (crate::Options { nodes: 1, ..options.clone() }, Vec::new());
+    for round in 1..=engine.rounds {
+        let rates = [
+            alone(options, engine, false)?,
+            alone(options, engine, true)?,
+            hosted(&one, engine)?,
+            hosted(options, engine)?,
+        ];
+        print(&round.to_string(), rates);
+        rounds.push(rates);
+    }
+    print("median", [0, 1, 2, 3].map(|part| median(rounds.iter().map(|rates| rates[part]).collect())));
+    Ok(())
+}
+
+fn alone(options: &crate::Options, engine: &Options, synced: bool) -> Result<f64, Failure> {
+    let dir = tempfile::tempdir_in(&options.dir)?;
+    let store = open_store(&dir.path().join("alone.redb"))?;
+    let mut partitions = (1..=options.groups).map(|id| Partition::open(&store, id)).collect::<Result<Vec<_>, _>>()?;
+    rate(options, engine, |number, partition, data| {
+        partitions[partition].set([Command { index: LogIndex(number), term: Term(1), data: &data }].into_iter())?;
+        if synced && number.is_multiple_of(engine.writers) {
+            store.sync()?;
+        }
+        Ok(1)
+    })
+}
+
+fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
+    let cluster = Cluster::open_with(options, &NodeConfig::default(), |config| {
+        let store = open_store(&config.data_dir.with_extension("redb"))?;
+        let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
+        // The database has one writer at a time.
+        Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
+    })?;
+    let mut under_way = VecDeque::new();
+    let rate = rate(options, engine, |_, partition, data| {
+        under_way.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));
+        let full = under_way.len() as u64 == engine.writers;
+        Ok(under_way.pop_front_if(|_| full).map(raftyard::Propose::wait).transpose()?.is_some().into())
+    });
+    cluster.shutdown()?;
+    rate
+}
+
+/// Writes a second. `write` gets the number, the partition and the command of the next, and says how many it has completed.
+fn rate(
+    options: &crate::Options,
+    engine: &Options,
+    mut write: impl FnMut(u64, usize, Bytes) -> Result<u64, Failure>,
+) -> Result<f64, Failure> {
+    let (mut random, mut done, began) = (Random(5), 0, Instant::now());
+    for number in (1..).take_while(|_| began.elapsed() < Duration::from_secs(engine.seconds)) {
+        let mut command = format!("{}=", random.below(KEYS)).into_bytes();
+        command.resize(options.value_bytes.max(command.len()), b'v');
+        done += write(number, random.below(options.groups) as usize, command.into())?;
+    }
+    Ok(done as f64 / began.elapsed().as_secs_f64())
+}

@@ -1,0 +1,229 @@
+//! Light groups on engines beside one that blocks, or whose snapshot is sent: in turns with and without that.
+
+use crate::Failure;
+use crate::cluster::{Clock, Cluster};
+use crate::load::{Load, Tally, median};
+use clap::Args;
+use raftyard::{
+    ApplyThreads, Base, Bytes, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId, LogIndex,
+    LogPosition, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, SnapshotSource, StateMachine,
+};
+use raftyard_benches::random::Random;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const PATIENCE: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Debug, Args)]
+struct Light {
+    /// Rounds, each with and without the other group
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    rounds: u64,
+    /// Operations a second of all light groups together
+    #[arg(long, value_name = "N", default_value_t = 2000.0)]
+    rate: f64,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Blocking {
+    #[command(flatten)]
+    light: Light,
+    /// How long each call of the engine blocks, on every node
+    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=4000))]
+    block_ms: u64,
+}
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Snapshot {
+    #[command(flatten)]
+    light: Light,
+    /// Size of the snapshot
+    #[arg(long, value_name = "MIB", default_value_t = 1024)]
+    mib: u32,
+    /// The nodes' limit for snapshots, if not the default
+    #[arg(long, value_name = "MIB")]
+    mib_per_second: Option<u32>,
+    /// The engine that receives it writes it to the logs' disk and syncs it, instead of counting its bytes
+    #[arg(long)]
+    to_disk: bool,
+}
+
+/// Answers with the time. It claims a disk of its own, so that its snapshots stay out of the log.
+#[derive(Clone, Default)]
+struct Neighbour {
+    applied: LogPosition,
+    blocks: Duration,
+    snapshot_bytes: usize,
+    dir: Option<PathBuf>,
+}
+
+impl Engine for Neighbour {
+    fn durable(&self) -> io::Result<Option<Base>> {
+        Ok(Some(Base { position: self.applied, ..Base::initial(Arc::new(Configuration::joining())) }))
+    }
+
+    fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
+        if let Some(last) = commands.clone().last() {
+            std::thread::sleep(self.blocks);
+            self.applied = LogPosition { index: last.index, term: last.term };
+        }
+        Clock.apply(commands, responses);
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
+        Ok(Some(Box::new(Sent(self.snapshot_bytes))))
+    }
+
+    fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
+        let file = self.dir.as_ref().map(tempfile::tempfile_in).transpose()?;
+        Ok(Some(Box::new(Received { engine: self.clone(), file, bytes: 0 })))
+    }
+}
+
+struct Sent(usize);
+
+impl SnapshotSource for Sent {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let bytes = self.0.min(bytes_max);
+        self.0 -= bytes;
+        Ok((bytes > 0).then(|| vec![7; bytes].into()))
+    }
+}
+
+struct Received {
+    engine: Neighbour,
+    file: Option<File>,
+    bytes: usize,
+}
+
+impl EngineSink for Received {
+    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
+        /// One sync of everything at the end would hold up the disk for the logs.
+        const SYNC_BYTES: usize = 256 << 10;
+        self.bytes += piece.len();
+        let Some(file) = &mut self.file else { return Ok(()) };
+        file.write_all(piece)?;
+        if self.bytes % SYNC_BYTES < piece.len() { file.sync_data() } else { Ok(()) }
+    }
+
+    fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
+        assert_eq!(self.bytes, self.engine.snapshot_bytes, "a snapshot comes whole");
+        self.file.iter().try_for_each(File::sync_data)?;
+        Ok(Box::new(Neighbour { applied: base.position, ..self.engine }))
+    }
+}
+
+pub(crate) fn blocking(options: &crate::Options, blocking: &Blocking) -> Result<(), Failure> {
+    let other = Neighbour { blocks: Duration::from_millis(blocking.block_ms), ..Neighbour::default() };
+    compare(options, &blocking.light, other, |nodes, group| {
+        let config = led_by_first(group, nodes.len())?;
+        nodes.iter().try_for_each(|node| node.create_group(config.clone()).wait())?;
+        nodes[0].group(group).wait_for_leader(PATIENCE)?;
+        for _ in 0..3000_u64.div_ceil(blocking.block_ms) {
+            nodes[0].group(group).propose("x").wait()?;
+        }
+        Ok(())
+    })
+}
+
+pub(crate) fn snapshot(options: &crate::Options, snapshot: &Snapshot) -> Result<(), Failure> {
+    let dir = snapshot.to_disk.then(|| options.dir.clone());
+    let other = Neighbour { snapshot_bytes: (snapshot.mib as usize) << 20, dir, ..Neighbour::default() };
+    compare(options, &snapshot.light, other, |nodes, group| {
+        let [sender, receiver, ..] = nodes else { return Err("--nodes: a snapshot needs two".into()) };
+        if let Some(mib) = snapshot.mib_per_second {
+            nodes.iter().for_each(|node| node.limit_snapshots(u64::from(mib) << 20));
+        }
+        let (config, leader) = (led_by_first(group, 2)?, sender.group(group));
+        sender.create_group(config.clone()).wait()?;
+        leader.wait_for_leader(PATIENCE)?;
+        leader.compact(leader.propose("x").wait()?.index).wait()?;
+        receiver.create_group(config).wait()?;
+        let began = Instant::now();
+        while receiver.group(group).status().wait()?.applied_index == LogIndex(0) {
+            if began.elapsed() > PATIENCE {
+                return Err("the snapshot does not arrive".into());
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    })
+}
+
+/// A group on the first so many nodes, all but one of them learners.
+fn led_by_first(group: GroupId, nodes: usize) -> Result<GroupConfig, Failure> {
+    let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
+    let configuration = Configuration::with_learners(vec![member(1)], (2..=nodes as u64).map(member).collect())?;
+    Ok(GroupConfig { group, configuration, preferred_leader: None })
+}
+
+/// Each round `trouble` is done with a new group, whose engines are `other`, and then nothing for as long.
+fn compare(
+    options: &crate::Options,
+    light: &Light,
+    other: Neighbour,
+    trouble: impl Fn(&[&Node], GroupId) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let groups = options.groups;
+    let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
+    let open = |config| Ok(Node::open(config, ApplyThreads::new(2, engine.clone()))?);
+    let cluster = Cluster::open_with(options, &NodeConfig::default(), open)?;
+    let nodes: Vec<&Node> = cluster.nodes().collect();
+    let terms = || {
+        nodes[0]
+            .statuses()
+            .wait()
+            .map(|all| all.iter().filter(|of| of.group.0 <= groups).map(|of| of.term.0).sum::<u64>())
+    };
+    under_load(&cluster, options, light, || std::thread::sleep(Duration::from_secs(3)));
+    let (terms_before, mut ratios) = (terms()?, Vec::new());
+    println!(
+        "{:>8}{:>10}{:>12}{:>12}{:>12}{:>12}{:>9}{:>9}",
+        "round", "seconds", "p50 ms", "p99 ms", "p50 beside", "p99 beside", "times", "failed"
+    );
+    for round in 1..=light.rounds {
+        let began = Instant::now();
+        let (with, done) = under_load(&cluster, options, light, || trouble(&nodes, GroupId(groups + round)));
+        done?;
+        let took = began.elapsed();
+        let (without, ()) = under_load(&cluster, options, light, || std::thread::sleep(took));
+        let [p50, p99, p50_beside, p99_beside] =
+            [without.quantile(0.5), without.quantile(0.99), with.quantile(0.5), with.quantile(0.99)];
+        let (seconds, ratio, failed) = (took.as_secs_f64(), p99_beside / p99, with.offered - with.applied);
+        println!(
+            "{round:>8}{seconds:>10.1}{p50:>12.3}{p99:>12.3}{p50_beside:>12.3}{p99_beside:>12.3}{ratio:>9.2}{failed:>9}"
+        );
+        ratios.push(ratio);
+    }
+    let (ratio, elections) = (median(ratios), terms()? - terms_before);
+    println!("median: the light groups' p99 is {ratio:.2} times theirs without the other one; {elections} elections");
+    cluster.shutdown()
+}
+
+/// What the light groups see while `work` is done.
+fn under_load<T>(cluster: &Cluster, options: &crate::Options, light: &Light, work: impl FnOnce() -> T) -> (Tally, T) {
+    let (goes_on, ends) = std::sync::mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        let load = scope.spawn(move || {
+            let (mut load, mut random, began) = (Load::new(cluster, options.value_bytes), Random(3), Instant::now());
+            while ends.recv_timeout(Duration::from_micros(400)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+                for _ in load.tally.offered..(light.rate * began.elapsed().as_secs_f64()) as u64 {
+                    load.offer(random.below(options.groups) as usize);
+                }
+                load.collect();
+            }
+            while load.under_way() > 0 {
+                std::thread::yield_now();
+                load.collect();
+            }
+            load.tally
+        });
+        let done = work();
+        drop(goes_on);
+        (load.join().expect("the load does not panic"), done)
+    })
+}
