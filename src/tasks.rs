@@ -14,13 +14,17 @@ impl Node {
     /// Runs a task on the thread of a core, beside the core's groups: for engines that have a thread for each core
     /// themselves. [glommio](crate::glommio) runs it, with its files, sockets and timers, and it may spawn others. A
     /// [`GroupHandle`](crate::GroupHandle) works there as on any thread, and reaches the groups of the task's own core
-    /// without its mailbox: through a queue of that thread alone, which has the same limits. The result can be awaited anywhere; dropping it cancels nothing.
+    /// without its mailbox: through a queue of that thread alone, which has the same limits.
+    /// The result can be awaited anywhere; dropping it cancels nothing.
     ///
     /// While a task computes, the core's groups wait, so it must never block or compute for long. When the node ends,
-    /// requests to its groups are refused, and the tasks have a second to end.
+    /// requests to its groups are refused, and the tasks have a second to end; then they are dropped. A panic ends this
+    /// task alone. Neither holds for those that it spawns with glommio: a panic in one of them ends the core, and those that
+    /// are detached and outlive the node are leaked.
     ///
     /// The first task creates the core's executor, which takes some 15 MiB. From then on the core's thread sleeps in it,
-    /// which costs some 10 us more each time. A core without tasks pays nothing.
+    /// which costs some 10 us more each time. A core without tasks pays nothing. glommio never closes one descriptor of each
+    /// executor.
     ///
     /// # Panics
     /// If there is no such core.

@@ -3,15 +3,15 @@
 use raftyard::glommio::io::{BufferedFile, OpenOptions};
 use raftyard::glommio::timer::sleep;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Configuration, CoreId, Engine, GroupConfig, GroupId, LogIndex, LogPosition,
-    Member, Node, NodeConfig, NodeId, ReadMode, ReplicaId, Responses, RoleName, Term, block_on,
+    ApplyThreads, Base, Bytes, Commands, Configuration, CoreId, Engine, GroupConfig, GroupHandle, GroupId, LogIndex,
+    LogPosition, Member, Node, NodeConfig, NodeId, ReadMode, ReplicaId, Responses, RoleName, Term, block_on,
 };
 use send_wrapper::SendWrapper;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -161,4 +161,44 @@ fn an_engine_that_panics_while_it_awaits_stops_its_group_alone() {
     assert_eq!((status.role, status.failure.expect("it failed").reason), (RoleName::Failed, "a mistake".to_owned()));
     assert_eq!(write(&node, right, "x"), "1");
     node.shutdown().expect("no core was lost");
+}
+
+/// Never awaits, and has the next read waiting whenever it has answered one, as long as it has a handle.
+struct Busy(Arc<Mutex<Option<GroupHandle>>>);
+
+impl Engine for Busy {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn read(&mut self, _: &Bytes) -> io::Result<Bytes> {
+        drop(self.0.lock().expect("no panic").as_ref().map(|group| group.read(ReadMode::Index, "")));
+        Ok(Bytes::new())
+    }
+}
+
+#[test]
+fn an_engine_that_always_has_work_lets_those_go_on_who_await() {
+    let (directory, handle) = (crate::temp_dir(), Arc::new(Mutex::new(None)));
+    let shared = Arc::clone(&handle);
+    let engines = ApplyThreads::on_cores(move |_| Ok(Busy(Arc::clone(&shared))));
+    let node = Node::open(crate::config(NodeId(1), &crate::free_addresses(1), &directory), engines).expect("it starts");
+    create(&node, GroupId(1));
+    write(&node, GroupId(1), "x");
+    *handle.lock().expect("no panic") = Some(node.group(GroupId(1)));
+    read(&node, GroupId(1));
+    let slept = node.spawn_on(CoreId(0), || sleep(Duration::from_millis(10))).wait_timeout(PATIENCE / 2);
+    *handle.lock().expect("no panic") = None;
+    assert_eq!(slept.ok(), Some(Ok(())));
+}
+
+#[test]
+fn an_engine_that_awaits_for_ever_is_closed_with_its_node() {
+    let (directory, gate) = (crate::temp_dir(), Gate::default());
+    let node = open(directory.path(), crate::two_free_ports(), &gate);
+    create(&node, GroupId(1));
+    let _slow = node.group(GroupId(1)).propose("slow");
+    node.group(GroupId(1)).status().wait().expect("the command was taken before");
+    node.shutdown().expect("no core was lost");
+    assert_eq!(Arc::strong_count(&gate), 1, "the engine is still open");
 }

@@ -127,3 +127,38 @@ fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
     });
     assert_eq!(task.wait(), Ok(vec![room; 2]));
 }
+
+fn alone(directory: &tempfile::TempDir) -> NodeConfig {
+    crate::config(NodeId(1), &crate::free_addresses(1), directory)
+}
+
+#[test]
+fn tasks_that_still_wait_when_their_node_ends_are_dropped_and_said_to_be_lost() {
+    let directory = crate::temp_dir();
+    let node = Node::open(alone(&directory), |_| Sum(0)).expect("it starts");
+    let mut events = node.events();
+    let tasks = [
+        node.spawn_on(CoreId(0), || sleep(Duration::from_secs(3600))),
+        node.spawn_on(CoreId(0), move || async move { while events.next().await.is_some() {} }),
+    ];
+    node.spawn_on(CoreId(0), || async {}).wait().expect("those before it have begun");
+    node.shutdown().expect("no core was lost");
+    assert_eq!(tasks.map(|task| task.wait_timeout(Duration::ZERO).ok()), [Some(Err(TaskLost)); 2]);
+}
+
+/// An idle core slept once more, for up to a second, between taking its first task and beginning it.
+#[test]
+fn the_first_task_of_a_core_waits_for_no_heartbeat() {
+    let at_once = |_| {
+        let (directory, long) = (crate::temp_dir(), Duration::from_secs(5));
+        let (election_timeout_min, election_timeout_max) = (long * 2, long * 4);
+        let config =
+            NodeConfig { heartbeat_interval: long, election_timeout_min, election_timeout_max, ..alone(&directory) };
+        let node = Node::open(config, |_| Sum(0)).expect("it starts");
+        // Until its log has nothing left to do that would wake it.
+        thread::sleep(Duration::from_millis(500));
+        node.spawn_on(CoreId(0), || async {}).wait_timeout(Duration::from_millis(900)).is_ok()
+    };
+    // A busy machine may be slow once.
+    assert!((0..5).any(at_once));
+}

@@ -16,6 +16,7 @@ use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Mail, Task, Unavailable};
 use glommio::io::BufferedFile;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use rustc_hash::FxHashMap;
 use rustix::event::{EventfdFlags, eventfd};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -38,7 +39,7 @@ const PREEMPTION: Duration = Duration::from_millis(10);
 /// How long a core that always has work may keep tasks waiting.
 const TASKS_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// How long tasks may take to end when their core has ended. What is left of them then is leaked.
+/// How long tasks may take to end when their core has ended. What is left of them then is dropped.
 const TASKS_END_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
@@ -168,8 +169,8 @@ impl Driver {
     }
 
     async fn serve_beside_tasks(&mut self, eventfd: OwnedFd, bell: OwnedFd, hosting: Option<HostingCore>) {
-        let (wake, running) = (Rc::new(Wake::default()), Rc::new(Cell::new(0)));
-        glommio::spawn_local(watch(eventfd, Rc::clone(&wake))).detach();
+        let (wake, running) = (Rc::new(Wake::default()), Rc::new(Running::default()));
+        let watcher = glommio::spawn_local(watch(eventfd, Rc::clone(&wake)));
         LOOP.set(Some(Rc::clone(&wake)));
         local::open(&self.mailbox);
         let mut tasks_ran_at = clock::now();
@@ -183,6 +184,8 @@ impl Driver {
             };
             let sleeps = self.contain(turn).unwrap_or_default();
             self.tasks.drain(..).for_each(|task| spawn(task, &running));
+            // If this turn has woken the loop already, waiting would return at once and let no task run.
+            let sleeps = !wake.woken.take() && sleeps;
             let yields = !sleeps && clock::now().since(tasks_ran_at) > TASKS_WAIT_MAX;
             if yields {
                 // Its own eventfd wakes the loop when the executor has looked for completed I/O.
@@ -203,17 +206,13 @@ impl Driver {
         self.mailbox.close();
         wake.ended.set(true);
         ring(&bell);
-        let end_by = clock::now().after(TASKS_END_MAX);
-        while running.get() > 0 && clock::now() < end_by {
-            glommio::timer::sleep(Duration::from_millis(1)).await;
-        }
-        if running.get() > 0 {
-            tracing::warn!(core = self.id.0, tasks = running.get(), "tasks did not end in time");
-        }
+        running.end(self.id).await;
+        // It closes its eventfd.
+        watcher.await;
     }
 
     /// Groups that moved to other cores have left their engines here. These are closed when their cores end.
-    async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Cell<usize>>) {
+    async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Running>) {
         let end_by = clock::now().after(SHUTDOWN_MAX);
         while left.load(Ordering::Acquire) > 0 && clock::now() < end_by {
             while let Some(mail) = self.mailbox.receive() {
@@ -242,20 +241,56 @@ fn ring(eventfd: &OwnedFd) {
     rustix::io::write(eventfd, &1u64.to_ne_bytes()).expect("an eventfd takes a one");
 }
 
+/// The tasks that have not ended.
+#[derive(Default)]
+struct Running {
+    /// By their numbers, with what wakes each once it waits.
+    tasks: RefCell<FxHashMap<u64, Option<Waker>>>,
+    next: Cell<u64>,
+    cancelled: Cell<bool>,
+}
+
+impl Running {
+    /// Waits for all of them, and drops those that take too long. The executor would leak them with all that they hold, so
+    /// nobody who waits for one would be answered.
+    async fn end(&self, core: CoreId) {
+        let end_by = clock::now().after(TASKS_END_MAX);
+        while !self.tasks.borrow().is_empty() {
+            if clock::now() >= end_by && !self.cancelled.replace(true) {
+                let late: Vec<Waker> = self.tasks.borrow().values().flatten().cloned().collect();
+                tracing::warn!(core = core.0, tasks = late.len(), "tasks did not end in time");
+                late.into_iter().for_each(Waker::wake);
+            }
+            glommio::timer::sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
 /// Runs a task. If it panics it ends, and nothing else does.
-fn spawn(task: Task, running: &Rc<Cell<usize>>) {
-    let running = Rc::clone(running);
-    running.set(running.get() + 1);
+fn spawn(task: Task, running: &Rc<Running>) {
+    let (running, number) = (Rc::clone(running), running.next.replace(running.next.get() + 1));
+    running.tasks.borrow_mut().insert(number, None);
     let task = async move {
         if let Ok(mut task) = catch_unwind(AssertUnwindSafe(task.0)) {
             poll_fn(|context| {
-                let polled = catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context)));
-                // What a panic leaves of a task is dropped with it.
-                polled.unwrap_or(Poll::Ready(()))
+                if running.cancelled.get() {
+                    return Poll::Ready(());
+                }
+                let polled = catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or(Poll::Ready(()));
+                if polled.is_pending() {
+                    running
+                        .tasks
+                        .borrow_mut()
+                        .entry(number)
+                        .or_default()
+                        .get_or_insert_with(|| context.waker().clone());
+                }
+                polled
             })
             .await;
+            drop(catch_unwind(AssertUnwindSafe(|| drop(task))));
         }
-        running.set(running.get() - 1);
+        running.tasks.borrow_mut().remove(&number);
     };
     glommio::spawn_local(task).detach();
 }

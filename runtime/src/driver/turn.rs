@@ -50,7 +50,8 @@ impl Driver {
     /// Runs turns until the core ends or the application has a task for its thread, which sleeps in between.
     fn run_alone(&mut self) {
         while !self.ending && !self.has_tasks() {
-            let slept = self.turn().and_then(|sleep| self.receive(sleep));
+            let slept =
+                self.turn().and_then(|sleep| self.receive(if self.has_tasks() { Duration::ZERO } else { sleep }));
             if let Err(error) = slept {
                 return self.lose(CoreLost::Ring { core: self.id, error });
             }
