@@ -33,10 +33,11 @@ use std::sync::Arc;
 
 /// A running node. Its groups are used through [`GroupHandle`]s.
 ///
-/// Dropping the node shuts it down, and blocks until that is complete, except on a thread of an async executor: one of tokio's,
-/// or one that awaited its last answer from a node. Then the node ends in the background, and the next [`Node::open`] of this
-/// process waits for that. If the process ends first, nothing that was acknowledged is lost, as after a crash. To know when the
-/// node has ended call [`shutdown`](Node::shutdown), or await [`begin_shutdown`](Node::begin_shutdown).
+/// Dropping the node shuts it down, and blocks until that is complete, except on a thread of an async executor: one that
+/// tokio started, or one that awaited its last answer from a node. Then the node ends in the background, and the next
+/// [`Node::open`] of this process waits for that. If the process ends first, nothing that was acknowledged is lost, as after a
+/// crash. To know when the node has ended call [`shutdown`](Node::shutdown), or await
+/// [`begin_shutdown`](Node::begin_shutdown).
 #[derive(Debug)]
 pub struct Node {
     cores: Vec<CoreRunning>,
@@ -360,7 +361,8 @@ impl Node {
     }
 
     /// Stops the node: accepts no more proposals, completes those under way, and waits until all cores have ended.
-    /// Proposals that can't be completed in time are answered with `Unknown`.
+    /// Proposals that can't be completed in time are answered with `Unknown`. An engine on an apply thread completes the
+    /// call that it is in, however long that takes; one that still awaits on its core after ten seconds is unwound.
     ///
     /// # Errors
     /// A core was lost, before or during the shutdown. The others were shut down.

@@ -10,7 +10,6 @@ use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-#[cfg(feature = "executor")]
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A state machine whose calls may block and may fail: a storage engine, or a partition of one. It is a
@@ -156,9 +155,23 @@ where
 pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
     threads: Threads,
+    /// Cores that may give them jobs.
+    users: AtomicUsize,
     /// How many cores run, if the engines are on them.
     #[cfg(feature = "executor")]
     cores: Option<Arc<AtomicUsize>>,
+}
+
+/// A core that may give jobs to the threads. The last one that is dropped waits for the engines that are still at work: a core
+/// that is lost or late ends without them, and the next node would open them a second time.
+pub(crate) struct ThreadsInUse<'a>(&'a ApplyThreads);
+
+impl Drop for ThreadsInUse<'_> {
+    fn drop(&mut self) {
+        if self.0.users.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.0.stop();
+        }
+    }
 }
 
 /// A core that engines are on, or may come to be on, until this is dropped.
@@ -187,6 +200,7 @@ impl ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
             threads: Threads::new(threads),
+            users: AtomicUsize::new(0),
             #[cfg(feature = "executor")]
             cores: None,
         }
@@ -219,6 +233,13 @@ impl ApplyThreads {
         })
     }
 
+    /// Every core of the node must call this before any serves.
+    #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
+    pub(crate) fn begin_use(&self) -> ThreadsInUse<'_> {
+        self.users.fetch_add(1, Ordering::AcqRel);
+        ThreadsInUse(self)
+    }
+
     pub(crate) fn engines(&self) -> &Arc<dyn EngineFactory> {
         &self.engines
     }
@@ -232,7 +253,6 @@ impl ApplyThreads {
     }
 
     /// Ends all engines whose core has ended without them. Waits for what they are doing.
-    #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only a driver ends cores like that"))]
     pub(crate) fn stop(&self) {
         self.threads.stop();
     }

@@ -1,9 +1,9 @@
 //! Nodes that are dropped.
 
 use crate::{config, echo, free_addresses, group_config, temp_dir};
-use raftyard::{Commands, GroupId, Node, NodeId, Responses, StateMachine};
+use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, NodeId, Responses, StateMachine};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
 /// Takes long to close: until the test says so, or its patience ends. Then it tells which it was.
@@ -51,4 +51,32 @@ fn a_dropped_node_blocks_a_plain_thread_and_no_executor() {
         }
         assert_eq!(has_closed.try_recv(), Ok(on_executor));
     }
+}
+
+/// Stands still in its first command until the test says so.
+struct Stalled(Arc<Barrier>);
+
+impl Engine for Stalled {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> std::io::Result<()> {
+        self.0.wait();
+        self.0.wait();
+        Ok(())
+    }
+}
+
+/// A core gives up on its engines after ten seconds. The next node would open them again, beside those that still write.
+#[test]
+fn a_node_has_not_ended_while_one_of_its_engines_is_at_work() {
+    let (dir, gate) = (temp_dir(), Arc::new(Barrier::new(2)));
+    let shared = Arc::clone(&gate);
+    let engines = ApplyThreads::new(1, move |_| Ok(Stalled(Arc::clone(&shared))));
+    let node = Node::open(config(NodeId(1), &free_addresses(1), &dir), engines).expect("it starts");
+    node.create_group(group_config(1, 1)).wait().expect("created");
+    node.group(GroupId(1)).wait_for_leader(Duration::from_secs(60)).expect("it is here");
+    drop(node.group(GroupId(1)).propose("x"));
+    gate.wait();
+    let ended = node.begin_shutdown().wait_timeout(Duration::from_secs(11));
+    gate.wait();
+    ended.expect_err("its engine was at work").wait().expect("no core was lost");
+    assert_eq!(Arc::strong_count(&gate), 1, "the engine is still open");
 }

@@ -10,6 +10,7 @@ use super::tasks;
 use super::{CoreLost, CoreStart, Go, Ready, Stage, StartError, clock, socket};
 use crate::core::{Core, core_of};
 use crate::cores::Cores;
+use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mail::Answer;
 use crate::mailbox::Mailbox;
@@ -46,6 +47,8 @@ pub(super) fn run(
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
     go: &mpsc::Receiver<Go>,
 ) -> Result<(), CoreLost> {
+    let machines = Arc::clone(&start.machines);
+    let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
     // The caller may have given up the start. Then reports fail, here and below, and the thread ends.
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
