@@ -41,6 +41,8 @@ pub(super) fn write(
 
 /// A new file, which will become `path` when it is whole. Another export to that may be under way, also from another node.
 fn begin_file(path: &Path) -> io::Result<(PathBuf, File)> {
+    // Nothing can be added to such a path, so every attempt would find that it exists.
+    path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
     let mut number = 1;
     loop {
         let unfinished = path.with_added_extension(format!("{number}.part"));

@@ -14,16 +14,18 @@ use crate::{
 use file::Pieces;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
-use raftyard_runtime::mail::{Exported, ImportStep, Mail, Overload, SnapshotError, Unavailable};
+use raftyard_runtime::mail::{Exported, ImportStep, Mail, Overload, Reply, SnapshotError, Unavailable};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a group waits for a core that is busy with other snapshots, and how long between two attempts.
+/// How long a group waits for a core that is busy, and how long between two attempts.
 const BUSY_MAX: Duration = Duration::from_secs(30);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
+/// How long an export that failed reads on, to end its snapshot.
+const DISCARD_MAX: Duration = Duration::from_secs(1);
 
 /// The answer to [`GroupHandle::export`]: the last entry that is in the file.
 pub type Export = Pending<Result<LogPosition, BackupError>>;
@@ -82,6 +84,9 @@ impl Node {
     /// configuration and the same file. The group elects a leader when a majority has it. If it is cut short, call it again.
     /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
     /// head start here.
+    ///
+    /// **Files are told apart by their position alone**, which is the same for all of [`export_state`]. Members that are given
+    /// different ones differ unnoticed, and a second one for the same replica is answered as done and changes nothing.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
         let (node, cores, path) = (self.id(), Arc::clone(self.all()), path.into());
         on_a_thread(move || import(node, &cores, &config, &path))
@@ -112,14 +117,19 @@ fn on_a_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
 }
 
 fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, BackupError> {
-    let next = |number| ask(cores.mailbox_of(group), |reply| Mail::Export { group, number, reply }).wait();
+    let next = |number| request(cores, group, |reply| Mail::Export { group, number, reply });
     let Exported { number, position, piece } = next(0)?;
     let mut first = Some(piece);
-    file::write(path, position, || match first.take() {
+    let written = file::write(path, position, || match first.take() {
         Some(piece) => Ok(piece),
         None => Ok(next(number)?.piece),
-    })?;
-    Ok(position)
+    });
+    if let Err(BackupError::File { .. }) = written {
+        // The core keeps the snapshot and its place until it is read to its end, or for `snapshot_timeout`.
+        let began = Instant::now();
+        while began.elapsed() < DISCARD_MAX && next(number).is_ok_and(|exported| exported.piece.is_some()) {}
+    }
+    written.map(|()| position)
 }
 
 fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Result<(), BackupError> {
@@ -131,7 +141,8 @@ fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Res
     };
     // Nothing is begun with a file that is no good.
     file::check(path)?;
-    let is_new = match group::join(cores.mailbox_of(group), Joining { group, replica }).wait() {
+    let join = || group::join(cores.mailbox_of(group), Joining { group, replica }).wait();
+    let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
         // A second attempt goes on with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,
@@ -145,13 +156,25 @@ fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Res
 }
 
 /// Tries again while the core has as many snapshots under way as it may.
-fn when_free<T>(mut attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
+fn when_free<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
+    retry(attempt, |error| matches!(error, BackupError::Snapshot(SnapshotError::Busy)))
+}
+
+/// Asks a group's core, and waits for room in its mailbox: one refusal must not cost all that was copied.
+fn request<T>(
+    cores: &Cores,
+    group: GroupId,
+    mail: impl Fn(Reply<Result<T, SnapshotError>>) -> Mail,
+) -> Result<T, SnapshotError> {
+    let attempt = || ask(cores.mailbox_of(group), &mail).wait();
+    retry(attempt, |error| matches!(error, SnapshotError::Unavailable(Unavailable::Overloaded(_))))
+}
+
+fn retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>, is_busy: impl Fn(&E) -> bool) -> Result<T, E> {
     let began = Instant::now();
     loop {
         match attempt() {
-            Err(BackupError::Snapshot(SnapshotError::Busy)) if began.elapsed() < BUSY_MAX => {
-                std::thread::sleep(BUSY_PAUSE)
-            }
+            Err(error) if is_busy(&error) && began.elapsed() < BUSY_MAX => std::thread::sleep(BUSY_PAUSE),
             result => return result,
         }
     }
@@ -161,7 +184,8 @@ fn read(group: GroupId, cores: &Cores, configuration: Configuration, path: &Path
     static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
     let mut pieces = Pieces::open(path)?;
     let number = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
-    let step = |step| ask(cores.mailbox_of(group), |reply| Mail::Import { group, number, step, reply }).wait();
+    let step =
+        |step: ImportStep| request(cores, group, |reply| Mail::Import { group, number, step: step.clone(), reply });
     let configuration_index = pieces.position.index;
     let base = Base { position: pieces.position, configuration: Arc::new(configuration), configuration_index };
     if step(ImportStep::Begin(base))? {

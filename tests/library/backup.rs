@@ -9,8 +9,9 @@ use raftyard::{
 };
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
 const OLD: GroupId = GroupId(1);
 const NEW: GroupId = GroupId(2);
@@ -206,4 +207,58 @@ fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() 
     for group in groups {
         assert!(nodes.iter().all(|node| read(node, group) == text(group) + "!"), "group {group}");
     }
+}
+
+#[test]
+fn a_path_without_a_file_name_is_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir(dir.path().join("below")).expect("created");
+    let cluster = TestCluster::new(1);
+    let node = [cluster.open(NodeId(1), |_| Text::default())];
+    node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
+    write(&node, OLD, "x");
+    let answer = node[0].group(OLD).export(dir.path().join("below/..")).wait_timeout(Duration::from_secs(10));
+    assert!(matches!(answer, Ok(Err(BackupError::File { .. }))), "{answer:?}");
+}
+
+#[test]
+fn exports_that_can_not_be_written_leave_their_places_to_the_next() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::new(1);
+    let node = [cluster.open(NodeId(1), |_| Text::default())];
+    node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
+    write(&node, OLD, "x");
+    for _ in 0..5 {
+        let refused = node[0].group(OLD).export(dir.path().join("nowhere/group")).wait();
+        assert!(matches!(refused, Err(BackupError::File { .. })), "{refused:?}");
+    }
+    node[0].group(OLD).export(dir.path().join("group")).wait().expect("written");
+}
+
+/// A large state takes thousands of requests, so on a busy node one of them finds the mailbox full.
+#[test]
+fn a_backup_waits_for_room_in_a_full_mailbox() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let old = dir.path().join("old");
+    raftyard::export_state(&mut Text(b"old".to_vec()), &old).expect("written");
+    let (cluster, gate, stands) = (TestCluster::new(1), Arc::new(Barrier::new(2)), GroupId(3));
+    let held = Arc::clone(&gate);
+    let node = [cluster.open(NodeId(1), move |group| {
+        if group == stands {
+            held.wait();
+            held.wait();
+        }
+        Text::default()
+    })];
+    node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
+    write(&node, OLD, "x");
+    drop(node[0].create_group(cluster.group_of_all(stands)));
+    gate.wait();
+    while node[0].group(OLD).first_index().wait_timeout(Duration::ZERO).is_err() {}
+    let moment = Duration::from_millis(200);
+    let exported = node[0].group(OLD).export(dir.path().join("group")).wait_timeout(moment);
+    let imported = node[0].import_group(cluster.group_of_all(NEW), old).wait_timeout(moment);
+    gate.wait();
+    exported.expect_err("it waits").wait().expect("written");
+    imported.expect_err("it waits").wait().expect("created");
 }
