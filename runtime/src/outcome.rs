@@ -504,8 +504,8 @@ pub enum CreateGroupError {
         /// What is wrong.
         error: RestoreError,
     },
-    /// The state machine factory panicked.
-    #[error("the state machine of group {group} can't be opened: its factory panicked")]
+    /// The state machine or its factory panicked, or returned an error, which the node logs.
+    #[error("the state machine of group {group} can't be opened: it or its factory panicked, or returned an error")]
     MachinePanicked {
         /// The group.
         group: GroupId,

@@ -67,3 +67,11 @@ fn a_machine_is_told_once_why_its_group_failed() {
         assert!(told.len() == 2 && told[0].contains("a bad command") && told[1].contains("a bad sector"), "{told:?}");
     }
 }
+
+#[test]
+fn an_engine_that_returns_an_error_when_it_is_created_is_not_said_to_have_panicked() {
+    let cluster = TestCluster::new(1);
+    let node = cluster.open(NodeId(1), ApplyThreads::new(1, |_| Err::<Frail, _>(io::Error::other("no room"))));
+    let refused = node.create_group(cluster.group_of_all(GroupId(1))).wait().expect_err("it has no engine");
+    assert!(refused.to_string().contains("returned an error"), "{refused}");
+}
