@@ -8,7 +8,7 @@ use raftyard::{
 };
 use redb::{OwnedRange, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use std::io;
-use std::ops::Range;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::path::Path;
 use std::sync::Arc;
 pub(crate) use store::Store;
@@ -37,8 +37,8 @@ pub(crate) fn pairs_of(store: &Store, id: u64) -> Result<OwnedRange<Key, Value>,
     Ok(store.database.begin_read()?.open_table(PAIRS)?.range_owned(keys_of(id))?)
 }
 
-fn keys_of(id: u64) -> Range<Key> {
-    (id, &[][..])..(id + 1, &[][..])
+fn keys_of(id: u64) -> (Bound<Key>, Bound<Key>) {
+    (Included((id, &[])), id.checked_add(1).map_or(Unbounded, |next| Excluded((next, &[]))))
 }
 
 pub(crate) struct Partition {
@@ -51,6 +51,10 @@ pub(crate) struct Partition {
 impl Partition {
     pub(crate) fn open(store: &Arc<Store>, id: u64) -> Result<Partition, redb::Error> {
         let applied = store.database.begin_read()?.open_table(APPLIED)?.get(id)?.map(|found| found.value());
+        if applied.is_some() && store.was_written() {
+            // After a restart of the group, or a snapshot: the log is given up as far as this, so it must be on the disk.
+            store.sync()?;
+        }
         let (index, term) = applied.unwrap_or_default();
         let applied = LogPosition { index: LogIndex(index), term: Term(term) };
         Ok(Partition { id, store: Arc::clone(store), applied, synced: Synced::new(applied) })
@@ -163,8 +167,8 @@ impl EngineSink for Received {
             write.open_table(APPLIED)?.insert(id, (base.position.index.0, base.position.term.0))?;
             Ok(())
         };
-        // From here on the log begins after the snapshot, so that must be on the disk.
-        store.write(replace).and_then(|()| store.sync()).map_err(io::Error::other)?;
+        store.write(replace).map_err(io::Error::other)?;
+        // This syncs, as it must: from here on the log begins after the snapshot.
         Ok(Box::new(Partition::open(&store, id).map_err(io::Error::other)?))
     }
 }

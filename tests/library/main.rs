@@ -3,5 +3,6 @@
 mod backup;
 mod failing;
 mod options;
+mod partitions;
 mod text;
 mod witnesses;
