@@ -5,4 +5,5 @@ mod failing;
 mod options;
 mod partitions;
 mod text;
+mod transfers;
 mod witnesses;

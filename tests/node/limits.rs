@@ -2,8 +2,8 @@
 
 use crate::{config, temp_dir, two_free_ports};
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NodeOptions,
-    ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
+    ApplyThreads, Base, Bytes, Commands, Configuration, Engine, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId,
+    NodeOptions, ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -85,5 +85,36 @@ fn either_end_limits_the_snapshots_of_all_its_cores() {
             std::thread::sleep(Duration::from_millis(5));
         }
         assert_eq!(gauge.0.1.load(SeqCst), 1, "with the limit on node {limited}");
+    }
+}
+
+/// Fails if it is given several commands at a time.
+struct OneByOne;
+
+impl Engine for OneByOne {
+    fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+        assert!(commands.count() <= 1);
+        Ok(())
+    }
+}
+
+#[test]
+fn with_the_lowest_options_commands_come_one_by_one_also_from_the_disk() {
+    let (dir, addresses, mut options) = (temp_dir(), crate::free_addresses(3), NodeOptions::default());
+    (options.append_bytes_max, options.apply_bytes_max) = (1, 1);
+    (options.inflight_appends_max, options.inflight_bytes_max) = (1, 1);
+    let open = |id| {
+        let engines = ApplyThreads::new(1, |_| Ok(OneByOne));
+        let node = Node::open_with_options(config(NodeId(id), &addresses, &dir), options.clone(), engines);
+        // The second time the group is there.
+        node.inspect(|node| _ = node.create_group(crate::group_config(1, 3)).wait()).expect("it starts")
+    };
+    let nodes = [1, 2].map(open);
+    (0..20).for_each(|_| drop(crate::propose(&nodes, 1, b"more than a byte")));
+    drop(nodes);
+    let (nodes, began) = ([1, 2, 3].map(open), Instant::now());
+    while nodes.iter().any(|node| crate::applied(&node.group(GroupId(1))) <= 20) {
+        assert!(began.elapsed() < PATIENCE, "some never get them");
+        std::thread::sleep(Duration::from_millis(5));
     }
 }

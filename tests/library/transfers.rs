@@ -1,0 +1,42 @@
+//! Snapshots for a member that comes late.
+
+use crate::text::{Text, eventually, read, write};
+use raftyard::testing::TestCluster;
+use raftyard::{
+    Configuration, Event, GroupConfig, GroupId, GroupOptions, LogIndex, Member, NodeId, ReplicaId, StateMachineFactory,
+};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+const GROUP: GroupId = GroupId(1);
+
+/// Node 1 votes, node 2 learns.
+fn config() -> GroupConfig {
+    let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
+    let configuration = Configuration::with_learners(voters, learners).expect("valid members");
+    GroupConfig { group: GROUP, configuration, preferred_leader: None }
+}
+
+#[test]
+fn a_log_is_compacted_for_its_bytes_and_either_end_limits_the_rate_of_its_snapshot() {
+    for limited in [0, 1] {
+        let (cluster, mut options) = (TestCluster::new(2), GroupOptions::default());
+        options.retain_bytes = Some(100_000);
+        let machines = || (|_: GroupId| Text::default()).with_options(move |_| options);
+        let nodes = [1, 2].map(|id| cluster.open(NodeId(id), machines()));
+        nodes[limited].limit_snapshots(1);
+        nodes[0].create_group(config()).wait().expect("created");
+        (0..30).for_each(|_| write(&nodes, GROUP, &"x".repeat(50_000)));
+        eventually("compaction", || nodes[0].group(GROUP).first_index().wait().ok().filter(|first| first.0 > 1));
+        let mut events = nodes[0].events();
+        nodes[1].create_group(config()).wait().expect("created");
+        std::thread::sleep(Duration::from_secs(1));
+        assert_eq!(nodes[1].group(GROUP).status().wait().expect("there").applied_index, LogIndex(0));
+        nodes[limited].limit_snapshots(u64::MAX);
+        assert_eq!(read(&nodes[1], GROUP).len(), 1_500_000);
+        eventually("event", || {
+            let event = events.poll_next(&mut Context::from_waker(Waker::noop()));
+            matches!(event, Poll::Ready(Some(Event::SnapshotSent { group: GROUP, .. }))).then_some(())
+        });
+    }
+}
