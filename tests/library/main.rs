@@ -4,6 +4,7 @@ mod backup;
 mod failing;
 mod options;
 mod partitions;
+mod stale_export;
 mod text;
 mod transfers;
 mod witnesses;

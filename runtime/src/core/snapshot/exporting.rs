@@ -16,7 +16,7 @@ use crate::core::snapshot::Snapshots;
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Exported, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
-use raftyard_raft::{GroupId, Instant, LogPosition, ReplicaId, Sender};
+use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId, Sender};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::BTreeMap;
 
@@ -30,6 +30,8 @@ pub(super) struct Export {
     number: u64,
     slot: Slot,
     group: GroupId,
+    /// What was applied when it was asked for. An engine may have an older snapshot, made for somebody who did not come back.
+    applied: LogIndex,
     /// `None`: the state machine is still making it.
     source: Option<(LogPosition, Contained<dyn SnapshotSource>)>,
     reply: Option<ExportReply>,
@@ -64,7 +66,8 @@ impl Snapshots {
             }
             self.export_number += 1;
             let (number, reply) = (self.export_number, Some(reply));
-            return self.exports.push(Export { number, slot, group, source: None, reply, asked_at });
+            let applied = host.groups[slot].raft.applied();
+            return self.exports.push(Export { number, slot, group, applied, source: None, reply, asked_at });
         }
         match self.exports.iter_mut().find(|export| export.number == number && export.group == group) {
             Some(export) => (export.reply, export.asked_at) = (Some(reply), asked_at),
@@ -112,6 +115,10 @@ impl Snapshots {
             let base = base.ok_or(SnapshotError::None)?;
             export.source = match host.snapshot_of(slot, base) {
                 Ok(Snapshot::OnCore(base, source)) => Some((base.position, source)),
+                Ok(Snapshot::OfEngine(base, source)) if base.position.index < export.applied => {
+                    host.cx.jobs.discard(group, source);
+                    return Ok(None);
+                }
                 Ok(Snapshot::OfEngine(base, source)) => {
                     let source = EngineSource::new(source, group, &host.cx.jobs);
                     Some((base.position, Contained::new(Box::new(source) as Box<dyn SnapshotSource>)))

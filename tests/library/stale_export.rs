@@ -1,0 +1,51 @@
+//! An export beside a snapshot that an engine made for somebody else.
+
+use crate::text::{Text, write};
+use raftyard::testing::TestCluster;
+use raftyard::{
+    ApplyThreads, Commands, Configuration, Engine, GroupConfig, GroupId, Member, NodeId, ReplicaId, Responses,
+    SnapshotSource,
+};
+use std::io;
+use std::sync::{Arc, Barrier};
+
+/// Its second snapshot takes until the test says so.
+struct Slow(u32, Arc<Barrier>);
+
+impl Engine for Slow {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
+        self.0 += 1;
+        if self.0 == 2 {
+            self.1.wait();
+            self.1.wait();
+        }
+        Ok(Some(Box::new(Text::default())))
+    }
+}
+
+#[test]
+fn an_export_has_all_that_was_acknowledged_though_a_peer_left_an_older_snapshot() {
+    let (cluster, gate) = (TestCluster::new(2), Arc::new(Barrier::new(2)));
+    let shared = Arc::clone(&gate);
+    let node = [cluster.open(NodeId(1), ApplyThreads::new(1, move |_| Ok(Slow(0, Arc::clone(&shared)))))];
+    let group = node[0].group(GroupId(1));
+    let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
+    let configuration = Configuration::with_learners(voters, learners).expect("valid members");
+    let config = GroupConfig { group: group.id(), configuration, preferred_leader: None };
+    node[0].create_group(config.clone()).wait().expect("created");
+    write(&node, group.id(), "a");
+    group.compact(group.propose("b").wait().expect("applied").index).wait().expect("compacted");
+    let peer = cluster.open(NodeId(2), |_| Text::default());
+    peer.create_group(config).wait().expect("created");
+    gate.wait();
+    cluster.lose_power(peer);
+    crate::text::eventually("loss of the peer", || group.status().wait().ok()?.unreachable().next().map(drop));
+    gate.wait();
+    let acknowledged = group.propose("c").wait().expect("applied").index;
+    let dir = tempfile::tempdir().expect("a directory");
+    assert_eq!(group.export(dir.path().join("group")).wait().expect("written").index, acknowledged);
+}
