@@ -62,12 +62,16 @@ fn alone(options: &crate::Options, engine: &Options, synced: bool) -> Result<f64
 }
 
 fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
-    let cluster = Cluster::open_with(options, &NodeConfig::default(), |config| {
-        let store = open_store(&config.data_dir.with_extension("redb"))?;
-        let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
-        // The database has one writer at a time.
-        Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
-    })?;
+    let cluster = Cluster::open_with(
+        options,
+        &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() },
+        |config| {
+            let store = open_store(&config.data_dir.with_extension("redb"))?;
+            let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
+            // The database has one writer at a time.
+            Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
+        },
+    )?;
     let mut under_way = VecDeque::new();
     let rate = rate(options, engine, |_, partition, data| {
         under_way.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));

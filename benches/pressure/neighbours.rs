@@ -171,7 +171,8 @@ fn compare(
     let groups = options.groups;
     let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
     let open = |config| Ok(Node::open(config, ApplyThreads::new(2, engine.clone()))?);
-    let cluster = Cluster::open_with(options, &NodeConfig::default(), open)?;
+    let cluster =
+        Cluster::open_with(options, &NodeConfig { leader_handovers_per_second: 0, ..NodeConfig::default() }, open)?;
     let nodes: Vec<&Node> = cluster.nodes().collect();
     let terms = || {
         nodes[0]
