@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Packages the crates and uses them as their users get them: from the packages alone it builds the command, which runs a short
-# benchmark, and README's program. Publishes them only when it is told to, in the order in which they need each other.
+# benchmark, and README's program; then both from a git URL.
+# Publishes them only when it is told to, in the order in which they need each other.
 # Usage: scripts/publish.sh [--release] [--publish]    (default: a debug build, and nothing leaves this machine)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 clone="$PWD"
 
-profile=() dirty=(--allow-dirty) dry=(--dry-run)
+profile=() debug=(--debug) dirty=(--allow-dirty) dry=(--dry-run)
 for option in "$@"; do
     case "$option" in
-    --release) profile=(--release) ;;
+    --release) profile=(--release) debug=() ;;
     --publish) dirty=() dry=() ;;
     *)
         echo "usage: scripts/publish.sh [--release] [--publish]" >&2
@@ -17,6 +18,21 @@ for option in "$@"; do
         ;;
     esac
 done
+
+if ((${#dry[@]} == 0)) && ! grep -q '^repository = ' Cargo.toml; then
+    echo "say where the repository is public first: 'repository' under [workspace.package], inherited by each crate" >&2
+    exit 2
+fi
+
+# Runs README's program, which must print this.
+says() {
+    local said
+    said=$(cargo run "${profile[@]}")
+    if [[ "$said" != "$1" ]]; then
+        echo "README's program said '$said'" >&2
+        exit 1
+    fi
+}
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # What was built before serves here, too, as far as it came from the registry.
@@ -57,12 +73,15 @@ raftyard = { version = "*", default-features = false }
 
 [workspace]
 END
-said=$(cargo run "${profile[@]}")
-if [[ "$said" != "1 so far" ]]; then
-    echo "README's program said '$said'" >&2
-    exit 1
-fi
-echo "the packages work: $(ls "$target"/package/*.crate | xargs -n 1 basename | tr '\n' ' ')"
+says "1 so far"
+echo "the packages work: $(cd "$target/package" && echo *.crate)"
+
+# From a git URL, which gives what is committed.
+cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard
+"$unpacked/installed/bin/raftyard" bench --duration 3s
+sed -i "s|version = \"\*\"|git = \"file://$clone\"|" Cargo.toml
+says "2 so far"
+echo "the repository works"
 
 # Each crate goes when those that it needs are there.
 cd "$clone"
