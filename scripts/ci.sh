@@ -26,6 +26,7 @@ step bash scripts/beacon.sh python target/debug/raftyard
 step bash scripts/bugs.sh 1,3,4,5 0..2000
 RUSTFLAGS="--cfg raftyard_planted" step cargo run --release -p raftyard-sim --locked --target-dir target/planted -- \
     sim --seeds 0..1500
+step bash scripts/instructions.sh
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
 # The synchronous core, without the executor that drives it.
 step cargo check -p raftyard-runtime --no-default-features --locked
@@ -36,7 +37,7 @@ step cargo check -p raftyard --lib --no-default-features --features beacon --loc
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
-for crate in glommio clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper redis-protocol raft raft-engine slog; do
+for crate in glommio mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper redis-protocol raft raft-engine slog; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
         exit 1

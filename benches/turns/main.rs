@@ -14,12 +14,14 @@ use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::{IoId, IoOp, IoOutput, IoResult, WalId};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
-use std::collections::HashMap;
+use rustc_hash::FxHashMap;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 const NODES: u64 = 3;
+/// Heartbeats after which the time-outs of the last proposals have passed.
+const SETTLED_AFTER: u32 = 100;
 
 /// What a write costs the cores of three nodes, without system calls
 #[derive(Clone, Debug, Parser)]
@@ -40,6 +42,9 @@ struct Options {
     /// What a turn takes by the clock of the cores: the longer, the fewer writes between two beats
     #[arg(long, value_name = "US", default_value_t = 280, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     turn_us: u64,
+    /// After the writes the groups rest for so many heartbeats
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    heartbeats: u32,
 }
 
 /// A node of one core, and what has come for it since its last turn.
@@ -56,7 +61,7 @@ struct Cluster {
     turn: Duration,
     nodes: Vec<Node>,
     /// The other end of each connection.
-    ends: HashMap<(usize, LinkId), (usize, LinkId)>,
+    ends: FxHashMap<(usize, LinkId), (usize, LinkId)>,
     accepted: u64,
     turns: u64,
     batches: u64,
@@ -82,7 +87,7 @@ impl Cluster {
             now: Instant(0),
             turn,
             nodes: nodes.collect(),
-            ends: HashMap::new(),
+            ends: FxHashMap::default(),
             accepted: 0,
             turns: 0,
             batches: 0,
@@ -167,6 +172,12 @@ impl Cluster {
         }
     }
 
+    /// Lets the time of so many heartbeats pass, with a turn for each node in each.
+    fn rest(&mut self, heartbeats: u32) {
+        self.turn = CoreConfig::default().heartbeat_interval / NODES as u32;
+        (0..heartbeats).for_each(|_| self.turn());
+    }
+
     fn is_led(&self, group: u64) -> bool {
         let replica = self.nodes[leader_of(group).0 as usize - 1].core.replica(GroupId(group));
         replica.is_some_and(|raft| raft.role() == Role::Leader && raft.commit() > LogIndex(0))
@@ -242,11 +253,27 @@ fn run(options: &Options) -> Result<(), ProposeError> {
         load(&mut cluster, groups, options.concurrency, options.writes / 10 + 1, &value, &mut random)?;
         (cluster.turns, cluster.batches) = (0, 0);
         let began = std::time::Instant::now();
-        load(&mut cluster, groups, options.concurrency, options.writes, &value, &mut random)?;
+measured_writes(|| load(&mut cluster, groups, options.concurrency, options.writes, &value, &mut random))?;
         let took = began.elapsed().as_secs_f64() * 1e6;
         let each = |count: f64| count / options.writes as f64;
         let (turns, batches) = (each(cluster.turns as f64), each(cluster.batches as f64));
         println!("{groups:>10}{:>14.2}{turns:>18.3}{batches:>20.3}", each(took));
+        if options.heartbeats > 0 {
+            cluster.rest(SETTLED_AFTER);
+            measured_heartbeats(&mut cluster, options.heartbeats);
+        }
     }
     Ok(())
+}
+
+/// `scripts/instructions.sh` counts what is done within the functions of these two names.
+#[inline(never)]
+fn measured_writes<T>(writes: impl FnOnce() -> T) -> T {
+    std::hint::black_box(writes())
+}
+
+#[inline(never)]
+fn measured_heartbeats(cluster: &mut Cluster, heartbeats: u32) {
+    cluster.rest(heartbeats);
+    std::hint::black_box(cluster);
 }

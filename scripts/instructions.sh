@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# Counts the instructions of one proposal and one heartbeat (benches/turns under valgrind), and fails if one is more than the margin
+# away from benches/turns/instructions.txt. A count repeats on a busy machine too; the margin is for other C libraries and
+# processors. Another compiler or architecture may need new numbers.
+# Usage: scripts/instructions.sh [--update]    (--update writes the file anew)
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+margin_percent=3 times=10000 committed=benches/turns/instructions.txt
+if [[ "${1:---update}" != --update ]]; then
+    echo "usage: scripts/instructions.sh [--update]" >&2
+    exit 2
+fi
+if ! command -v valgrind >/dev/null; then
+    echo "valgrind counts the instructions: install it" >&2
+    exit 2
+fi
+
+# With several units, what is inlined changes with code that has nothing to do with it.
+CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_DEBUG=false \
+    cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
+
+failed=0 out=target/instructions/callgrind.out
+printf '%-12s%8s%12s%12s%10s\n' "" groups committed counted change
+while read -r what groups expected; do
+    valgrind -q --tool=callgrind --toggle-collect="*measured_$what" --callgrind-out-file="$out" \
+        target/instructions/release/turns --groups "$groups" --writes "$times" --heartbeats "$times" >/dev/null
+    counted=$(($(sed -n 's/^totals: //p' "$out") / times))
+    change=$(awk "BEGIN { print ($counted / $expected - 1) * 100 }")
+    printf '%-12s%8d%12d%12d%+8.1f %%\n' "$what" "$groups" "$expected" "$counted" "$change"
+    away=$((counted > expected ? counted - expected : expected - counted))
+    if (($# > 0)); then
+        sed -i "s/^$what $groups .*/$what $groups $counted/" "$committed"
+    elif ((away * 100 > expected * margin_percent)); then
+        failed=1
+    fi
+done < <(grep -v '^#' "$committed")
+if ((failed)); then
+    echo "more than $margin_percent % away: find out why, and if it is meant, run scripts/instructions.sh --update" >&2
+fi
+exit "$failed"
