@@ -165,3 +165,14 @@ fn nothing_is_believed_of_a_node_before_it_is_known_by_its_directory() {
     welcome(3, 16);
     assert!(welcome(2, 1) <= connections, "only cores that the node has are dialled");
 }
+
+/// The copy is from before its groups with that peer, which is the only one to know better, and is cut off for long.
+#[test]
+fn a_node_asks_each_configured_peer_about_its_directory_however_late() {
+    let mut rig = Rig::new(CoreConfig { start: 5, ..config() });
+    rig.pass(Duration::from_secs(10));
+    rig.takes_dials = true;
+    rig.pass(Duration::from_secs(1));
+    refuse_for(&mut rig, Refusal::Outdated(7));
+    assert!(rig.notices.iter().any(Notice::is_fatal), "{:?}", rig.notices);
+}

@@ -27,6 +27,8 @@ pub(in crate::core) struct Peer {
     pub(super) store: Option<(StoreId, BatchSeq)>,
     /// The last start of it that was seen, likewise.
     pub(super) start: Option<(PeerStart, BatchSeq)>,
+    /// It has let this process in, so it knows no other directory of this node, and no later start.
+    pub(super) has_welcomed: bool,
 }
 
 impl Host {
@@ -50,6 +52,9 @@ impl Host {
 
     /// Forgets the nodes that were absent at this look and the last, and that no group of this core names. Each core decides for
     /// itself: a core that still needs another node dials its first core, which dials back, so heartbeats find their way again.
+    ///
+    /// A configured peer is kept until it has let this process in once. Only its refusal tells a node that it runs on an empty
+    /// directory or an older copy, and the groups that would name that peer may be the very ones that were lost.
     pub(in crate::core) fn forget_unnamed(&mut self) {
         let now = self.cx.now;
         if now.since(self.links.swept.0) < self.cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
@@ -58,6 +63,8 @@ impl Host {
         let absent = self.links.absent();
         let mut unnamed = &absent & &self.links.swept.1;
         self.links.swept = (now, absent);
+        let has_welcomed = |node: &NodeId| self.links.peers.get(node).is_some_and(|peer| peer.has_welcomed);
+        unnamed.retain(|node| !self.cx.config.peers.contains(node) || has_welcomed(node));
         for held in self.groups.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
             if unnamed.is_empty() {
                 return;
@@ -135,6 +142,8 @@ mod tests {
         host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(1));
         host.add_group(1, &[1, 8], &[]);
         host.connect(7);
+        // Of the configured peers 2 and 3, one has answered before it went.
+        host.links.set_cores(NodeId(2), 1);
         let mut dialled = Vec::new();
         for round in 0..6 {
             let now = host.pass(std::time::Duration::from_secs(10));
@@ -147,7 +156,7 @@ mod tests {
             }));
         }
         assert!(dialled.contains(&8) && !dialled.contains(&9), "{dialled:?}");
-        assert!(host.links.peers.keys().map(|node| node.0).eq([7, 8]));
+        assert!(host.links.peers.keys().map(|node| node.0).eq([3, 7, 8]));
         assert!(host.meet(NodeId(9)));
         assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(2)), Identity::Foreign));
     }

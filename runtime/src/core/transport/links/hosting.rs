@@ -24,11 +24,11 @@ impl Links {
         }
     }
 
-    /// Notes how many cores a node has. If that has changed, its groups are on other cores than before.
+    /// Notes how many cores a node has, by its welcome. If that has changed, its groups are on other cores than before.
     pub(in crate::core) fn set_cores(&mut self, node: NodeId, cores: u16) {
-        if let Some(peer) = self.peers.get_mut(&node)
-            && peer.cores.replace(cores) != Some(cores)
-        {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        peer.has_welcomed = true;
+        if peer.cores.replace(cores) != Some(cores) {
             self.moved.retain(|(of, _), _| *of != node);
         }
     }
