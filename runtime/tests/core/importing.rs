@@ -1,10 +1,15 @@
 //! Groups that are given their first state, by callers who give up and begin again.
 
 use crate::rig::{Rig, config};
+use crate::snapshots::{self, introduced};
 use bytes::Bytes;
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
+use raftyard_raft::{
+    Base, Body, Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId,
+    Term,
+};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::{ImportStep, Mail, SnapshotError};
+use raftyard_runtime::wire::{BatchWriter, Purpose};
 use std::sync::Arc;
 
 const GROUP: u64 = 1;
@@ -79,4 +84,55 @@ fn nobody_hears_that_a_group_has_its_state_before_that_is_durable() {
     rig.hold_disk = false;
     rig.settle();
     assert_eq!(second.try_recv(), Ok(Ok(true)));
+}
+
+/// An engine takes its time to install the state. The other members were sooner, and their leader offers its own just then.
+#[test]
+fn a_leader_s_snapshot_does_not_fail_an_import_that_is_being_installed() {
+    let mut rig = Rig::with_engines(config());
+    rig.join_group(GROUP, 1).expect("a new replica");
+    let link = introduced(&mut rig, Purpose::Snapshots);
+    assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));
+    assert_eq!(import(&mut rig, 1, piece("all")).try_recv(), Ok(Ok(false)));
+    rig.hold_jobs = true;
+    let ended = import(&mut rig, 1, ImportStep::End);
+    rig.bytes(link, &snapshots::begin(ReplicaId(1)));
+    rig.hold_jobs = false;
+    rig.settle();
+    assert_eq!(ended.try_recv(), Ok(Ok(true)));
+    assert_eq!(rig.applied(GROUP), ["all"]);
+}
+
+#[test]
+fn an_import_that_is_refused_does_not_end_a_leader_s_snapshot() {
+    let mut rig = Rig::new(config());
+    rig.create_group_with(GROUP, &[1, 2]).expect("a new group");
+    let link = introduced(&mut rig, Purpose::Snapshots);
+    rig.bytes(link, &snapshots::begin(ReplicaId(1)));
+    rig.bytes(link, &snapshots::piece(0, b"sent"));
+    assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Err(SnapshotError::HasState)));
+    rig.bytes(link, &snapshots::end(4, crc32c::crc32c(b"sent")));
+    assert_eq!(rig.applied(GROUP), ["sent"]);
+}
+
+/// By mistake the other members were created empty, and their leader's first entry comes amid the import.
+#[test]
+fn an_import_whose_state_was_not_taken_does_not_succeed() {
+    let mut rig = rig();
+    let link = introduced(&mut rig, Purpose::Messages);
+    assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));
+    assert_eq!(import(&mut rig, 1, piece("all")).try_recv(), Ok(Ok(false)));
+    let entries = [Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Empty, data: Bytes::new() }];
+    let body = Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&entries, &[]) };
+    let (mut writer, mut bytes) = (BatchWriter::default(), Vec::new());
+    writer.push(
+        &mut bytes,
+        &Message { group: GroupId(GROUP), from: ReplicaId(2), to: ReplicaId(1), term: Term(1), body },
+    );
+    writer.finish(&mut bytes);
+    rig.bytes(link, &bytes);
+    let ended = import(&mut rig, 1, ImportStep::End);
+    rig.settle();
+    assert!(rig.applied(GROUP).is_empty());
+    assert_eq!(ended.try_recv(), Ok(Err(SnapshotError::Refused)));
 }

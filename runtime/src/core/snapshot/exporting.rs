@@ -171,9 +171,15 @@ impl Snapshots {
             Ok(slot) => slot,
             Err(error) => return host.cx.answer(Answer::Import(reply, Err(error.into()))),
         };
-        if let ImportStep::Begin(_) = step {
-            // An earlier attempt comes to nothing.
-            self.end_receiving_of(host, slot);
+        let raft = &host.groups[slot].raft;
+        let is_new = raft.configuration().is_empty() && raft.last() == LogPosition::default();
+        if let ImportStep::Begin(base) = &step {
+            if is_new {
+                // An earlier attempt comes to nothing.
+                self.end_receiving_of(host, slot);
+            } else if raft.base().position != base.position {
+                return host.cx.answer(Answer::Import(reply, Err(SnapshotError::HasState)));
+            }
         }
         let received = self.receiving.received(NO_LINK, transfer);
         let wanted = match (&step, received) {
@@ -190,12 +196,7 @@ impl Snapshots {
         let (bytes, checksum) = received.unwrap_or_default();
         match step {
             ImportStep::Begin(base) => {
-                let raft = &host.groups[slot].raft;
-                let is_new = raft.configuration().is_empty() && raft.last() == LogPosition::default();
-                if !is_new && raft.base().position != base.position {
-                    return host.end_import(group, Err(SnapshotError::HasState));
-                }
-                let (to, term) = (raft.replica(), base.position.term);
+                let (to, term) = (host.groups[slot].raft.replica(), base.position.term);
                 let begin = SnapshotBegin { transfer, group, from: ReplicaId(0), to, term, base };
                 if !is_new {
                     // It was imported before, and that may not be durable yet.

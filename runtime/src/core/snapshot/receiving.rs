@@ -172,6 +172,12 @@ impl Receiving {
         }
     }
 
+    /// Whether a group receives or installs a snapshot from that node.
+    fn has_from(&self, slot: Slot, node: NodeId) -> bool {
+        self.incoming.iter().any(|other| (other.slot, other.sender.node) == (slot, node))
+            || self.installing.iter().any(|other| (other.slot, other.sender.node) == (slot, node))
+    }
+
     fn find(&self, link: LinkId, transfer: TransferId) -> Option<usize> {
         self.incoming.iter().position(|incoming| incoming.link == Some(link) && incoming.begin.transfer == transfer)
     }
@@ -225,8 +231,7 @@ impl Snapshots {
         let newest = terms.max().max(Some(host.groups[slot].raft.term()));
         // What is imported has no leader; its term is that of its last entry.
         let imported = sender.node == host.cx.config.node;
-        let imports = |other: &Incoming| other.slot == slot && other.sender.node == host.cx.config.node;
-        if !imported && self.receiving.incoming.iter().any(imports) {
+        if !imported && self.receiving.has_from(slot, host.cx.config.node) {
             // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
             return Err(Said::Busy);
         }
@@ -483,6 +488,10 @@ impl Snapshots {
             note_installed(host, slot, sender, &begin, applied);
         } else {
             host.log.wal.abandon_snapshot(begin.group);
+            if sender.node == host.cx.config.node {
+                tracing::warn!(group = %begin.group, "nothing was imported: the replica has a log by now, or lost one");
+                return self.send_final_answer(host, sender, begin, Said::Failed);
+            }
         }
         self.send_final_answer(host, sender, begin, Said::Done);
     }
