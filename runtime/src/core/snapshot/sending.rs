@@ -72,7 +72,8 @@ struct Outgoing {
     begin: SnapshotBegin,
     /// `None`: it broke, or did not stand yet.
     link: Option<LinkId>,
-    /// Held while bytes may be on their way.
+    /// Held until the peer installs the snapshot. Also without a connection: the transfer would time out while it waits for
+    /// another permit, and begin anew.
     permit: Option<Permit>,
     source: Contained<dyn SnapshotSource>,
     /// Bytes that were read from the machine and are not sent yet.
@@ -354,7 +355,7 @@ impl Snapshots {
             return self.receiving.note_broken(link);
         }
         for out in self.sending.outgoing.iter_mut().filter(|out| out.link == Some(link)) {
-            (out.link, out.permit) = (None, None);
+            out.link = None;
         }
     }
 
@@ -475,8 +476,7 @@ impl Host {
             return;
         }
         let Some(link) = self.links.snapshot_link(out.receiver.node, out.begin.group) else { return };
-        let Some(permit) = self.cx.config.snapshots_out.take() else { return };
-        (out.link, out.permit) = (Some(link), Some(permit));
+        out.link = Some(link);
         self.cx.counters.snapshots_resumed += 1;
         self.begin_transfer(link, &out.begin);
         let mut offset = out.unacked_at;
@@ -649,6 +649,17 @@ mod tests {
         // The next one stands at once. Two chunks were on their way, and there is room for two more.
         assert_eq!(send(&mut snapshots, &mut host), (begun, 4 * PIECE));
         assert_eq!(host.cx.counters.snapshots_resumed, 1);
+    }
+
+    #[test]
+    fn a_transfer_goes_on_after_a_broken_connection_though_others_wait_for_its_permit() {
+        let (mut snapshots, mut host) = leader(1_000_000);
+        host.cx.config.snapshots_out = crate::core::Permits::new(1);
+        let (begun, _) = send(&mut snapshots, &mut host);
+        let link = snapshots.sending.outgoing[0].link.expect("it stands");
+        snapshots.handle_transfers_down(link);
+        let _of_another_core = host.cx.config.snapshots_out.take();
+        assert_eq!(send(&mut snapshots, &mut host).0, begun);
     }
 
     #[test]
