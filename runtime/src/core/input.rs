@@ -483,6 +483,9 @@ impl Host {
             return false;
         }
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
+        if group.is_witness {
+            self.answer_as_witness(speaker, message);
+        }
         self.learn_from(speaker, message.group);
         if quiet {
             self.evict_applied(slot);

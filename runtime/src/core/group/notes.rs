@@ -31,6 +31,10 @@ pub(in crate::core) struct Led {
     /// Whether another node is the preferred leader, by the configuration whose entry has the index `members`.
     pub(in crate::core) misplaced: bool,
     pub(in crate::core) members: LogIndex,
+    /// The members that have said that they are witnesses, as bits by member index in that configuration.
+    pub(in crate::core) witnesses: u32,
+    /// A witness may be one no more, so `misplaced` has to be decided again.
+    pub(in crate::core) stale: bool,
     /// Whether the group is on the list of misplaced leaders. It may be led by the right node by now.
     pub(in crate::core) listed: bool,
 }
@@ -59,8 +63,6 @@ pub(in crate::core) struct Coalescing {
     pub(in crate::core) seats: u32,
     /// Leader: the members that know that everything up to `last` is committed.
     pub(in crate::core) commit_known: u32,
-    /// Leader: the members that have said, as they agreed, that they are witnesses.
-    pub(in crate::core) witnesses: u32,
     pub(in crate::core) last: LogIndex,
     /// Leader: only answers to heartbeats sent after this time count as acknowledgements.
     pub(in crate::core) since: Instant,

@@ -141,10 +141,11 @@ impl Leadership {
         let held = &mut host.groups[slot];
         let leads = held.runs() && held.raft.role() == Role::Leader;
         let members = held.raft.configuration_index();
-        if leads == (held.led.since != Instant(0)) && (!leads || members == held.led.members) {
+        if leads == (held.led.since != Instant(0)) && (!leads || members == held.led.members && !held.led.stale) {
             return;
         }
         let since = if held.led.since == Instant(0) { host.cx.now.max(Instant(1)) } else { held.led.since };
+        let witnesses = if members == held.led.members { held.led.witnesses } else { 0 };
         self.balancing.forget(&mut held.led);
         if !leads {
             return;
@@ -155,7 +156,7 @@ impl Leadership {
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
         let listed = held.led.listed;
-        held.led = Led { since, misplaced, members, listed: listed || misplaced };
+        held.led = Led { since, misplaced, members, witnesses, stale: false, listed: listed || misplaced };
         if misplaced && !listed {
             self.balancing.list.push_front(slot);
             self.balancing.unchecked += 1;

@@ -7,7 +7,6 @@
 //! Each side can release a group. Its heartbeats repeat every release until the peer has acknowledged it.
 
 use crate::core::group::deadlines::Slot;
-use crate::core::group::notes::Coalescing;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::wire::CoalescedGroup;
@@ -176,16 +175,6 @@ impl Host {
         }
     }
 
-    /// A follower's core has agreed, and says that its node is a witness of the group.
-    pub(super) fn note_witness(&mut self, place: usize, group: GroupId) {
-        let Some(&slot) = self.groups.index.get(&group) else { return };
-        let node = self.heartbeats.sessions[place].node;
-        let coalescing = &mut self.groups[slot].coalescing;
-        let members = coalescing.members.iter().flat_map(|members| members.members().iter().enumerate());
-        let there: u32 = members.filter(|(_, member)| member.node == node).map(|(index, _)| 1 << index).sum();
-        coalescing.witnesses |= there & coalescing.seats;
-    }
-
     /// Handles a peer's release of a group. A follower here gets a deadline of its own again; a leader here has one
     /// more follower that needs individual heartbeats.
     pub(super) fn handle_release(&mut self, place: usize, release: &CoalescedGroup) {
@@ -242,7 +231,6 @@ impl Host {
         }
         let asked = std::mem::take(&mut coalescing.asked);
         (coalescing.seats, coalescing.commit_known, coalescing.last) = (0, 0, LogIndex(0));
-        coalescing.witnesses = 0;
         let members = coalescing.members.take();
         self.send_releases(slot, term, members.iter().flat_map(|members| members_at(members, asked)));
         self.groups[slot].coalescing.after = self.heartbeats.number;
@@ -353,13 +341,6 @@ impl Host {
 }
 
 impl Replica {
-    /// Whether a member has said that it is a witness.
-    pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
-        let Coalescing { witnesses, members, .. } = &self.coalescing;
-        let index = members.as_ref().filter(|_| *witnesses != 0).and_then(|members| members.member_index(replica));
-        index.is_some_and(|index| witnesses & (1 << index) != 0)
-    }
-
     /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
     pub(in crate::core) fn commit_known(&self) -> u32 {
         let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);

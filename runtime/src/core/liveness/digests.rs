@@ -9,6 +9,7 @@
 //! An equal digest replaces individual requests and agreements, and nothing else: it must never acknowledge a
 //! heartbeat. Why that is safe, and what a collision could do: docs/internals/heartbeats.md.
 
+use super::witnesses::WITNESSED_MAX;
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
@@ -18,8 +19,6 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 /// Groups of a core that are examined for one bucket of a request.
 const BUCKET_GROUPS_MAX: usize = 256;
-/// Groups that an answer names because this node is a witness of them.
-const WITNESSED_MAX: usize = 1 << 14;
 /// The same for the bucket of a heartbeat.
 const COMPARED_MAX: usize = 16;
 /// Buckets in one request.
@@ -216,6 +215,9 @@ impl Host {
             let held = &self.groups[slot];
             if held.is_witness && witnessed.len() < WITNESSED_MAX {
                 witnessed.push(held.raft.group());
+            } else if held.is_witness {
+                let session = &self.heartbeats.sessions[place];
+                self.announce_witness(session.node, session.core, held.raft.group());
             }
             self.coalesce(slot, place, bucket.number);
         }

@@ -20,7 +20,7 @@ use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, Heart
 use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
 use raftyard_storage::wal::BatchSeq;
 use rustc_hash::FxHashSet;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// Released groups that a peer has not acknowledged. With more of them the session ends, which releases all its groups.
@@ -104,6 +104,8 @@ pub(in crate::core) struct Heartbeats {
     pub(super) unmultiplexed: u32,
     /// Replicas to which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
     pub(in crate::core) followed_up: FxHashSet<(NodeId, GroupId)>,
+    /// Groups of which this node is a witness, by the leader's core that is to learn that. Emptied in each turn.
+    pub(super) witnessed: BTreeMap<(NodeId, CoreId), Vec<GroupId>>,
 }
 
 impl Heartbeats {
@@ -355,6 +357,9 @@ impl Host {
         frame: &Frame<'_>,
     ) -> Result<(), LinkError> {
         let CoreHeartbeat { own, heard, groups, buckets, .. } = CoreHeartbeat::read(frame.body)?;
+        if frame.kind == FrameKind::CoalesceAnswer {
+            self.note_witnessed(speaker.from.node, frame.payload);
+        }
         let Some(place) = self.heartbeats.find(speaker.from.node, speaker.core) else { return Ok(()) };
         let session = &mut self.heartbeats.sessions[place];
         if (own, heard) != (session.peer, session.own) {
@@ -382,8 +387,6 @@ impl Host {
                 some.iter().for_each(|answer| self.handle_coalesced(now, place, answer));
             }
             self.handle_buckets(now, place, buckets);
-            let (witnessed, _) = frame.payload.as_chunks();
-            witnessed.iter().for_each(|group| self.note_witness(place, GroupId(u64::from_le_bytes(*group))));
         }
         Ok(())
     }
@@ -455,6 +458,7 @@ impl Host {
             }
             self.exchange_digests(place, stalled);
         }
+        self.send_witnessed();
     }
 
     /// Ends a session on this side and releases all its groups. The peer notices by the new session id.

@@ -9,3 +9,4 @@ pub(super) mod update;
 
 #[cfg(test)]
 mod tests;
+mod witnesses;

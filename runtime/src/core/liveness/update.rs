@@ -100,6 +100,7 @@ impl Host {
             replica.raft.handle_reachable(peer);
         }
         if replica.raft.role() == Role::Leader {
+            replica.forget_witness(node);
             self.mark_dirty(slot);
         }
     }

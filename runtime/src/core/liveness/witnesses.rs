@@ -1,0 +1,82 @@
+//! How a leader learns which of its followers are witnesses, so that it hands them no leadership. A witness says so as it agrees
+//! to coalescing. A group that is never idle has no agreement, nor has a leader that hands over at once: so it also says so for
+//! a leader's first entry, and for each individual heartbeat.
+//!
+//! No safety may rest on this. A witness that is handed a leadership gives it back.
+
+use crate::core::group::replica::Replica;
+use crate::core::host::Host;
+use crate::core::port::CoreId;
+use crate::core::transport::links::Speaker;
+use crate::wire::{CoreHeartbeat, FrameKind};
+use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId, ReplicaId, Role};
+
+/// Groups that one frame names because this node is a witness of them.
+pub(super) const WITNESSED_MAX: usize = 1 << 14;
+
+impl Host {
+    /// A witness has taken a message.
+    pub(in crate::core) fn answer_as_witness(&mut self, speaker: Speaker, message: &Message<'_>) {
+        let due = match message.body {
+            Body::Heartbeat { .. } => true,
+            Body::Append { entries: (left, right), .. } => {
+                left.iter().chain(right).any(|entry| entry.kind == EntryKind::Empty)
+            }
+            _ => false,
+        };
+        if due {
+            self.announce_witness(speaker.from.node, speaker.core, message.group);
+        }
+    }
+
+    /// Has a leader's core notified, at the end of the turn, that this node is a witness of a group.
+    pub(super) fn announce_witness(&mut self, node: NodeId, core: CoreId, group: GroupId) {
+        self.heartbeats.witnessed.entry((node, core)).or_default().push(group);
+    }
+
+    /// Sends these notices, as agreements of no session: versions without witnesses ignore them.
+    pub(super) fn send_witnessed(&mut self) {
+        while let Some(((node, core), groups)) = self.heartbeats.witnessed.pop_first() {
+            let body = CoreHeartbeat::default().encode();
+            for groups in groups.chunks(WITNESSED_MAX) {
+                let payload: Vec<u8> = groups.iter().flat_map(|group| group.0.to_le_bytes()).collect();
+                self.links.send_to_core(node, core, FrameKind::CoalesceAnswer, &payload, &body);
+            }
+        }
+    }
+
+    /// A node says that it is a witness of the groups in the payload of an agreement.
+    pub(super) fn note_witnessed(&mut self, node: NodeId, payload: &[u8]) {
+        for group in payload.as_chunks().0 {
+            let Some(&slot) = self.groups.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
+            let held = &mut self.groups[slot];
+            held.led.witnesses |= held.followers_on(node);
+        }
+    }
+}
+
+impl Replica {
+    /// Whether a member has said that it is a witness.
+    pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
+        let node = self.raft.configuration().node_of(replica);
+        node.is_some_and(|node| self.led.witnesses & self.followers_on(node) != 0)
+    }
+
+    /// A node may have started anew, with other options. If it is still a witness it says so again.
+    pub(super) fn forget_witness(&mut self, node: NodeId) {
+        if self.led.witnesses != 0 {
+            let there = self.led.witnesses & self.followers_on(node);
+            self.led.witnesses &= !there;
+            self.led.stale |= there != 0;
+        }
+    }
+
+    /// The members on a node, as bits of `Led::witnesses`. None while those refer to another configuration.
+    fn followers_on(&self, node: NodeId) -> u32 {
+        if self.raft.role() != Role::Leader || self.led.members != self.raft.configuration_index() {
+            return 0;
+        }
+        let members = self.raft.configuration().members().iter().enumerate();
+        members.filter(|(_, member)| member.node == node).map(|(index, _)| 1 << index).sum()
+    }
+}
