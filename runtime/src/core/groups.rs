@@ -318,9 +318,10 @@ impl Core {
         let raft = &self.host.groups[slot].raft;
         // If the only voter's log is dropped while it adds the second one, nobody may have what it acknowledged.
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
+        // A replica that knows no members has joined, and never led.
+        let refilled = others && !raft.is_alone() || raft.configuration().is_empty();
         if let Err(misfit @ Misfit::Behind { .. }) = fits
-            && others
-            && !raft.is_alone()
+            && refilled
         {
             tracing::warn!(%group, %misfit, "the other members refill the group");
             return self.host.log.losses.push((slot, group, recovered.replica, Loss::From(LogIndex(0))));

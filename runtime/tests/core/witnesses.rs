@@ -1,10 +1,13 @@
 //! Members without data: who leads beside them, and what becomes of one that is to have the data after all.
 
 use crate::house::House;
+use crate::rig::{Rig, config};
+use crate::snapshots::{Leader, begin, introduced};
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, GroupOptions};
 use raftyard_runtime::mail::Mail;
+use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
@@ -93,4 +96,27 @@ fn a_preferred_leader_leads_as_soon_as_it_is_a_witness_no_more() {
     restart(&mut house, 3, GroupOptions::default());
     house.pass(TIMEOUT * 15);
     assert_eq!(leader(&house).0, NodeId(3));
+}
+
+/// The power fails when the members of a snapshot are recorded, and the log doesn't begin after it yet. A state machine in memory
+/// must not take that record for a snapshot of itself.
+#[test]
+fn a_witness_that_went_down_amid_a_snapshot_gets_the_data_when_it_is_one_no_more() {
+    for joins in [false, true] {
+        let mut rig = Rig::new(config());
+        rig.restart_with(witness());
+        if joins { rig.join_group(1, 1) } else { rig.create_group_with(1, &[1, 2]) }.expect("a new replica");
+        let link = introduced(&mut rig, Purpose::Snapshots);
+        rig.hold_disk = true;
+        rig.bytes(link, &begin(ReplicaId(1)));
+        rig.finish_io();
+        rig.hold_disk = false;
+        rig.restart_with(GroupOptions::default());
+        if rig.status(1).expect("it is there").failure.is_some() {
+            assert_eq!(rig.restart_group(1), Some(Ok(())), "joins: {joins}");
+        }
+        Leader::new(&mut rig).send(&mut rig);
+        rig.restart();
+        assert_eq!(rig.applied(1), ["one", "two", "three"]);
+    }
 }

@@ -132,7 +132,9 @@ pub(in crate::core) enum Misfit {
 pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), Misfit> {
     let base = group.base.index;
     let Some(holds) = &opened.holds else {
-        // A log without a snapshot that begins later was that of a witness.
+        // A log without a snapshot that begins later was that of a witness. So was one with only the members of a snapshot,
+        // which compaction and transfers would take for the state.
+        let base = group.snapshot.map_or(base, |(position, _)| position.index.max(base));
         return if base > LogIndex(0) { Err(Misfit::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
     };
     let LogPosition { index: applied, term } = holds.position;
