@@ -188,9 +188,9 @@ pub trait StateMachine: Send {
         None
     }
 
-    /// Whether it holds no data. Asked when its group is created or joined, which is refused otherwise: no entry of the log
-    /// would bring that data to other members. Implement it if the storage may be older than the group; `export_state` and
-    /// `Node::import_group` begin a group with such data.
+    /// Whether it holds no data. Asked whenever it is opened at position zero. If it has some, a new group is refused and one
+    /// that exists fails here: no entry of the log would bring that data to other members. Implement it if the storage may be
+    /// older than the group; `export_state` and `Node::import_group` begin a group with such data.
     fn is_empty(&self) -> bool {
         true
     }

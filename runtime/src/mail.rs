@@ -90,6 +90,13 @@ pub enum Mail {
         /// Receives the answer when the creation is durable.
         reply: Reply<Result<(), CreateGroupError>>,
     },
+    /// Check whether a group may begin with these members, and create nothing.
+    CheckMembers {
+        /// The group.
+        config: GroupConfig,
+        /// Receives the answer.
+        reply: Reply<Result<(), CreateGroupError>>,
+    },
     /// Create this node's replicas of many groups.
     CreateGroups {
         /// The groups. Any number is allowed.
@@ -333,7 +340,7 @@ impl Mail {
 pub enum Answer {
     /// To [`Mail::Propose`].
     Propose(Reply<Result<Applied, ProposeError>>, Result<Applied, ProposeError>),
-    /// To [`Mail::CreateGroup`] and [`Mail::JoinGroup`].
+    /// To [`Mail::CreateGroup`], [`Mail::CheckMembers`] and [`Mail::JoinGroup`].
     CreateGroup(Reply<Result<(), CreateGroupError>>, Result<(), CreateGroupError>),
     /// To [`Mail::CreateGroups`].
     CreateGroups(BulkCreationReply, Result<Vec<NotCreated>, CreateGroupError>),

@@ -31,6 +31,7 @@ impl Mail {
             Mail::CreateGroup { config, .. } => Some(config.group),
             Mail::JoinGroup { joining, .. } => Some(joining.group),
             Mail::CreateGroups { .. }
+            | Mail::CheckMembers { .. }
             | Mail::Load { .. }
             | Mail::StatusQuery { .. }
             | Mail::Core(_)
@@ -54,7 +55,7 @@ impl Mail {
         };
         Some(match self {
             Mail::Propose { reply, .. } => Answer::Propose(reply, Err(ProposeError::NotProposed(why.into()))),
-            Mail::CreateGroup { reply, .. } | Mail::JoinGroup { reply, .. } => {
+            Mail::CreateGroup { reply, .. } | Mail::CheckMembers { reply, .. } | Mail::JoinGroup { reply, .. } => {
                 Answer::CreateGroup(reply, Err(creation()))
             }
             Mail::CreateGroups { reply, .. } => Answer::CreateGroups(reply, Err(creation())),

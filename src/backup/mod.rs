@@ -69,7 +69,7 @@ impl Unheard for SnapshotError {
 
 impl GroupHandle {
     /// Writes the present state of this node's replica to a file: a snapshot of its state machine, and up to where it has
-    /// applied the log. The group serves meanwhile. The file is complete, and synced, or not there. Any replica will do; the
+    /// applied the log. The group serves meanwhile. The file is complete, and synced, or not there. Any replica with data will do; the
     /// leader's has everything that was acknowledged before. A process that is killed meanwhile leaves a file that ends in
     /// `.part`.
     pub fn export(&self, path: impl Into<PathBuf>) -> Export {
@@ -81,7 +81,8 @@ impl GroupHandle {
 impl Node {
     /// Creates this node's replica of a group that begins with what an [exported](GroupHandle::export) file holds: a copy
     /// of that group, or its successor after all of its nodes were lost. Call it on the nodes of all members, with the same
-    /// configuration and the same file. The group elects a leader when a majority has it. If it is cut short, call it again.
+    /// configuration and the same file. The group elects a leader when a majority has it. If it is cut short, call it again;
+    /// [`SnapshotError::HasState`] then means that the group has gone on from it.
     /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
     /// head start here.
     ///
@@ -141,7 +142,10 @@ fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Res
     };
     // Nothing is begun with a file that is no good.
     file::check(path)?;
-    let join = || group::join(cores.mailbox_of(group), Joining { group, replica }).wait();
+    let join = || {
+        ask(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
+        group::join(cores.mailbox_of(group), Joining { group, replica }).wait()
+    };
     let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
         // A second attempt goes on with the replica of the first.

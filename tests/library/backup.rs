@@ -165,6 +165,8 @@ fn data_from_before_the_group_is_refused_unless_it_is_imported() {
     let path = dir.path().join("old");
     raftyard::export_state(&mut old(), &path).expect("written");
     let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Text::default()));
+    let refused = nodes[0].import_group(TestCluster::new(4).group_of_all(NEW), &path).wait();
+    assert!(matches!(refused, Err(BackupError::Create(CreateGroupError::UnknownNode { .. }))), "{refused:?}");
     for node in &nodes[..2] {
         node.import_group(cluster.group_of_all(NEW), &path).wait().expect("created");
     }
@@ -261,4 +263,16 @@ fn a_backup_waits_for_room_in_a_full_mailbox() {
     gate.wait();
     exported.expect_err("it waits").wait().expect("written");
     imported.expect_err("it waits").wait().expect("created");
+}
+
+#[test]
+fn data_that_is_put_under_a_group_later_stops_it() {
+    let cluster = TestCluster::new(1);
+    let node = [cluster.open(NodeId(1), |_| Text::default())];
+    node[0].create_group(cluster.group_of_all(NEW)).wait().expect("created");
+    write(&node, NEW, "new");
+    drop(node);
+    let node = cluster.open(NodeId(1), |_| Text(b"old".to_vec()));
+    let failure = node.group(NEW).status().wait().expect("it is here").failure.expect("it would differ from others");
+    assert!(failure.reason.contains("empty it"), "{}", failure.reason);
 }

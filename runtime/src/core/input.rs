@@ -33,6 +33,10 @@ impl Core {
             Mail::CreateGroup { config, reply } => {
                 self.lifecycle.handle_create_group(&mut self.host, &config, Requester::Alone(reply))
             }
+            Mail::CheckMembers { config, reply } => {
+                let checked = self.lifecycle.check_members(&self.host, &config);
+                self.host.cx.answer(Answer::CreateGroup(reply, checked));
+            }
             Mail::CreateGroups { configs, reply } => {
                 self.lifecycle.handle_create_groups(&mut self.host, configs, reply)
             }

@@ -177,7 +177,7 @@ impl Machine {
 pub(in crate::core) struct OpenedMachine {
     pub(in crate::core) machine: Machine,
     pub(in crate::core) holds: Option<Base>,
-    /// It holds data, though its log has never had an entry.
+    /// It holds data, though it has applied nothing.
     pub(in crate::core) preloaded: bool,
     /// The disk lost part of the log, the state machine is ahead of what is left, and neither contains the members at
     /// that position. The replica would act on an outdated configuration, so it counts as lost completely. The replica

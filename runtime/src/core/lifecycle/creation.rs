@@ -196,20 +196,26 @@ impl Lifecycle {
             None => configuration,
         };
         let preferred = preferred_leaders(group, &configuration).next() == Some(node);
-        let member = configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node });
-        let replica = member.as_ref().map(|member| member.replica).unwrap_or_default();
+        let replica = configuration.member_on(node).map(|member| member.replica).unwrap_or_default();
+        let checked = self.check_members(host, config);
+        self.handle_creation(host, checked, Wanted { group, replica, configuration, preferred }, requester);
+    }
+
+    /// Whether a group may begin with these members on this node.
+    pub(in crate::core) fn check_members(&self, host: &Host, config: &GroupConfig) -> Result<(), CreateGroupError> {
+        let (group, configuration, node) = (config.group, &config.configuration, host.cx.config.node);
+        configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?;
         // No replica of this group could ever connect to such a member.
         let known = |member: &&Member| member.node == node || host.can_reach(member.node);
         let unknown = configuration.members().iter().find(|member| !known(member));
         let unknown = unknown.map(|member| CreateGroupError::UnknownNode { group, node: member.node });
-        let checked = member.and(match configuration.is_joint() {
+        match configuration.is_joint() {
             true => Err(CreateGroupError::Joint),
             false if self.may_have_lost_replicas && !planted(Bug::ReplicaIdAgain) => {
                 Err(CreateGroupError::Forgetful { group })
             }
             false => unknown.map_or(Ok(()), Err),
-        });
-        self.handle_creation(host, checked, Wanted { group, replica, configuration, preferred }, requester);
+        }
     }
 
     pub(in crate::core) fn handle_creation(

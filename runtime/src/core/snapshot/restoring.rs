@@ -58,7 +58,8 @@ pub(in crate::core) fn open_machine_with(
 ) -> Result<OpenedMachine, MachineError> {
     let mut opened = complete_machine(machine, group, snapshot)?;
     let failed = |failed: MachineFailed| MachineError::Machine(failed.reason);
-    opened.preloaded = group.last.index == LogIndex(0) && !opened.machine.is_empty().map_err(failed)?;
+    let is_new = opened.holds.as_ref().is_none_or(|holds| holds.position.index == LogIndex(0));
+    opened.preloaded = is_new && !opened.machine.is_empty().map_err(failed)?;
     let base = opened.holds.clone().unwrap_or_else(|| log_base(group));
     let term = group.hard_state.term.max(base.position.term);
     opened.machine.on_open(&base, term).map_err(failed)?;
@@ -123,6 +124,9 @@ pub(in crate::core) enum Misfit {
          restart the group, and the other members refill it"
     )]
     Behind { applied: LogIndex, base: LogIndex },
+    /// It has applied nothing, and is not empty.
+    #[error("its state machine holds data that no entry of the log has brought: empty it, and restart the group")]
+    Preloaded,
     /// No log has such a position.
     #[error("its state machine tells a position that can't be: index {}, term {}", .0.index, .0.term)]
     Impossible(LogPosition),
@@ -131,6 +135,9 @@ pub(in crate::core) enum Misfit {
 /// Checks a state machine that was opened against the log.
 pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), Misfit> {
     let base = group.base.index;
+    if opened.preloaded {
+        return Err(Misfit::Preloaded);
+    }
     let Some(holds) = &opened.holds else {
         // A log without a snapshot that begins later was that of a witness. So was one with only the members of a snapshot,
         // which compaction and transfers would take for the state.
