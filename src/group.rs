@@ -245,7 +245,8 @@ impl GroupHandle {
     /// Commands that the lost majority had acknowledged and that this replica does not have are lost. If a replica that
     /// was left out ever starts again, the group exists twice. Therefore stop those replicas permanently; of the
     /// remaining ones choose the replica with the highest last term and index ([`GroupHandle::status`]); force the
-    /// membership there and nowhere else; then add new members.
+    /// membership there and nowhere else; then add new members. If that one is a witness, name a member with data as its
+    /// learner, and promote it.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
         let mail = |reply| Mail::ForceMembership { group: self.group, learners, reply };
         ask(self.cores.mailbox_of(self.group), mail)

@@ -137,7 +137,7 @@ impl Node {
     /// connection. Of [`NodeConfig::peers`] only the ids are used: these nodes are dialled from the beginning. Others that
     /// the resolver finds are dialled as soon as a group names them, and may connect. So nodes can be added to a cluster
     /// that runs. One that is gone, and that no group names any more, is forgotten after 5 to 10 times
-    /// `election_timeout_max`.
+    /// `election_timeout_max`; one of `peers` only if it has answered since the start.
     ///
     /// # Errors
     /// The same as for `open`.

@@ -333,7 +333,8 @@ pub struct GroupOptions {
     pub compact_by_hand: bool,
     /// How much this node's replica should lead, from 0 to 254. When the group needs a leader, a replica
     /// refuses its pre-vote to one with an equal log and a lower priority, and campaigns itself. It deposes no leader, and a
-    /// majority may still elect another. Above 0 it keeps the leadership when leaders are spread over the nodes, and gives it
+    /// majority may still elect another, or a leader hand over to another.
+    /// Above 0 it keeps the leadership when leaders are spread over the nodes, and gives it
     /// only to a leader that the members name ([`GroupConfig::preferred_leader`]).
     pub election_priority: u8,
     /// Whether this node is only a witness of the group: its replica votes and keeps the log, and no state machine is opened.
@@ -341,9 +342,10 @@ pub struct GroupOptions {
     /// has no snapshot to give: a member that lacks more than the witness's log retains waits for another one with data.
     /// Witnesses must be fewer than half of the voters.
     ///
-    /// A witness refuses proposals and reads with `NotLeader`. It leads only to bring the others entries that nobody else
-    /// has, and then hands over. To get the data to this node after all, start it without this option; if its log was
-    /// compacted the group then fails here, and `GroupHandle::restart` has the others refill it.
+    /// A witness refuses proposals and reads with `NotLeader`. If it is elected, it brings the others what they lack and hands
+    /// over. To get the data to this node after all, start it without this option; if its log was
+    /// compacted the group then fails here, and `GroupHandle::restart` has the others refill it. That discards
+    /// its log, so do it while a member with data has caught up.
     pub witness: bool,
 }
 
