@@ -11,6 +11,9 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+/// Room for so many entries stays while there is any.
+const ROOM_KEPT: usize = 4;
+
 /// A replica's log: the paged entries, from the one after the base up to the floor, and those in memory after it.
 ///
 /// Invariant: entries are contiguous from the one after the base, their terms never go down, and
@@ -208,7 +211,9 @@ impl Log {
 
     /// A busy log fills its room again; to move what is left of it costs more than the room.
     fn give_back_room(&mut self) {
-        if self.entries.len() <= self.entries.capacity() / 4 {
+        let (len, capacity) = (self.entries.len(), self.entries.capacity());
+        // A follower that is written to holds one entry and two in turns.
+        if len == 0 || (len <= capacity / 4 && capacity > ROOM_KEPT) {
             self.entries.shrink_to_fit();
         }
     }

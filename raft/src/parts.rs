@@ -3,6 +3,9 @@
 
 use crate::raft::{Raft, State};
 
+/// Of longer data the processor fetches the rest by itself.
+const DATA_BYTES_MAX: usize = 128;
+
 /// Is shown parts of a replica, for where they are and not for what they hold.
 pub trait Viewer {
     /// One part.
@@ -24,6 +27,10 @@ impl Raft {
     pub fn show_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&*leadership.peers);
+        }
+        if let Some(newest) = self.log.newest() {
+            // It is the next to be applied.
+            viewer.view(&newest.data[..newest.data.len().min(DATA_BYTES_MAX)]);
         }
     }
 }

@@ -177,9 +177,9 @@ impl Progress {
             Mode::Probe { .. } | Mode::Snapshot => {}
             Mode::Replicate => {
                 if self.matched.next() == self.next {
-                    self.lone = 0;
-                }
-                if let Some(inflight) = &mut self.inflight {
+                    // The next append is alone again, and needs no look at memory that has left the caches by then.
+                    self.nothing_inflight();
+                } else if let Some(inflight) = &mut self.inflight {
                     inflight.free(self.matched);
                 }
             }

@@ -43,6 +43,9 @@ impl Host {
     /// Reports the members of a group if they were applied after `before`.
     pub(super) fn report_members(&mut self, slot: Slot, before: LogIndex) {
         let raft = &self.groups[slot].raft;
+        if raft.configuration_index() <= before {
+            return;
+        }
         let (configuration, index) = raft.committed_configuration();
         if index > before && index <= raft.applied() && !configuration.is_joint() {
             let (group, configuration) = (raft.group(), Arc::clone(configuration));

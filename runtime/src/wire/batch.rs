@@ -238,14 +238,14 @@ fn read_entries<'a>(
     let bytes: u64 = entries.iter().map(|e| u64::from(e.len.to_native())).sum();
     let split = usize::try_from(bytes).ok().and_then(|bytes| payload.split_at_checked(bytes));
     let (mine, rest) = split.ok_or(FrameError::Body("entries announce more data than the frame has"))?;
-    let data = Bytes::copy_from_slice(mine);
+    let mut data = Bytes::copy_from_slice(mine);
     let mut at = 0;
     for (i, entry) in entries.iter().enumerate() {
         let index = previous.checked_add(i as u64 + 1).ok_or(FrameError::Body("a log index overflows"))?;
         let kind = EntryKind::from_byte(entry.kind).ok_or(FrameError::Body("an unknown kind of entry"))?;
         let end = at + entry.len.to_native() as usize;
         // Several entries share the memory of their append; a single one owns it.
-        let data = if entries.len() == 1 { data.clone() } else { data.slice(at..end) };
+        let data = if entries.len() == 1 { std::mem::take(&mut data) } else { data.slice(at..end) };
         into.push(Entry { term: Term(entry.term.to_native()), index: LogIndex(index), kind, data });
         at = end;
     }

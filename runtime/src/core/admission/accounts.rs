@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Most groups that have an account at a time.
 const ACCOUNTS_MAX: usize = 16;
+/// Of the work of other groups one piece in so many is counted.
+const SAMPLED: u32 = 8;
 /// How long the accounts add up before they begin again.
 const WINDOW: Duration = Duration::from_secs(10);
 
@@ -21,6 +23,8 @@ pub(super) struct Accounts {
     weights: Vec<u64>,
     loads: Vec<GroupLoad>,
     began: Instant,
+    /// Decides which work of groups without an account is counted.
+    draw: u32,
     /// The busiest groups of the last complete window.
     last: Option<Vec<GroupLoad>>,
     /// The clock that measures state machines. None in a simulation, where nothing is measured.
@@ -28,6 +32,17 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
+    /// Whether the next piece of a group's work is counted. When all accounts are taken, a group without one is looked at only
+    /// now and then: a busy one gets its turn soon, and for a thousand equal ones the accounts would cost more than they tell.
+    pub(super) fn counts(&mut self, group: GroupId) -> bool {
+        if self.groups.len() < ACCOUNTS_MAX || self.groups.contains(&group) {
+            return true;
+        }
+        // Steps of the golden ratio fall in with no rhythm of the load.
+        self.draw = self.draw.wrapping_add(0x9e37_79b9);
+        self.draw < u32::MAX / SAMPLED
+    }
+
     pub(in crate::core) fn add(&mut self, group: GroupId, bytes: u64, apply_time: Duration) {
         let weight = bytes + apply_time.as_nanos() as u64;
         if weight == 0 {
@@ -83,6 +98,20 @@ fn busiest(loads: &[GroupLoad]) -> Vec<GroupLoad> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_group_that_becomes_busy_when_all_accounts_are_taken_gets_one_whatever_its_rhythm() {
+        for rhythm in 2..=12 {
+            let mut accounts = Accounts::default();
+            for round in 0..2_000 {
+                let group = GroupId(if round > 100 && round % rhythm == 0 { 7 } else { 1_000 + round });
+                if accounts.counts(group) {
+                    accounts.add(group, 100, Duration::ZERO);
+                }
+            }
+            assert_eq!(accounts.status()[0].group, GroupId(7), "every {rhythm}");
+        }
+    }
 
     #[test]
     fn a_busy_group_is_found_among_very_many() {

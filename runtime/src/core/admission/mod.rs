@@ -51,7 +51,7 @@ impl Admission {
 
     /// Runs `work` for a group, and adds the time to the group's account if a clock was set.
     pub(super) fn account<T>(&mut self, group: GroupId, work: impl FnOnce() -> T) -> T {
-        let Some(clock) = self.accounts.clock else { return work() };
+        let Some(clock) = self.accounts.clock.filter(|_| self.accounts.counts(group)) else { return work() };
         let began = clock();
         let done = work();
         self.accounts.add(group, 0, clock().since(began));
@@ -59,7 +59,9 @@ impl Admission {
     }
 
     pub(super) fn note_bytes(&mut self, group: GroupId, bytes: u64) {
-        self.accounts.add(group, bytes, Duration::ZERO);
+        if self.accounts.counts(group) {
+            self.accounts.add(group, bytes, Duration::ZERO);
+        }
     }
 
     pub(super) fn handle_heartbeat(&mut self, now: Instant) {
