@@ -1,0 +1,164 @@
+// Three dragonboat nodes in this process, linked by TCP on loopback.
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"github.com/lni/dragonboat/v4"
+	"github.com/lni/dragonboat/v4/client"
+	"github.com/lni/dragonboat/v4/config"
+	"github.com/lni/dragonboat/v4/logger"
+	"github.com/lni/dragonboat/v4/plugin/tan"
+	"github.com/lni/dragonboat/v4/statemachine"
+
+	"raftyard/rivals/load"
+)
+
+// tanGroupsMax keeps tan from filling the disk: it allocates 64 MiB for every replica.
+const tanGroupsMax = 48
+
+var (
+	useTan      = flag.Bool("tan", false, "use the tan log in place of Pebble")
+	workers     = flag.Uint64("workers", 1, "step workers, apply workers and Pebble instances of each node")
+	memtableMiB = flag.Uint64("memtable-mib", 4, "size of Pebble's write buffer")
+	tickMs      = flag.Uint64("tick-ms", 500, "time between two heartbeats of a group")
+)
+
+type cluster struct {
+	hosts  [load.Nodes]*dragonboat.NodeHost
+	groups []group
+}
+
+type group struct {
+	session  *client.Session
+	replicas [load.Nodes]counter
+}
+
+func main() {
+	for _, name := range []string{"config", "dragonboat", "logdb", "pebblekv", "raft", "rsm", "tan", "transport"} {
+		logger.GetLogger(name).SetLevel(logger.ERROR)
+	}
+	load.Main(start)
+}
+
+func start(options load.Options) (load.Cluster, error) {
+	if *useTan && options.Groups > tanGroupsMax {
+		return nil, fmt.Errorf("tan allocates 192 MiB a group: at most %d groups", tanGroupsMax)
+	}
+	addresses, err := load.FreeAddresses(load.Nodes)
+	if err != nil {
+		return nil, err
+	}
+	c := &cluster{groups: make([]group, options.Groups)}
+	members := map[uint64]string{}
+	for node, address := range addresses {
+		members[uint64(node+1)] = address
+		if c.hosts[node], err = dragonboat.NewNodeHost(hostConfig(options.NodeDir(node), address)); err != nil {
+			return nil, err
+		}
+	}
+	started := make(chan error, load.Nodes)
+	for node := range c.hosts {
+		go func() { started <- c.startReplicas(node, members) }()
+	}
+	for range c.hosts {
+		if err := <-started; err != nil {
+			return nil, err
+		}
+	}
+	for group := range c.groups {
+		c.groups[group].session = c.hosts[0].GetNoOPSession(uint64(group + 1))
+		if err := load.Await("a leader", func() error { _, err := c.leader(group); return err }); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+func hostConfig(dir, address string) config.NodeHostConfig {
+	expert := config.GetDefaultExpertConfig()
+	expert.Engine.ExecShards, expert.Engine.ApplyShards, expert.LogDB.Shards = *workers, *workers, *workers
+	expert.LogDB.KVWriteBufferSize = *memtableMiB << 20
+	if *useTan {
+		expert.LogDBFactory = tan.Factory
+	}
+	return config.NodeHostConfig{NodeHostDir: dir, RaftAddress: address, RTTMillisecond: *tickMs, Expert: expert}
+}
+
+func (c *cluster) startReplicas(node int, members map[uint64]string) error {
+	for group := range c.groups {
+		replica := config.Config{ShardID: uint64(group + 1), ReplicaID: uint64(node + 1), HeartbeatRTT: 1, ElectionRTT: 100}
+		// One replica campaigns early: leaders are spread evenly, and no election interrupts a window.
+		if group%load.Nodes == node {
+			replica.ElectionRTT = 3
+		}
+		machine := func(_, _ uint64) statemachine.IStateMachine { return &c.groups[group].replicas[node] }
+		if err := c.hosts[node].StartReplica(members, false, machine, replica); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *cluster) leader(group int) (*dragonboat.NodeHost, error) {
+	replica, _, known, err := c.hosts[group%load.Nodes].GetLeaderID(uint64(group + 1))
+	if err != nil {
+		return nil, err
+	}
+	if !known {
+		return nil, fmt.Errorf("group %d has no leader", group)
+	}
+	return c.hosts[replica-1], nil
+}
+
+func (c *cluster) Write(group int, value []byte) error {
+	host, err := c.leader(group)
+	if err != nil {
+		return err
+	}
+	// SyncPropose would cost a context and a timer for each operation.
+	request, err := host.Propose(c.groups[group].session, value, load.AnswerTimeout)
+	if err != nil {
+		return err
+	}
+	defer request.Release()
+	if result := <-request.AppliedC(); !result.Completed() {
+		return errors.New("the proposal was dropped or timed out")
+	}
+	return nil
+}
+
+func (c *cluster) Applied() (int, error) {
+	sum := 0
+	for group := range c.groups {
+		most := 0
+		for node := range load.Nodes {
+			most = max(most, int(c.groups[group].replicas[node].applied.Load()))
+		}
+		sum += most
+	}
+	return sum, nil
+}
+
+// counter is a state machine that counts its commands. Snapshots are turned off.
+type counter struct{ applied atomic.Uint64 }
+
+func (c *counter) Update(statemachine.Entry) (statemachine.Result, error) {
+	return statemachine.Result{Value: c.applied.Add(1)}, nil
+}
+
+func (*counter) Lookup(any) (any, error) { return nil, errors.ErrUnsupported }
+
+func (*counter) SaveSnapshot(io.Writer, statemachine.ISnapshotFileCollection, <-chan struct{}) error {
+	return errors.ErrUnsupported
+}
+
+func (*counter) RecoverFromSnapshot(io.Reader, []statemachine.SnapshotFile, <-chan struct{}) error {
+	return errors.ErrUnsupported
+}
+
+func (*counter) Close() error { return nil }

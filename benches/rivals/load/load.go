@@ -1,0 +1,185 @@
+// Package load is what the Go rivals share: their flags, the closed loop, its report, and child servers.
+// It knows no rival, so that none can be measured differently from the others.
+package load
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// Nodes is the number of replicas of every group.
+	Nodes = 3
+	// ValueBytes is the size of every value.
+	ValueBytes = 128
+	// AnswerTimeout bounds one operation, for clients that ask for a bound.
+	AnswerTimeout = 20 * time.Second
+)
+
+// Options are the flags that every rival takes.
+type Options struct {
+	DataDir       string
+	Groups        int
+	Concurrencies []int
+	Warmup        time.Duration
+	Duration      time.Duration
+}
+
+// Cluster is a rival whose groups all have a leader.
+type Cluster interface {
+	// Write returns when the value is durable and applied. Groups count from 0. The rival may keep the value.
+	Write(group int, value []byte) error
+	// Applied is the number of writes that took effect, by the rival's own count.
+	Applied() (int, error)
+}
+
+// report has the keys of `raftyard bench --json`, so that one reader serves both.
+type report struct {
+	Throughput        float64            `json:"throughput_ops_per_s"`
+	Latency           map[string]float64 `json:"latency_us"`
+	CPU               float64            `json:"cpu_us_per_op"`
+	AcknowledgedInAll int                `json:"acknowledged_in_all"`
+	Unknown           int                `json:"unknown"`
+}
+
+// tally is what one client saw. Only the latencies are limited to the measured window.
+type tally struct {
+	latencies    []time.Duration
+	acknowledged int
+	unknown      int
+	lastError    error
+}
+
+// Main starts a cluster and prints one line of JSON for each concurrency.
+func Main(start func(Options) (Cluster, error)) {
+	err := run(start)
+	stopServers()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "error:", err)
+		os.Exit(1)
+	}
+}
+
+func run(start func(Options) (Cluster, error)) error {
+	options, err := parseOptions()
+	if err != nil {
+		return err
+	}
+	cluster, err := start(options)
+	if err != nil {
+		return err
+	}
+	acknowledged, unknown := 0, 0
+	for _, concurrency := range options.Concurrencies {
+		result, err := measure(cluster, options, concurrency)
+		if err != nil {
+			return err
+		}
+		acknowledged += result.AcknowledgedInAll
+		unknown += result.Unknown
+		applied, err := cluster.Applied()
+		if err != nil {
+			return err
+		}
+		if applied < acknowledged || applied > acknowledged+unknown {
+			return fmt.Errorf("%d writes applied, but %d acknowledged and %d unknown", applied, acknowledged, unknown)
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func parseOptions() (Options, error) {
+	var options Options
+	flag.StringVar(&options.DataDir, "data-dir", "", "an empty directory, which the caller removes")
+	flag.IntVar(&options.Groups, "groups", 1, "Raft groups")
+	concurrencies := flag.String("concurrency", "64", "operations under way; one window for each of a list such as 64,1024")
+	warmup := flag.Uint("warmup-ms", 1000, "load before each window")
+	duration := flag.Uint("duration-ms", 1000, "length of each window")
+	flag.Parse()
+	options.Warmup = time.Duration(*warmup) * time.Millisecond
+	options.Duration = time.Duration(*duration) * time.Millisecond
+	for word := range strings.SplitSeq(*concurrencies, ",") {
+		concurrency, err := strconv.Atoi(word)
+		if err != nil || concurrency < 1 {
+			return options, fmt.Errorf("--concurrency: %q is not a positive number", word)
+		}
+		options.Concurrencies = append(options.Concurrencies, concurrency)
+	}
+	if options.DataDir == "" || options.Groups < 1 {
+		return options, errors.New("--data-dir and at least one group are needed")
+	}
+	return options, nil
+}
+
+func measure(cluster Cluster, options Options, concurrency int) (report, error) {
+	from := time.Now().Add(options.Warmup)
+	until := from.Add(options.Duration)
+	tallies := make([]tally, concurrency)
+	var clients sync.WaitGroup
+	for client := range tallies {
+		clients.Go(func() { tallies[client] = drive(cluster, options.Groups, from, until) })
+	}
+	cores, err := coresUsed(from, until)
+	clients.Wait()
+	if err != nil {
+		return report{}, err
+	}
+
+	var result report
+	var latencies []time.Duration
+	for _, tally := range tallies {
+		latencies = append(latencies, tally.latencies...)
+		result.AcknowledgedInAll += tally.acknowledged
+		result.Unknown += tally.unknown
+	}
+	if len(latencies) == 0 {
+		return result, fmt.Errorf("no answer within the window; last error: %v", tallies[0].lastError)
+	}
+	slices.Sort(latencies)
+	percentile := func(percent int) float64 { return latencies[len(latencies)*percent/100].Seconds() * 1e6 }
+	result.Latency = map[string]float64{"min": percentile(0), "p50": percentile(50), "p99": percentile(99)}
+	result.Throughput = float64(len(latencies)) / options.Duration.Seconds()
+	result.CPU = cores * 1e6 / result.Throughput
+	return result, nil
+}
+
+// drive is one client. An operation counts if its answer comes within the window.
+func drive(cluster Cluster, groups int, from, until time.Time) tally {
+	var seen tally
+	for began := time.Now(); began.Before(until); began = time.Now() {
+		if err := cluster.Write(rand.IntN(groups), randomValue()); err != nil {
+			seen.unknown++
+			seen.lastError = err
+			// A client that spins on refusals would take the CPU that an election needs.
+			time.Sleep(time.Millisecond)
+			continue
+		}
+		seen.acknowledged++
+		if now := time.Now(); now.After(from) && now.Before(until) {
+			seen.latencies = append(seen.latencies, now.Sub(began))
+		}
+	}
+	return seen
+}
+
+// randomValue cannot be compressed, so every log writes all of it.
+func randomValue() []byte {
+	value := make([]byte, 0, ValueBytes)
+	for len(value) < ValueBytes {
+		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
+	}
+	return value
+}
