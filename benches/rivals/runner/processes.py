@@ -1,0 +1,72 @@
+"""Child processes that never outlive their call, whatever ends it."""
+
+import contextlib
+import ctypes
+import os
+import signal
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+PR_SET_CHILD_SUBREAPER = 36
+ERROR_LINES_MAX = 15
+
+
+class RunError(Exception):
+    """A program is missing, failed or took too long. The text is for the user."""
+
+
+def supervise() -> None:
+    """Turns each stop signal into KeyboardInterrupt, and adopts orphans so that `run` can wait for them."""
+
+    def interrupt(*_: object) -> None:
+        # A second Ctrl-C must not cut the cleaning short.
+        signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+        raise KeyboardInterrupt
+
+    for number in STOP_SIGNALS:
+        signal.signal(number, interrupt)
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+
+
+def run(command: Sequence[str | Path], cwd: Path, env: Mapping[str, str], timeout_s: float | None = None) -> str:
+    """Returns a command's output, once it and all that it started have ended."""
+    name = Path(command[0]).name
+    # Not pipes: a server left behind by a crashed parent would hold them open.
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+", errors="replace") as errors:
+        try:
+            child = subprocess.Popen(
+                command,
+                cwd=cwd,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=errors,
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise RunError(f"cannot start {name}: {error.strerror}") from error
+        try:
+            status = child.wait(timeout_s)
+            problem = f"ended with status {status}" if status else None
+        except subprocess.TimeoutExpired:
+            problem = f"did not end within {timeout_s:.0f} s"
+        finally:
+            _end_group(child)
+        if problem:
+            errors.seek(0)
+            raise RunError("\n    ".join([f"{name} {problem}", *errors.read().splitlines()[-ERROR_LINES_MAX:]]))
+        output.seek(0)
+        return output.read()
+
+
+def _end_group(child: subprocess.Popen[bytes]) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(child.pid, signal.SIGKILL)
+    child.wait()
+    # A server that is still dying could create files in a directory that is being removed.
+    with contextlib.suppress(ChildProcessError):
+        while True:
+            os.waitpid(-child.pid, 0)
