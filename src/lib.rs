@@ -66,6 +66,7 @@ pub use raftyard_runtime::mail::{
     ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
 };
 pub use raftyard_runtime::subscription::Events;
+pub use raftyard_runtime::trace::{Trace, TraceEvent, TracePoint};
 pub use raftyard_storage::io::WriteMode;
 
 /// The former name of [`Statuses`].

@@ -497,7 +497,7 @@ fn open_cores(
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,
         };
-        match driver::start(core_start) {
+        match driver::start_with_trace(core_start, options.trace.clone()) {
             Ok(core) => starting.push(core),
             Err(error) => {
                 failed = Some(error);

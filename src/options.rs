@@ -1,7 +1,7 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::check_ranges;
-use crate::{ConfigError, NodeConfig, Resolver};
+use crate::{ConfigError, NodeConfig, Resolver, Trace};
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use std::fmt;
@@ -27,6 +27,8 @@ pub struct NodeOptions {
     /// Most snapshots that all cores together send to other nodes at a time, and as many that they receive. The others wait.
     /// By default only [`NodeConfig::snapshots_max`] of each core limits them.
     pub snapshot_transfers_max: usize,
+    /// Receives timestamps along the way of proposals. None by default.
+    pub trace: Option<Trace>,
 }
 
 impl Default for NodeOptions {
@@ -39,6 +41,7 @@ impl Default for NodeOptions {
             inflight_bytes_max: core.raft.inflight_bytes_max,
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
+            trace: None,
         }
     }
 }

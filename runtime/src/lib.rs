@@ -14,6 +14,7 @@ mod outcome;
 mod pace;
 pub mod subscription;
 mod threads;
+pub mod trace;
 mod undelivered;
 pub mod wire;
 

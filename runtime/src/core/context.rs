@@ -5,6 +5,7 @@ use super::counters::Counters;
 use super::jobs::Jobs;
 use super::port::Output;
 use super::snapshot::exporting::Imports;
+use super::tracer::Tracer;
 use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Unavailable};
 use crate::pace::Smoothed;
@@ -44,6 +45,7 @@ pub(super) struct Context {
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
     pub(super) imports: Imports,
+    pub(super) tracer: Option<Box<Tracer>>,
 }
 
 impl Context {
@@ -61,6 +63,7 @@ impl Context {
             counters: Counters::default(),
             outputs: VecDeque::new(),
             imports: Imports::default(),
+            tracer: None,
         }
     }
 

@@ -481,6 +481,9 @@ impl Host {
             return false;
         }
         let group = &mut self.groups[slot];
+        if let Some(tracer) = &self.cx.tracer {
+            tracer.note_message(&group.raft, speaker.from.node, message);
+        }
         if let Err(error) = group.raft.handle_message(now, speaker.from, *message) {
             self.cx.counters.messages_refused += 1;
             tracing::debug!(node = %speaker.from.node, group = %message.group, %error, "message refused");

@@ -29,6 +29,7 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod testing;
+mod tracer;
 mod transport;
 mod turn;
 
@@ -41,6 +42,7 @@ pub use snapshot::restoring::MachineError;
 
 use crate::group::{Responses, StateMachineFactory};
 use crate::mail::{Mail, Reply};
+use crate::trace::Trace;
 use admission::Admission;
 use context::{Context, Phase};
 use group::Groups;
@@ -56,6 +58,7 @@ use raftyard_storage::wal::{Recovered, Wal, WalError};
 use snapshot::Snapshots;
 use status::StatusQueries;
 use std::sync::Arc;
+use tracer::Tracer;
 use transport::links::Links;
 
 /// Deadlines handled in one turn; the others are handled in the next.
@@ -305,6 +308,11 @@ impl Core {
     /// depends on this clock.
     pub fn measure_with(&mut self, clock: fn() -> Instant) {
         self.admission.measure_with(clock);
+    }
+
+    /// Lets the core write timestamps of proposals to `trace`. Its behaviour never depends on this clock either.
+    pub fn trace_with(&mut self, trace: Trace, clock: fn() -> Instant) {
+        self.host.cx.tracer = Some(Box::new(Tracer::new(trace, self.host.cx.config.node, clock)));
     }
 
     /// How many more proposals the core can take now.

@@ -179,6 +179,9 @@ impl Host {
         let proposed = self.update(slot, |replica, cx| match replica.propose(data) {
             Ok(position) => {
                 replica.wait(position, expires, reply, &mut cx.outputs);
+                if let Some(tracer) = &mut cx.tracer {
+                    tracer.note_proposed(&replica.raft);
+                }
                 Ok(())
             }
             Err(error) => Err((error, reply)),

@@ -68,6 +68,9 @@ impl Core {
         self.host.links.flush(&mut self.host.cx.outputs);
         self.end_shutdown();
         self.host.cx.behind = false;
+        if let Some(tracer) = &mut self.host.cx.tracer {
+            tracer.note_turn_ended();
+        }
     }
 
     /// Continues everything that waited for a batch that is now durable.
@@ -80,6 +83,9 @@ impl Core {
             return;
         }
         let released = self.host.log.wal.released();
+        if let Some(tracer) = &mut self.host.cx.tracer {
+            tracer.note_released(released);
+        }
         for handled in 0.. {
             if handled % Self::PREFETCH_MAX == 0 {
                 self.host.prefetch_released();
@@ -184,6 +190,9 @@ impl Core {
                 }
                 if advanced {
                     self.host.note_applied(slot);
+                    if let Some(tracer) = &self.host.cx.tracer {
+                        tracer.note_applied(&self.host.groups[slot].raft, before);
+                    }
                 }
                 self.host.report_news(slot, told);
             }
@@ -305,6 +314,9 @@ impl Core {
             group.kept.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
             let seq = self.host.log.wal.record_group(id, replica, hard_state, entries);
+            if let Some(tracer) = &mut self.host.cx.tracer {
+                tracer.note_recorded(seq, id, entries);
+            }
             self.host.log.durable.push(seq, Waiting::Receipt(slot, receipt));
             self.host.note_recorded(slot, seq, bytes as usize);
         }

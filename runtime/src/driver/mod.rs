@@ -27,6 +27,7 @@ use crate::core::{CoreConfig, OpenError};
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
+use crate::trace::Trace;
 use raftyard_raft::NodeId;
 use raftyard_storage::wal::{Places, Settled, WalConfig, WalError};
 use std::collections::BTreeMap;
@@ -230,12 +231,20 @@ impl StartError {
 /// # Errors
 /// The thread can't be started. [`opened`] reports all other errors.
 pub fn start(start: CoreStart) -> Result<CoreStarting, StartError> {
+    start_with_trace(start, None)
+}
+
+/// Like [`start`], for a core that writes timestamps of proposals to `trace`.
+///
+/// # Errors
+/// As for [`start`].
+pub fn start_with_trace(start: CoreStart, trace: Option<Trace>) -> Result<CoreStarting, StartError> {
     let (reporter, report) = mpsc::sync_channel(2);
     let (go, gone) = mpsc::sync_channel(1);
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
     let thread = std::thread::Builder::new()
         .name(name)
-        .spawn(move || thread::run(start, &reporter, &gone))
+        .spawn(move || thread::run(start, trace, &reporter, &gone))
         .map_err(StartError::Thread)?;
     Ok(CoreStarting { report, go, mailbox: None, thread })
 }

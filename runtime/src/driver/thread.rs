@@ -14,6 +14,7 @@ use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mail::Answer;
 use crate::mailbox::Mailbox;
+use crate::trace::Trace;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
@@ -44,6 +45,7 @@ impl Drop for Lifeline {
 /// is serving, and waits for instructions from `go` in between. If the core can't start, it reports the reason instead.
 pub(super) fn run(
     start: CoreStart,
+    trace: Option<Trace>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
     go: &mpsc::Receiver<Go>,
 ) -> Result<(), CoreLost> {
@@ -77,6 +79,9 @@ pub(super) fn run(
     }
     // The node has written its manifest, which records the loss.
     opened.core.note_damage();
+    if let Some(trace) = trace {
+        opened.core.trace_with(trace, clock::now);
+    }
     serve(opened, cores, report)
 }
 

@@ -1,0 +1,91 @@
+//! Takes the timestamps of a [`Trace`] on one core. It returns nothing to the core, whose behaviour therefore never
+//! depends on the clock that is lent here. All hooks are cold, so that a core without a trace pays one branch for each.
+
+use crate::trace::{Trace, TracePoint};
+use raftyard_raft::{Body, Entries, GroupId, Instant, LogIndex, Message, NodeId, Raft, Role};
+use raftyard_storage::wal::BatchSeq;
+use std::collections::VecDeque;
+
+/// The traced entries of a core that wait for their next point.
+pub(super) struct Tracer {
+    trace: Trace,
+    node: NodeId,
+    clock: fn() -> Instant,
+    /// Proposed in this turn.
+    proposed: Vec<(GroupId, LogIndex)>,
+    /// In batches that are not durable yet, in their order. The log's limits on batches bound it.
+    recorded: VecDeque<(BatchSeq, GroupId, LogIndex)>,
+}
+
+impl Tracer {
+    pub(super) fn new(trace: Trace, node: NodeId, clock: fn() -> Instant) -> Tracer {
+        Tracer { trace, node, clock, proposed: Vec::new(), recorded: VecDeque::new() }
+    }
+
+    /// The last entry of `raft` was proposed just now.
+    #[cold]
+    pub(super) fn note_proposed(&mut self, raft: &Raft) {
+        let (group, index) = (raft.group(), raft.last().index);
+        if self.trace.samples(group, index) {
+            self.stamp(group, index, TracePoint::Proposed);
+            self.proposed.push((group, index));
+        }
+    }
+
+    #[cold]
+    pub(super) fn note_recorded(&mut self, seq: BatchSeq, group: GroupId, entries: Entries<'_>) {
+        let sampled = entries.0.iter().chain(entries.1).filter(|entry| self.trace.samples(group, entry.index));
+        self.recorded.extend(sampled.map(|entry| (seq, group, entry.index)));
+    }
+
+    #[cold]
+    pub(super) fn note_turn_ended(&mut self) {
+        let mut now = None;
+        for (group, index) in self.proposed.drain(..) {
+            self.trace.push(group, index, self.node, TracePoint::TurnEnded, *now.get_or_insert_with(self.clock));
+        }
+    }
+
+    #[cold]
+    pub(super) fn note_released(&mut self, released: BatchSeq) {
+        let mut now = None;
+        while let Some((_, group, index)) = self.recorded.pop_front_if(|(seq, ..)| *seq <= released) {
+            self.trace.push(group, index, self.node, TracePoint::Durable, *now.get_or_insert_with(self.clock));
+        }
+    }
+
+    /// Call it before `raft` handles the message.
+    #[cold]
+    pub(super) fn note_message(&self, raft: &Raft, from: NodeId, message: &Message<'_>) {
+        match message.body {
+            Body::Append { entries, .. } => {
+                let indexes = entries.0.iter().chain(entries.1).map(|entry| entry.index.0);
+                self.stamp_sampled(message.group, indexes, TracePoint::Received);
+            }
+            Body::AppendAccepted { matched } => {
+                // A peer may name any index.
+                let indexes = raft.commit().0 + 1..=matched.min(raft.last().index).0;
+                self.stamp_sampled(message.group, indexes, TracePoint::Acknowledged(from));
+            }
+            _ => {}
+        }
+    }
+
+    /// `raft` has applied the entries after `before`.
+    #[cold]
+    pub(super) fn note_applied(&self, raft: &Raft, before: LogIndex) {
+        if raft.role() == Role::Leader {
+            self.stamp_sampled(raft.group(), before.0 + 1..=raft.applied().0, TracePoint::Applied);
+        }
+    }
+
+    fn stamp_sampled(&self, group: GroupId, indexes: impl Iterator<Item = u64>, point: TracePoint) {
+        for index in indexes.map(LogIndex).filter(|index| self.trace.samples(group, *index)) {
+            self.stamp(group, index, point);
+        }
+    }
+
+    fn stamp(&self, group: GroupId, index: LogIndex, point: TracePoint) {
+        self.trace.push(group, index, self.node, point, (self.clock)());
+    }
+}
