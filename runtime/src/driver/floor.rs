@@ -1,5 +1,10 @@
 //! Measures the lower limit of every latency on this machine: the cost of one durable write and of one network round
-//! trip, using the same device, socket and wake-up code as a core.
+//! trip, using the same device, socket and wake-up code as a core, or plain system calls.
+
+mod probe;
+mod raw;
+
+pub use probe::{Samples, Via, alone, contended};
 
 use super::bell::Bell;
 use super::ring::{Event, Ring};
@@ -26,6 +31,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Rounds before the first one that counts.
 const WARM_UP: usize = 50;
 
+/// Takes the time of each round, and returns whether another shall follow.
+type Rounds<'a> = &'a mut (dyn FnMut(Duration) -> bool + Send);
+
 /// Why the floor could not be measured.
 #[derive(Debug, thiserror::Error)]
 pub enum FloorError {
@@ -46,8 +54,7 @@ pub enum FloorError {
 /// # Errors
 /// A system call or the disk failed, or a measuring thread panicked.
 pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorError> {
-    let dir = dir.to_owned();
-    on_thread("raftyard-floor", move || durable_writes(dir, samples))
+    collect(samples, |go_on| on_thread("raftyard-floor", || durable_writes(dir.to_owned(), 0, go_on)))
 }
 
 /// Measures `samples` round trips of 128 B over loopback TCP between two threads, and returns the time of each. Blocks.
@@ -57,6 +64,22 @@ pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorE
 /// # Errors
 /// A system call failed, or a measuring thread panicked.
 pub fn loopback_rtt(samples: usize) -> Result<Vec<Duration>, FloorError> {
+    collect(samples, |go_on| over_loopback(Via::Runtime, go_on))
+}
+
+fn collect(
+    samples: usize,
+    measure: impl FnOnce(Rounds<'_>) -> Result<(), FloorError>,
+) -> Result<Vec<Duration>, FloorError> {
+    let mut times = Vec::with_capacity(WARM_UP + samples);
+    measure(&mut |time| {
+        times.push(time);
+        times.len() < WARM_UP + samples
+    })?;
+    Ok(times.split_off(WARM_UP))
+}
+
+fn over_loopback(via: Via, go_on: Rounds<'_>) -> Result<(), FloorError> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let far = listener.accept()?.0;
@@ -64,19 +87,21 @@ pub fn loopback_rtt(samples: usize) -> Result<Vec<Duration>, FloorError> {
     far.set_nodelay(true)?;
     let cpus = core_affinity::get_core_ids().unwrap_or_default();
     let (first, last) = (cpus.first().copied(), cpus.last().copied());
-    let echo = std::thread::spawn(move || on_thread("raftyard-echo", move || pinned(last, || echo(far))));
-    let times = on_thread("raftyard-rtt", move || pinned(first, || round_trips(near, samples)));
+    let echo = if via == Via::Runtime { echo } else { raw::echo };
+    let round_trips = if via == Via::Runtime { round_trips } else { raw::round_trips };
+    let echo =
+        std::thread::Builder::new().name("raftyard-echo".to_owned()).spawn(move || pinned(last, || echo(far)))?;
+    let measured = on_thread("raftyard-rtt", move || pinned(first, || round_trips(near, go_on)));
     echo.join().map_err(|_| FloorError::Panicked)??;
-    times
+    measured
 }
 
 /// Runs `task` on a thread of its own, as a core does, because a ring belongs to the thread that creates it.
-fn on_thread<T: Send + 'static>(
-    name: &'static str,
-    task: impl FnOnce() -> Result<T, FloorError> + Send + 'static,
-) -> Result<T, FloorError> {
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(task)?;
-    thread.join().map_err(|_| FloorError::Panicked)?
+fn on_thread(name: &'static str, task: impl FnOnce() -> Result<(), FloorError> + Send) -> Result<(), FloorError> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, task)?;
+        thread.join().map_err(|_| FloorError::Panicked)?
+    })
 }
 
 /// Runs `task` pinned to `cpu`, or unpinned if that fails.
@@ -89,9 +114,9 @@ fn pinned<T>(cpu: Option<core_affinity::CoreId>, task: impl FnOnce() -> T) -> T 
     task()
 }
 
-fn durable_writes(root: PathBuf, samples: usize) -> Result<Vec<Duration>, FloorError> {
+fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), FloorError> {
     let mut disk = UringDisk::open(root, 8)?;
-    let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(0)) };
+    let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(writer.into())) };
     let IoOutput::File { file, .. } = disk.execute(IoOp::Create(path))? else { unreachable!("a file was created") };
     disk.execute(IoOp::Zero { file, offset: 0, len: FILE_BYTES })?;
     disk.execute(IoOp::Sync(file))?;
@@ -101,8 +126,7 @@ fn durable_writes(root: PathBuf, samples: usize) -> Result<Vec<Duration>, FloorE
     let mut ring = Ring::new(bell.as_fd())?;
     disk.register_eventfd(bell.as_fd())?;
     let mut buffer = AlignedBuf::zeroed(BLOCK_BYTES);
-    let mut times = Vec::with_capacity(samples);
-    for round in 0..WARM_UP + samples {
+    for round in 0.. {
         let offset = (round * BLOCK_BYTES) as u64 % FILE_BYTES;
         buffer.fill(u8::try_from(round % 251).expect("below 251"));
         let begin = Instant::now();
@@ -114,8 +138,8 @@ fn durable_writes(root: PathBuf, samples: usize) -> Result<Vec<Duration>, FloorE
             ring.events(|_| ())?;
             disk.completions(|_, result| written = Some(result))?;
         }
-        if round >= WARM_UP {
-            times.push(begin.elapsed());
+        if !go_on(begin.elapsed()) {
+            break;
         }
         buffer = match written.expect("the loop ends with one")? {
             IoOutput::Buffer(buffer) => buffer,
@@ -124,7 +148,7 @@ fn durable_writes(root: PathBuf, samples: usize) -> Result<Vec<Duration>, FloorE
     }
     disk.execute(IoOp::Close(file))?;
     disk.execute(IoOp::Remove(path))?;
-    Ok(times)
+    Ok(())
 }
 
 /// Returns every message, until the other side closes the connection.
@@ -150,13 +174,12 @@ fn echo(socket: TcpStream) -> Result<(), FloorError> {
     }
 }
 
-fn round_trips(socket: TcpStream, samples: usize) -> Result<Vec<Duration>, FloorError> {
+fn round_trips(socket: TcpStream, go_on: Rounds<'_>) -> Result<(), FloorError> {
     let bell = Bell::new()?;
     let mut ring = Ring::new(bell.as_fd())?;
     let place = ring.open(socket.into())?;
-    let mut times = Vec::with_capacity(samples);
     let mut message = vec![7; MESSAGE_BYTES];
-    for round in 0..WARM_UP + samples {
+    loop {
         let begin = Instant::now();
         let sent = ring.send(place, message)?;
         message = sent.expect("an idle connection takes a small message");
@@ -173,9 +196,9 @@ fn round_trips(socket: TcpStream, samples: usize) -> Result<Vec<Duration>, Floor
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         }
-        if round >= WARM_UP {
-            times.push(begin.elapsed());
+        if !go_on(begin.elapsed()) {
+            break;
         }
     }
-    Ok(times)
+    Ok(())
 }

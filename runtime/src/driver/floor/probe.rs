@@ -1,0 +1,129 @@
+//! Both floors in one measurement of a given length, on an idle machine or under concurrent writers.
+
+use super::{FloorError, WARM_UP, durable_writes, over_loopback, raw};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// Fewest samples of a measurement, however slow the disk is.
+const SAMPLES_MIN: usize = 20;
+
+/// Whose code makes the system calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Via {
+    /// The device, socket and wake-up code of a core.
+    Runtime,
+    /// Blocking calls: `pwritev2` with `RWF_DSYNC` on an `O_DIRECT` file, `send` and `recv`.
+    SystemCalls,
+}
+
+/// The time of each round.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Samples {
+    /// Durable writes of 4 KiB.
+    pub writes: Vec<Duration>,
+    /// Round trips of 128 B over loopback TCP.
+    pub round_trips: Vec<Duration>,
+}
+
+/// Measures durable writes to a file in `dir` for about `time`, and then round trips for as long. Blocks.
+///
+/// # Errors
+/// A system call or the disk failed, or a measuring thread panicked.
+pub fn alone(dir: &Path, via: Via, time: Duration) -> Result<Samples, FloorError> {
+    let (writes, ()) = beside_writers(dir, via, 1, time, || ())?;
+    Ok(Samples { writes, round_trips: round_trips(via, time)? })
+}
+
+/// Like [`alone`], with `writers` threads that each write a file of their own, and go on during the round trips.
+///
+/// # Errors
+/// As for [`alone`].
+pub fn contended(dir: &Path, via: Via, writers: u16, time: Duration) -> Result<Samples, FloorError> {
+    let (writes, round_trips) = beside_writers(dir, via, writers, time, || round_trips(via, time))?;
+    Ok(Samples { writes, round_trips: round_trips? })
+}
+
+fn round_trips(via: Via, time: Duration) -> Result<Vec<Duration>, FloorError> {
+    let mut sampler = Sampler::new(time);
+    over_loopback(via, &mut |round| sampler.take(round))?;
+    Ok(sampler.samples)
+}
+
+/// Samples the writers from when all of them write. They stop only when all have their samples and `then` has run.
+fn beside_writers<T>(
+    dir: &Path,
+    via: Via,
+    writers: u16,
+    time: Duration,
+    then: impl FnOnce() -> T,
+) -> Result<(Vec<Duration>, T), FloorError> {
+    let (writing, stop) = (AtomicU16::new(0), AtomicBool::new(false));
+    let write = if via == Via::Runtime { durable_writes } else { raw::durable_writes };
+    let run = |writer, done: mpsc::Sender<Vec<Duration>>| {
+        let _stop = StopOnDrop(&stop);
+        let (mut sampler, mut done, mut first) = (Sampler::new(time), Some(done), true);
+        write(dir.to_owned(), writer, &mut |round| {
+            if std::mem::take(&mut first) {
+                writing.fetch_add(1, Ordering::Relaxed);
+            }
+            if writing.load(Ordering::Relaxed) == writers
+                && let Some(done) = done.take_if(|_| !sampler.take(round))
+            {
+                drop(done.send(std::mem::take(&mut sampler.samples)));
+            }
+            !stop.load(Ordering::Relaxed)
+        })
+    };
+    std::thread::scope(|scope| {
+        let stop = StopOnDrop(&stop);
+        let (done, samples) = mpsc::channel();
+        let threads = (0..writers).map(move |writer| {
+            let done = done.clone();
+            std::thread::Builder::new().name("raftyard-floor".to_owned()).spawn_scoped(scope, move || run(writer, done))
+        });
+        let threads = threads.collect::<Result<Vec<_>, _>>()?;
+        let measured = (samples.iter().flatten().collect(), then());
+        drop(stop);
+        let ends = threads.into_iter().map(|thread| thread.join().unwrap_or(Err(FloorError::Panicked)));
+        ends.reduce(Result::and).transpose().map(|_| measured)
+    })
+}
+
+/// A thread that fails stops the writers, which would otherwise wait for it forever.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Keeps the rounds that follow a warm-up, until they fill its time.
+struct Sampler {
+    warm_up_rounds: usize,
+    warm_up_left: Duration,
+    left: Duration,
+    samples: Vec<Duration>,
+}
+
+impl Sampler {
+    fn new(time: Duration) -> Sampler {
+        Sampler { warm_up_rounds: WARM_UP, warm_up_left: time / 4, left: time, samples: Vec::new() }
+    }
+
+    /// Returns whether it wants more.
+    fn take(&mut self, round: Duration) -> bool {
+        if self.warm_up_rounds > 0 && !self.warm_up_left.is_zero() {
+            self.warm_up_rounds -= 1;
+            self.warm_up_left = self.warm_up_left.saturating_sub(round);
+            return true;
+        }
+        self.samples.push(round);
+        self.left = self.left.saturating_sub(round);
+        !self.left.is_zero() || self.samples.len() < SAMPLES_MIN
+    }
+}
