@@ -36,7 +36,7 @@ for value in 128 1024; do
         for concurrency in 1 64 1024; do
             files=("$out/$value-$groups-$concurrency-"*.json)
             ops=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
-            # p50 and p99 stand three times: the operations', the durable write's, the round trip's.
+            # The first three p50 and p99: the operations', the durable write's, the round trip's.
             p50=$(scripts/median.sh p50 1 "${files[@]}")
             p99=$(scripts/median.sh p99 1 "${files[@]}")
             cpu=$(scripts/median.sh cpu_us_per_op 1 "${files[@]}")

@@ -13,9 +13,24 @@ pub(crate) fn thousands(value: u64) -> String {
     text
 }
 
+/// Formats a measured value with three digits, or with all before the point.
+pub(crate) fn figure(value: f64) -> String {
+    match value {
+        0.0 => "0".to_owned(),
+        ..9.995 => format!("{value:.2}"),
+        9.995..99.95 => format!("{value:.1}"),
+        _ => thousands(value.round() as u64),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn figures_have_three_digits() {
+        assert_eq!([0.0, 1.234, 9.999, 99.99, 1234.5].map(figure), ["0", "1.23", "10.0", "100", "1,235"]);
+    }
 
     #[test]
     fn thousands_are_set_apart() {

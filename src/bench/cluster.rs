@@ -2,13 +2,13 @@
 
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
-use super::options::{BenchArgs, DurabilityArg};
+use super::options::{BenchArgs, DurabilityArg, ReadModeArg};
 use super::ports;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::progress::Progress;
 use raftyard::{
     Configuration, CoreLost, CreateGroupError, Durability, GroupConfig, GroupHandle, GroupId, GroupStatus, Member,
-    Node, NodeConfig, NodeId, OpenError, ReplicaId,
+    Node, NodeConfig, NodeId, NodeOptions, OpenError, ReplicaId, Trace,
 };
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -88,6 +88,7 @@ impl Cluster {
         pin: bool,
         data: &DataDir,
         ledger: &Arc<Ledger>,
+        trace: Option<&Trace>,
         interrupt: &Interrupt,
     ) -> Result<Cluster, ClusterError> {
         let cpus = raftyard_runtime::driver::cpus();
@@ -106,6 +107,7 @@ impl Cluster {
                 peers: addresses.iter().filter(|(peer, _)| **peer != node).map(|(p, a)| (*p, *a)).collect(),
                 cores: args.cores_per_node,
                 pin,
+                leases: args.read_mode == ReadModeArg::Lease || NodeConfig::default().leases,
                 durability: match args.durability {
                     DurabilityArg::Sync => Durability::Sync,
                     DurabilityArg::None => Durability::None,
@@ -115,7 +117,8 @@ impl Cluster {
             let first = (node.0 as usize - 1) * usize::from(args.cores_per_node);
             let cpus = pin.then(|| &cpus[first..first + usize::from(args.cores_per_node)]);
             nodes.push(
-                open_node(config, cpus, Arc::clone(ledger)).map_err(|source| ClusterError::Open { node, source })?,
+                open_node(config, cpus, trace.cloned(), Arc::clone(ledger))
+                    .map_err(|source| ClusterError::Open { node, source })?,
             );
         }
         let groups = (1..=u64::from(args.groups)).map(GroupId);
@@ -258,7 +261,12 @@ impl Cluster {
 
 /// Opens one node, pinned to its own CPUs: a node takes the first ones that the thread opening it may run on, which
 /// would be the same for all nodes of this process.
-fn open_node(config: NodeConfig, cpus: Option<&[usize]>, ledger: Arc<Ledger>) -> Result<Node, OpenError> {
+fn open_node(
+    config: NodeConfig,
+    cpus: Option<&[usize]>,
+    trace: Option<Trace>,
+    ledger: Arc<Ledger>,
+) -> Result<Node, OpenError> {
     let node = config.node;
     let open = || {
         if let Some(cpus) = cpus {
@@ -267,7 +275,9 @@ fn open_node(config: NodeConfig, cpus: Option<&[usize]>, ledger: Arc<Ledger>) ->
             // Where it is refused the nodes share CPUs: slower, and still right.
             let _ = rustix::thread::sched_setaffinity(None, &set);
         }
-        Node::open(config, move |group| ledger.machine(node, group))
+        let mut options = NodeOptions::default();
+        options.trace = trace;
+        Node::open_with_options(config, options, move |group| ledger.machine(node, group))
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -1,18 +1,58 @@
 //! The benchmark's flags, their bounds and their defaults.
 
-use clap::{Args, ValueEnum};
-use serde::Serialize;
+use super::floor::TOLERANCE_PERCENT;
+use clap::builder::ArgPredicate::IsPresent;
+use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
 /// Bytes at the start of every value that name the operation.
 pub(super) const VALUE_BYTES_MIN: usize = 8;
+/// Most nodes in this process.
+pub(super) const NODES_MAX: usize = 9;
+/// Highest rate of an open loop: more than one client thread can send.
+pub(super) const RATE_MAX: u32 = 10_000_000;
+/// Most runs side by side: as many as the page has colours.
+const RUNS_MAX: usize = 9;
+
+/// `raftyard bench`: a run, or a report of earlier ones.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+pub(crate) struct BenchCommand {
+    #[command(subcommand)]
+    pub(super) tool: Option<Tool>,
+    #[command(flatten)]
+    pub(super) args: BenchArgs,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Tool {
+    /// Shows earlier runs side by side, and compares them with the first if their floors agree.
+    Report(ReportArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct ReportArgs {
+    /// Up to 9 files that `raftyard bench --json` wrote
+    #[arg(value_name = "JSON", required = true, num_args = 1..=RUNS_MAX, action = clap::ArgAction::Set)]
+    pub(super) runs: Vec<PathBuf>,
+
+    /// Write one self-contained page with charts to this file, too
+    #[arg(long, value_name = "FILE")]
+    pub(super) html: Option<PathBuf>,
+
+    /// By how much the floors of two runs may differ for them to be compared
+    #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT)]
+    pub(super) floor_tolerance: u32,
+}
 
 /// What to run. Kept as given, for the report.
-#[derive(Clone, Debug, Args, Serialize)]
+#[derive(Clone, Debug, Args, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct BenchArgs {
     /// Nodes of the cluster, all in this process; every group has a replica on each
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
     pub(super) nodes: u16,
 
     /// Cores (threads with a log of their own) a node has
@@ -28,19 +68,81 @@ pub(crate) struct BenchArgs {
           value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..=8 << 20))]
     pub(super) value_bytes: u32,
 
-    /// Operations under way at any time
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    /// Draw the size of each value uniformly from --value-bytes up to this
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..=8 << 20))]
+    pub(super) value_bytes_max: Option<u32>,
+
+    /// Share of the operations that are linearizable reads
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
+    #[serde(rename = "reads_percent")]
+    pub(super) reads: u32,
+
+    /// How reads are served
+    #[arg(long, value_enum, value_name = "MODE", default_value_t = ReadModeArg::Index, requires = "reads")]
+    pub(super) read_mode: ReadModeArg,
+
+    /// How operations are spread over the groups
+    #[arg(long, value_enum, default_value_t = Popularity::Uniform,
+          default_value_if("zipf_exponent", IsPresent, "zipfian"))]
+    pub(super) popularity: Popularity,
+
+    /// The skew of zipfian popularity [default: 0.99]
+    #[arg(long, value_name = "S", value_parser = exponent)]
+    pub(super) zipf_exponent: Option<f64>,
+
+    /// Operations under way at any time; in an open loop the most, and 4096 unless given
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536),
+          default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
+
+    /// Open loop: operations a second, whatever the cluster does; latency counts from the intended start
+    #[arg(long, value_name = "N", group = "open_loop",
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
+    pub(super) rate: Option<u32>,
+
+    /// Open loop: find the knee, by a search or among these rates, then measure at half of its rate
+    #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
+    pub(super) sweep: Option<Vec<u32>>,
+
+    /// How the operations of an open loop are spaced
+    #[arg(long, value_enum, default_value_t = Arrivals::Fixed, requires = "open_loop")]
+    pub(super) arrivals: Arrivals,
+
+    /// How long to measure each rate of a sweep
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = positive_duration, requires = "sweep")]
+    #[serde(rename = "step_duration_s", with = "seconds")]
+    pub(super) step_duration: Duration,
 
     /// How long to measure, such as 10s, 500ms or 2m
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration)]
-    #[serde(rename = "duration_s", serialize_with = "as_seconds")]
+    #[serde(rename = "duration_s", with = "seconds")]
     pub(super) duration: Duration,
 
     /// How long to load before measuring; verified like the rest
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
-    #[serde(rename = "warmup_s", serialize_with = "as_seconds")]
+    #[serde(rename = "warmup_s", with = "seconds")]
     pub(super) warmup: Duration,
+
+    /// Don't pause the load halfway to measure the floor
+    #[arg(long)]
+    pub(super) no_pause: bool,
+
+    /// Measure the stages of every write, or of one in N; 0 is off, and --html alone takes 16
+    #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
+          default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
+    #[serde(rename = "stages_one_in")]
+    pub(super) stages: u32,
+
+    /// Load running `raftyard serve` nodes instead; one address is enough to find them all
+    #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',',
+          conflicts_with_all = ["nodes", "cores_per_node", "groups", "durability", "read_mode", "stages"])]
+    pub(super) target: Vec<String>,
+
+    /// Pipelined connections to each node of the target
+    #[arg(long, value_name = "N", default_value_t = 4, requires = "target",
+          value_parser = clap::value_parser!(u16).range(1..=256))]
+    pub(super) connections: u16,
 
     /// Directory for the nodes' data: made, and removed at the end; refused if it exists and isn't empty
     /// [default: a new one in the current directory]
@@ -55,13 +157,59 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
 
+    /// Write one self-contained page with charts to this file
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip)]
+    pub(super) html: Option<PathBuf>,
+
+    /// Write .hgrm files for HdrHistogram's plotter into this directory
+    #[arg(long, value_name = "DIR")]
+    #[serde(skip)]
+    pub(super) hgrm: Option<PathBuf>,
+
+    /// The name of this run in reports
+    #[arg(long, value_name = "TEXT")]
+    pub(super) label: Option<String>,
+
     /// Seed of the groups and bytes that the load chooses
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(super) seed: u64,
 }
 
+/// `--arrivals`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Arrivals {
+    /// Equal gaps
+    Fixed,
+    /// Exponential gaps, as of many independent clients
+    Poisson,
+}
+
+/// `--popularity`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Popularity {
+    /// All groups alike
+    Uniform,
+    /// The k-th group in proportion to 1 / k^S
+    Zipfian,
+}
+
+/// `--read-mode`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum ReadModeArg {
+    /// By the leader, after a round of heartbeats
+    Index,
+    /// By the leader, under its lease
+    Lease,
+    /// By a follower, which asks the leader for the read index
+    Follower,
+}
+
 /// `--durability`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DurabilityArg {
     /// Every write is synced before it is acknowledged
@@ -80,7 +228,20 @@ impl DurabilityArg {
     }
 }
 
+impl Default for BenchArgs {
+    /// As without flags. That is also how a report of an earlier version ran, where it lacks one.
+    fn default() -> BenchArgs {
+        let matches = BenchArgs::augment_args(clap::Command::new("bench")).get_matches_from(["bench"]);
+        BenchArgs::from_arg_matches(&matches).expect("no flag is required")
+    }
+}
+
 impl BenchArgs {
+    /// The exponent of a zipfian load; by default YCSB's.
+    pub(super) fn skew(&self) -> Option<f64> {
+        (self.popularity == Popularity::Zipfian).then(|| self.zipf_exponent.unwrap_or(0.99))
+    }
+
     /// Cores of all nodes together.
     pub(super) fn cores(&self) -> usize {
         usize::from(self.nodes) * usize::from(self.cores_per_node)
@@ -90,6 +251,10 @@ impl BenchArgs {
     pub(super) fn replicas(&self) -> u64 {
         u64::from(self.groups) * u64::from(self.nodes)
     }
+}
+
+fn exponent(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|exponent| (0.0..=10.0).contains(exponent)).ok_or("must be a number from 0 to 10")
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
@@ -116,8 +281,17 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-fn as_seconds<S: serde::Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_f64(duration.as_secs_f64())
+mod seconds {
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
+    use std::time::Duration;
+
+    pub(super) fn serialize<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_f64(duration.as_secs_f64())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+        Duration::try_from_secs_f64(f64::deserialize(deserializer)?).map_err(D::Error::custom)
+    }
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! wake a sleeper.
 
 use crossbeam_queue::ArrayQueue;
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,8 @@ use std::time::Duration;
 pub(super) struct Slots<F> {
     slots: Vec<TaskSlot<F>>,
     woken: Arc<Woken>,
+    /// Slots whose future was never polled. They need no bell, and none of its atomic operations.
+    fresh: VecDeque<usize>,
 }
 
 #[derive(Debug)]
@@ -62,22 +65,21 @@ impl<F: Future + Unpin> Slots<F> {
             let bell = Arc::new(Bell { slot, rung: AtomicBool::new(false), woken: Arc::clone(&woken) });
             TaskSlot { future: None, waker: Waker::from(Arc::clone(&bell)), bell }
         };
-        Slots { slots: (0..count).map(slot).collect(), woken }
+        Slots { slots: (0..count).map(slot).collect(), woken, fresh: VecDeque::with_capacity(count) }
     }
 
     /// Puts a future into an empty slot and has it polled soon.
     pub(super) fn put(&mut self, slot: usize, future: F) {
+        self.fresh.push_back(slot);
         let slot = &mut self.slots[slot];
         assert!(slot.future.is_none(), "a slot holds one future");
         slot.future = Some(future);
-        slot.waker.wake_by_ref();
     }
 
     /// The next future that ended, and its slot, which is empty again. `None`: nobody has anything to say.
     pub(super) fn poll_ended(&mut self) -> Option<(usize, F::Output)> {
-        while let Some(index) = self.woken.queue.pop() {
+        while let Some(index) = self.fresh.pop_front().or_else(|| self.take_woken()) {
             let slot = &mut self.slots[index];
-            slot.bell.rung.swap(false, Ordering::AcqRel);
             let Some(future) = slot.future.as_mut() else { continue };
             if let Poll::Ready(output) = Pin::new(future).poll(&mut Context::from_waker(&slot.waker)) {
                 slot.future = None;
@@ -87,9 +89,15 @@ impl<F: Future + Unpin> Slots<F> {
         None
     }
 
+    fn take_woken(&self) -> Option<usize> {
+        let index = self.woken.queue.pop()?;
+        self.slots[index].bell.rung.swap(false, Ordering::AcqRel);
+        Some(index)
+    }
+
     /// Sleeps until a slot is woken, at most that long; may return early.
     pub(super) fn sleep(&self, at_most: Duration) {
-        if self.woken.queue.is_empty() {
+        if self.fresh.is_empty() && self.woken.queue.is_empty() {
             std::thread::park_timeout(at_most);
         }
     }

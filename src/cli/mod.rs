@@ -12,7 +12,7 @@ pub(crate) mod toml_file;
 pub(crate) mod voice;
 mod wal;
 
-use crate::bench::{self, BenchArgs, BenchError};
+use crate::bench::{self, BenchCommand, BenchError};
 #[cfg(feature = "serve")]
 use crate::serve::{self, ServeArgs, ServeError};
 #[cfg(feature = "beacon")]
@@ -48,8 +48,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a whole cluster in this process, drives load, verifies every answer, and prints what it measured.
-    Bench(BenchArgs),
+    /// Loads a cluster in this process or running nodes, verifies the answers, and prints what it measured.
+    Bench(Box<BenchCommand>),
     /// Runs a member of a cluster that agrees on a leader and on one small configuration; asks running ones.
     #[cfg(feature = "beacon")]
     Beacon(beacon::BeaconArgs),
@@ -78,9 +78,10 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     };
     let log = start_log();
     match cli.command {
-        Command::Bench(args) => ended(&log, "bench", bench::run(args), |error| match error {
+        Command::Bench(args) => ended(&log, "bench", bench::run(*args), |error| match error {
             BenchError::Interrupted => EXIT_INTERRUPTED,
-            BenchError::Unverified { .. } => EXIT_UNVERIFIED,
+            BenchError::Unverified { .. } | BenchError::StaleReads(_) => EXIT_UNVERIFIED,
+            BenchError::ValueRange { .. } | BenchError::SameFile(_) => EXIT_USAGE,
             _ => EXIT_FAILED,
         }),
         #[cfg(feature = "beacon")]
@@ -170,6 +171,13 @@ mod tests {
             (&["bench", "--duration", "10"], "--duration"),
             (&["bench", "--duration", "0s"], "--duration"),
             (&["bench", "--durability", "maybe"], "--durability"),
+            (&["bench", "--rate", "0"], "--rate"),
+            (&["bench", "--rate", "5", "--sweep"], "--sweep"),
+            (&["bench", "--arrivals", "poisson"], "--rate"),
+            (&["bench", "--reads", "101"], "--reads"),
+            (&["bench", "--zipf-exponent", "NaN"], "--zipf-exponent"),
+            (&["bench", "--target", "127.0.0.1:1", "--stages"], "--stages"),
+            (&["bench", "report"], "<JSON>"),
             (&["bench", "--wrong"], "--wrong"),
             (&["bunch"], "bunch"),
             #[cfg(feature = "beacon")]

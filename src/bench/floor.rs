@@ -1,0 +1,194 @@
+//! The floor of a run: what one durable write and one round trip cost before, amid and after the load.
+
+use super::BenchError;
+use super::usage::{self, Usage};
+use crate::cli::interrupt::Interrupt;
+use raftyard::floor::{self, Samples, Via};
+use serde::{Deserialize, Serialize};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// By how much the higher of two floors may exceed the lower. A quiet machine drifts by 10 to 15 %.
+pub(super) const TOLERANCE_PERCENT: u32 = 25;
+/// The cluster counts as idle when it uses a tenth of a CPU or less for this long.
+const IDLE_TIME: Duration = Duration::from_millis(20);
+const IDLE_CHECKS_MAX: usize = 50;
+
+/// The floor in the report.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Floor {
+    /// The samples of all moments together.
+    #[serde(flatten)]
+    pub(super) pooled: Probes,
+    pub(super) writers: Option<u16>,
+    pub(super) before: Option<Probes>,
+    pub(super) amid: Option<Probes>,
+    pub(super) after: Option<Probes>,
+}
+
+/// The four ways in which the floor is measured. Reports of earlier versions have only the first.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Probes {
+    /// Through the code of a core.
+    #[serde(flatten)]
+    pub(super) own: Pair,
+    /// Through blocking system calls.
+    pub(super) raw: Option<Pair>,
+    /// The same two under as many writers as the cluster has nodes.
+    pub(super) contended: Option<Pair>,
+    pub(super) contended_raw: Option<Pair>,
+    pub(super) steal_percent: Option<f64>,
+}
+
+/// The two things that a replicated write can't do without.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Pair {
+    /// One durable write of 4 KiB.
+    pub(super) durable_write_us: Quantiles,
+    /// 128 bytes to another thread over loopback, and back.
+    pub(super) loopback_rtt_us: Quantiles,
+}
+
+/// Percentiles in microseconds.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Quantiles {
+    pub(super) p50: f64,
+    pub(super) p99: f64,
+    #[serde(default)]
+    pub(super) count: usize,
+}
+
+/// Measures the floor at several moments, and pools their samples.
+pub(super) struct FloorMeter {
+    directory: PathBuf,
+    writers: u16,
+    /// Of each of a moment's eight measurements.
+    time: Duration,
+    pooled: [Samples; 4],
+    usage: Usage,
+}
+
+impl FloorMeter {
+    /// For a load of that `duration`: a short run gets a short floor.
+    pub(super) fn new(directory: PathBuf, writers: u16, duration: Duration) -> FloorMeter {
+        let time = (duration / 64).clamp(Duration::from_millis(10), Duration::from_millis(250));
+        FloorMeter { directory, writers, time, pooled: Default::default(), usage: Usage::default() }
+    }
+
+    /// Call it while no load runs: a floor that the load has raised would flatter every ratio.
+    pub(super) fn measure(&mut self, interrupt: &Interrupt) -> Result<Probes, BenchError> {
+        wait_until_idle();
+        let began = Usage::now();
+        let mut samples = <[Samples; 4]>::default();
+        let ways = [(Via::Runtime, false), (Via::SystemCalls, false), (Via::Runtime, true), (Via::SystemCalls, true)];
+        for ((samples, pooled), (via, contended)) in samples.iter_mut().zip(&mut self.pooled).zip(ways) {
+            BenchError::check(interrupt)?;
+            *samples = match contended {
+                true => floor::contended(&self.directory, via, self.writers, self.time)?,
+                false => floor::alone(&self.directory, via, self.time)?,
+            };
+            pooled.writes.extend(&samples.writes);
+            pooled.round_trips.extend(&samples.round_trips);
+        }
+        let mut usage = Usage::default();
+        usage.add_since(began);
+        self.usage.add_since(began);
+        Ok(Probes::of(samples, usage))
+    }
+
+    pub(super) fn finish(self, before: Probes, amid: Option<Probes>, after: Probes) -> Floor {
+        let pooled = Probes::of(self.pooled, self.usage);
+        Floor { pooled, writers: Some(self.writers), before: Some(before), amid, after: Some(after) }
+    }
+}
+
+/// Followers catch up and groups go idle for a while after the last answer.
+fn wait_until_idle() {
+    for _ in 0..IDLE_CHECKS_MAX {
+        let before = usage::cpu_time();
+        std::thread::sleep(IDLE_TIME);
+        if usage::cpu_time().saturating_sub(before) <= IDLE_TIME / 10 {
+            return;
+        }
+    }
+}
+
+impl Floor {
+    pub(super) fn moments(&self) -> [Option<&Probes>; 3] {
+        [&self.before, &self.amid, &self.after].map(Option::as_ref)
+    }
+
+    /// How far the sum of the medians moved during the run.
+    pub(super) fn drift_percent(&self) -> f64 {
+        spread_percent(self.moments().into_iter().flatten().map(|probes| probes.own.p50()))
+    }
+}
+
+/// By how much the highest value exceeds the lowest.
+pub(super) fn spread_percent(values: impl IntoIterator<Item = f64>) -> f64 {
+    let (low, high) = values.into_iter().fold((f64::INFINITY, 0.0), |(low, high), it| (it.min(low), it.max(high)));
+    if high > low { (high / low - 1.0) * 100.0 } else { 0.0 }
+}
+
+impl Probes {
+    fn of(samples: [Samples; 4], usage: Usage) -> Probes {
+        let [own, others @ ..] = samples.map(|samples| Pair {
+            durable_write_us: Quantiles::of(samples.writes),
+            loopback_rtt_us: Quantiles::of(samples.round_trips),
+        });
+        let [raw, contended, contended_raw] = others.map(Some);
+        Probes { own, raw, contended, contended_raw, steal_percent: usage.steal_percent() }
+    }
+
+    /// The writes in all four ways, then the round trips.
+    pub(super) fn all(&self) -> [[Option<Quantiles>; 4]; 2] {
+        let pairs = [Some(self.own), self.raw, self.contended, self.contended_raw];
+        [pairs.map(|pair| Some(pair?.durable_write_us)), pairs.map(|pair| Some(pair?.loopback_rtt_us))]
+    }
+}
+
+impl Pair {
+    pub(super) fn p50(self) -> f64 {
+        self.durable_write_us.p50 + self.loopback_rtt_us.p50
+    }
+
+    pub(super) fn p99(self) -> f64 {
+        self.durable_write_us.p99 + self.loopback_rtt_us.p99
+    }
+}
+
+impl Quantiles {
+    /// Of samples in any order; zero if there is none.
+    fn of(mut samples: Vec<Duration>) -> Quantiles {
+        samples.sort_unstable();
+        let at = |percent: usize| {
+            let rank = (samples.len() * percent).div_ceil(100).max(1);
+            samples.get(rank - 1).map_or(0.0, |sample| sample.as_nanos() as f64 / 1e3)
+        };
+        Quantiles { p50: at(50), p99: at(99), count: samples.len() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_that_fails_ends_the_others() {
+        let program = std::env::current_exe().expect("this program");
+        let scratch = tempfile::tempdir_in(program.parent().expect("a folder on a disk")).expect("a directory");
+        std::fs::write(scratch.path().join("raw-1"), "in the way").expect("written");
+        assert!(floor::contended(scratch.path(), Via::SystemCalls, 3, Duration::from_millis(1)).is_err());
+    }
+
+    #[test]
+    fn quantiles_of_few_samples_are_samples() {
+        let of = |samples: &[u64]| {
+            let quantiles = Quantiles::of(samples.iter().copied().map(Duration::from_micros).collect());
+            (quantiles.p50.round(), quantiles.p99.round())
+        };
+        assert_eq!(of(&[]), (0.0, 0.0));
+        assert_eq!(of(&[7]), (7.0, 7.0));
+        assert_eq!(of(&[4, 1, 3, 2]), (2.0, 4.0));
+    }
+}

@@ -1,0 +1,276 @@
+//! The client: one thread that sends each operation to its group's leader, and records what became of every one.
+//!
+//! In a closed loop an operation is due when its predecessor ends, so a stalled cluster is asked less. In an open loop
+//! it is due when the schedule says so, and its latency counts from then, also while it waits for a free slot.
+
+use super::measurement::{Measurement, Window};
+use super::schedule::{Plan, Schedule};
+use super::workload::Workload;
+use super::{Answer, Backend, Retry};
+use crate::bench::options::{Arrivals, BenchArgs};
+use crate::bench::random::Random;
+use crate::bench::stages::{ClientTimes, StageRecorders, Timelines};
+use crate::bench::verify::{Operation, OperationId, Outcome};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::progress::Progress;
+use raftyard::{GroupId, LogIndex, Trace};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+/// How long an operation waits before it is sent again where there was no room, or no leader.
+const BACK_OFF_NANOS: u64 = 1_000_000;
+/// How long after its window an open loop still sends operations that were due in it.
+const GRACE_NANOS: u64 = 100_000_000;
+/// How long the client waits for the last answers. A node answers within its proposal time-out; one that doesn't has
+/// broken its promise, and the verification says so.
+const LAST_ANSWERS_NANOS_MAX: u64 = 30_000_000_000;
+/// How often the client wakes for signals and the progress bar.
+const REDRAW_NANOS: u64 = 100_000_000;
+/// Least time between two wake-ups for the schedule. One for each operation would take a CPU from the cluster.
+const PACE_NANOS_MIN: u64 = 50_000;
+
+/// The client. It keeps its history from one stretch of load to the next.
+pub(in crate::bench) struct Client<B> {
+    pub(in crate::bench) backend: B,
+    pub(in crate::bench) history: History,
+    workload: Workload,
+    arrivals: Arrivals,
+    /// Seeds the schedules.
+    random: Random,
+    timelines: Option<Timelines>,
+    nodes: u16,
+    /// The node believed to lead each group.
+    leaders: Vec<u16>,
+    /// By slot; meaningless for those that are `free`.
+    under_way: Vec<UnderWay>,
+    free: Vec<usize>,
+    /// Slots whose operation waits for its next attempt; in order, because all wait equally long.
+    waiting: VecDeque<(u64, usize)>,
+}
+
+/// All that the client was told, warm-ups included.
+#[derive(Default)]
+pub(in crate::bench) struct History {
+    /// By id.
+    pub(in crate::bench) writes: Vec<Operation>,
+    /// Reads and writes.
+    pub(in crate::bench) acknowledged: u64,
+    /// Attempts that were answered otherwise, by kind.
+    pub(in crate::bench) errors: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct UnderWay {
+    /// None for a read.
+    write: Option<OperationId>,
+    value_bytes: u32,
+    group: u32,
+    due: u64,
+    /// The time of the last attempt, if stages are measured.
+    submitted: u64,
+    /// The node of the last attempt.
+    asked: u16,
+}
+
+/// One stretch of load.
+struct Stretch<'a> {
+    window: Window<'a>,
+    /// None in a closed loop.
+    schedule: Option<Schedule>,
+    /// When the schedule may wake the client again.
+    paced_until: u64,
+    /// Nothing is sent from then on.
+    cutoff: u64,
+}
+
+impl<B: Backend> Client<B> {
+    /// A client that first asks `leaders[group]`. With the `trace` of the cluster it measures stages.
+    pub(in crate::bench) fn new(args: &BenchArgs, backend: B, leaders: Vec<u16>, trace: Option<Trace>) -> Client<B> {
+        assert_eq!(leaders.len(), args.groups as usize, "one leader a group");
+        let slots = args.concurrency as usize;
+        Client {
+            backend,
+            history: History::default(),
+            workload: Workload::new(args),
+            arrivals: args.arrivals,
+            random: Random::new(!args.seed),
+            timelines: trace.map(|trace| Timelines::new(trace, args.nodes)),
+            nodes: args.nodes,
+            leaders,
+            under_way: vec![UnderWay::default(); slots],
+            free: (0..slots).rev().collect(),
+            waiting: VecDeque::with_capacity(slots),
+        }
+    }
+
+    /// Runs a stretch of load, waits for its last answers, and adds its window to `into`.
+    pub(in crate::bench) fn run(
+        &mut self,
+        plan: Plan,
+        into: &mut Measurement,
+        progress: &mut Progress,
+        interrupt: &Interrupt,
+    ) {
+        let (mut stretch, began) = self.prepare(plan, into);
+        let mut shown = (began, self.history.acknowledged);
+        while !interrupt.is_set() {
+            let now = self.backend.now_nanos();
+            stretch.window.advance(now);
+            self.resume_waiting(&mut stretch, now);
+            self.begin_due(&mut stretch, now);
+            let idle = self.free.len() == self.under_way.len();
+            if idle && now >= stretch.window.end() || now >= stretch.cutoff + LAST_ANSWERS_NANOS_MAX {
+                break;
+            }
+            if now >= shown.0 + REDRAW_NANOS {
+                let rate = (self.history.acknowledged - shown.1) * 1_000_000_000 / (now - shown.0);
+                progress.draw(Instant::now(), (now - began) / 1_000_000, format!("{rate} operations/s"));
+                shown = (now, self.history.acknowledged);
+            }
+            let sleep = if self.take_answers(&mut stretch) { 0 } else { self.sleep_nanos(&stretch, now) };
+            self.backend.wait(Duration::from_nanos(sleep));
+        }
+        let now = self.backend.now_nanos();
+        while let Some(due) = stretch.schedule.as_mut().and_then(|schedule| schedule.pop_due(now))
+            && !interrupt.is_set()
+        {
+            stretch.window.note_unfinished(due, now);
+        }
+    }
+
+    /// Returns the stretch and the time at which its warm-up begins.
+    fn prepare<'a>(&mut self, plan: Plan, into: &'a mut Measurement) -> (Stretch<'a>, u64) {
+        if self.timelines.is_some() {
+            into.stages.get_or_insert_with(StageRecorders::new);
+        }
+        let mut began = 0;
+        let window = Window::new(into, plan.duration, || {
+            began = self.backend.now_nanos();
+            began + plan.warmup.as_nanos() as u64
+        });
+        let schedule =
+            plan.rate.map(|rate| Schedule::new(self.arrivals, rate, self.random.next(), began, window.end()));
+        let cutoff = window.end() + if schedule.is_some() { GRACE_NANOS } else { 0 };
+        (Stretch { window, schedule, paced_until: began, cutoff }, began)
+    }
+
+    fn sleep_nanos(&self, stretch: &Stretch<'_>, now: u64) -> u64 {
+        let next_attempt = self.waiting.front().map_or(u64::MAX, |(at, _)| *at);
+        let until = next_attempt.min(stretch.window.next_tick).min(now + REDRAW_NANOS);
+        match stretch.schedule.as_ref().and_then(Schedule::peek) {
+            Some(due) if !self.free.is_empty() && now < stretch.cutoff => {
+                until.min(due.max(stretch.paced_until)).saturating_sub(self.backend.now_nanos())
+            }
+            _ => until.saturating_sub(now),
+        }
+    }
+
+    /// Begins operations that are due, as far as slots are free.
+    fn begin_due(&mut self, stretch: &mut Stretch<'_>, now: u64) {
+        while let Some(&slot) = self.free.last()
+            && now < stretch.cutoff
+        {
+            let Some(due) = stretch.schedule.as_mut().map_or(Some(now), |schedule| schedule.pop_due(now)) else {
+                return;
+            };
+            self.free.pop();
+            stretch.paced_until = now + PACE_NANOS_MIN;
+            let group = self.workload.next_group();
+            let write = (!self.workload.next_is_read()).then(|| {
+                let writes = &mut self.history.writes;
+                writes.push(Operation { group: GroupId(u64::from(group) + 1), outcome: Outcome::Unanswered });
+                OperationId(writes.len() as u64 - 1)
+            });
+            let value_bytes = self.workload.next_value_bytes();
+            self.under_way[slot] = UnderWay { write, value_bytes, group, due, submitted: due, asked: 0 };
+            self.attempt(slot);
+        }
+    }
+
+    fn attempt(&mut self, slot: usize) {
+        let operation = &mut self.under_way[slot];
+        operation.asked = self.leaders[operation.group as usize];
+        let value = operation.write.map(|id| self.workload.value(id, operation.value_bytes));
+        if self.timelines.is_some() {
+            operation.submitted = self.backend.now_nanos();
+        }
+        self.backend.submit(slot, operation.asked, operation.group, value);
+    }
+
+    /// Returns whether there were any.
+    fn take_answers(&mut self, stretch: &mut Stretch<'_>) -> bool {
+        // Bounded, because each answer begins an operation that may be answered at once.
+        for taken in 0..self.under_way.len() {
+            let Some((slot, answer)) = self.backend.poll_answer() else { return taken > 0 };
+            let now = self.backend.now_nanos();
+            if let Answer::Unknown(kind) | Answer::Refused(kind, _) = answer {
+                *self.history.errors.entry(kind).or_default() += 1;
+            }
+            match answer {
+                Answer::Done(index) => self.acknowledge(stretch, slot, index, now),
+                Answer::Unknown(_) => self.give_up(stretch, slot, Outcome::Unknown, now),
+                Answer::Refused(..) if now >= stretch.cutoff => self.give_up(stretch, slot, Outcome::NotProposed, now),
+                Answer::Refused(_, retry) => self.retry(slot, retry, now),
+            }
+            self.begin_due(stretch, now);
+        }
+        true
+    }
+
+    fn acknowledge(&mut self, stretch: &mut Stretch<'_>, slot: usize, index: LogIndex, now: u64) {
+        let UnderWay { write, group, due, submitted, .. } = self.under_way[slot];
+        self.settle(slot, Outcome::Acknowledged(index));
+        self.history.acknowledged += 1;
+        stretch.window.note_acknowledged(due, now);
+        // An open loop counts what was due in the window, however late it is answered.
+        let counts = stretch.window.contains(if stretch.schedule.is_some() { due } else { now });
+        let Measurement { writes, reads, stages, .. } = &mut *stretch.window.measurement;
+        if counts {
+            if write.is_some() { writes } else { reads }.record(now - due);
+        }
+        if let (Some(timelines), Some(stages), Some(_)) = (&mut self.timelines, stages, write) {
+            let times = ClientTimes { due, submitted, answered: now };
+            timelines.finish(GroupId(u64::from(group) + 1), index, times, counts.then_some(stages));
+        }
+    }
+
+    fn give_up(&mut self, stretch: &mut Stretch<'_>, slot: usize, outcome: Outcome, now: u64) {
+        if stretch.schedule.is_some() {
+            stretch.window.note_unfinished(self.under_way[slot].due, now);
+        }
+        self.settle(slot, outcome);
+    }
+
+    fn settle(&mut self, slot: usize, outcome: Outcome) {
+        if let Some(id) = self.under_way[slot].write {
+            self.history.writes[id.0 as usize].outcome = outcome;
+        }
+        self.free.push(slot);
+    }
+
+    /// An answer that names no leader, or its own node, sends the next attempt to the next node, unless another operation
+    /// has learnt better meanwhile.
+    fn retry(&mut self, slot: usize, retry: Retry, now: u64) {
+        let UnderWay { group, asked, .. } = self.under_way[slot];
+        let leader = &mut self.leaders[group as usize];
+        match retry {
+            Retry::Leader(node) if node < self.nodes && node != asked => {
+                *leader = node;
+                return self.attempt(slot);
+            }
+            Retry::Leader(_) | Retry::NextNode if *leader == asked => *leader = (asked + 1) % self.nodes,
+            _ => {}
+        }
+        self.waiting.push_back((now + BACK_OFF_NANOS, slot));
+    }
+
+    fn resume_waiting(&mut self, stretch: &mut Stretch<'_>, now: u64) {
+        while let Some((_, slot)) = self.waiting.pop_front_if(|(at, _)| *at <= now) {
+            if now < stretch.cutoff {
+                self.attempt(slot);
+            } else {
+                self.give_up(stretch, slot, Outcome::NotProposed, now);
+            }
+        }
+    }
+}

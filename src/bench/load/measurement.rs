@@ -1,0 +1,127 @@
+//! What is recorded within the measured windows of a load. Nothing is summed up while the load runs: the client would
+//! stand still for that, and measure itself.
+
+use crate::bench::histogram::Recorder;
+use crate::bench::stages::StageRecorders;
+use crate::bench::usage::Usage;
+use std::time::Duration;
+
+/// The records of one or more windows.
+#[derive(Default)]
+pub(in crate::bench) struct Measurement {
+    pub(in crate::bench) writes: Recorder,
+    pub(in crate::bench) reads: Recorder,
+    /// Open loop: operations that were due and never acknowledged, with the time until they were given up.
+    pub(in crate::bench) unfinished: Recorder,
+    pub(in crate::bench) stages: Option<StageRecorders>,
+    pub(in crate::bench) intervals: Vec<Interval>,
+    pub(in crate::bench) usage: Usage,
+}
+
+/// A slice of a window.
+pub(in crate::bench) struct Interval {
+    pub(in crate::bench) length: Duration,
+    /// Of the operations that were acknowledged in it.
+    pub(in crate::bench) latencies: Recorder,
+    /// CPUs that the process kept busy.
+    pub(in crate::bench) cpus: f64,
+}
+
+impl Measurement {
+    /// Operations acknowledged within the windows.
+    pub(in crate::bench) fn acknowledged(&self) -> u64 {
+        self.intervals.iter().map(|interval| interval.latencies.count()).sum()
+    }
+
+    /// The same, a second.
+    pub(in crate::bench) fn throughput(&self) -> f64 {
+        self.acknowledged() as f64 / self.intervals.iter().map(|it| it.length).sum::<Duration>().as_secs_f64()
+    }
+
+    /// All latencies. Without the unfinished operations an overloaded cluster would lose its worst ones.
+    pub(in crate::bench) fn latencies(&self) -> Recorder {
+        Recorder::merged([&self.writes, &self.reads, &self.unfinished])
+    }
+}
+
+/// Shortest interval of a window that has several.
+const INTERVAL_NANOS_MIN: u64 = 100_000_000;
+/// Most intervals of a window.
+const INTERVALS_MAX: u64 = 150;
+
+/// One window that is being recorded; times are nanoseconds of the backend's clock.
+pub(super) struct Window<'a> {
+    pub(super) measurement: &'a mut Measurement,
+    span: std::ops::Range<u64>,
+    interval_nanos: u64,
+    /// Index of the window's first interval in the measurement.
+    first: usize,
+    /// Index of the first interval that has not ended.
+    current: usize,
+    pub(super) next_tick: u64,
+    /// The usage when the window began.
+    began: Option<Usage>,
+    /// The time and the process's CPU time at the last tick.
+    ticked: (u64, Duration),
+}
+
+impl<'a> Window<'a> {
+    /// Allocates the intervals, and only then asks for the window's `start`.
+    pub(super) fn new(measurement: &'a mut Measurement, length: Duration, start: impl FnOnce() -> u64) -> Window<'a> {
+        let nanos = length.as_nanos() as u64;
+        let count = (nanos / INTERVAL_NANOS_MIN).clamp(1, INTERVALS_MAX);
+        let (first, interval_nanos) = (measurement.intervals.len(), nanos / count);
+        let length = Duration::from_nanos(interval_nanos);
+        measurement.intervals.extend((0..count).map(|_| Interval { length, latencies: Recorder::coarse(), cpus: 0.0 }));
+        let start = start();
+        let (span, ticked) = (start..start + interval_nanos * count, (start, Duration::ZERO));
+        Window { measurement, span, interval_nanos, first, current: first, next_tick: start, began: None, ticked }
+    }
+
+    pub(super) fn end(&self) -> u64 {
+        self.span.end
+    }
+
+    pub(super) fn contains(&self, time: u64) -> bool {
+        self.span.contains(&time)
+    }
+
+    /// Reads the CPU time if the window has begun or an interval has ended.
+    #[inline]
+    pub(super) fn advance(&mut self, now: u64) {
+        if now >= self.next_tick {
+            self.tick(now);
+        }
+    }
+
+    #[cold]
+    fn tick(&mut self, now: u64) {
+        let began = *self.began.get_or_insert_with(Usage::now);
+        let cpu = crate::bench::usage::cpu_time().saturating_sub(began.process);
+        let (then, cpu_then) = std::mem::replace(&mut self.ticked, (now, cpu));
+        let ended = (now.min(self.span.end) - self.span.start) / self.interval_nanos;
+        let before = std::mem::replace(&mut self.current, self.first + ended as usize);
+        for interval in &mut self.measurement.intervals[before..self.current] {
+            interval.cpus = cpu.saturating_sub(cpu_then).as_nanos() as f64 / (now - then) as f64;
+        }
+        self.next_tick = self.span.start + (ended + 1) * self.interval_nanos;
+        if now >= self.span.end {
+            self.next_tick = u64::MAX;
+            self.measurement.usage.add_since(began);
+        }
+    }
+
+    /// Counts an operation for throughput and the timeline.
+    pub(super) fn note_acknowledged(&mut self, due: u64, now: u64) {
+        self.advance(now);
+        if self.contains(now) {
+            self.measurement.intervals[self.current].latencies.record(now - due);
+        }
+    }
+
+    pub(super) fn note_unfinished(&mut self, due: u64, now: u64) {
+        if self.contains(due) {
+            self.measurement.unfinished.record(now - due);
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! When operations are due. In an open loop that is fixed in advance, whatever the cluster does.
+
+use super::workload::fraction;
+use crate::bench::options::Arrivals;
+use crate::bench::random::Random;
+use std::time::Duration;
+
+/// One uninterrupted stretch of load.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::bench) struct Plan {
+    /// Operations a second; none for a closed loop.
+    pub(in crate::bench) rate: Option<u32>,
+    pub(in crate::bench) warmup: Duration,
+    pub(in crate::bench) duration: Duration,
+}
+
+/// The intended starts of an open loop, in nanoseconds. A backlog takes no memory: it is the starts not yet taken.
+pub(super) struct Schedule {
+    arrivals: Arrivals,
+    random: Random,
+    gap_nanos: f64,
+    /// The next start, in mean gaps from the first, so that rounding doesn't accumulate.
+    gaps: f64,
+    first: u64,
+    end: u64,
+}
+
+impl Schedule {
+    pub(super) fn new(arrivals: Arrivals, rate: u32, seed: u64, first: u64, end: u64) -> Schedule {
+        Schedule { arrivals, random: Random::new(seed), gap_nanos: 1e9 / f64::from(rate), gaps: 0.0, first, end }
+    }
+
+    pub(super) fn peek(&self) -> Option<u64> {
+        Some(self.first + (self.gaps * self.gap_nanos).round() as u64).filter(|next| *next < self.end)
+    }
+
+    pub(super) fn pop_due(&mut self, now: u64) -> Option<u64> {
+        let due = self.peek().filter(|next| *next <= now)?;
+        self.gaps += match self.arrivals {
+            Arrivals::Fixed => 1.0,
+            Arrivals::Poisson => -(1.0 - fraction(&mut self.random)).ln(),
+        };
+        Some(due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gaps(arrivals: Arrivals) -> Vec<u64> {
+        let mut schedule = Schedule::new(arrivals, 10_000, 1, 0, 1_000_000_000);
+        let starts = std::iter::from_fn(|| schedule.pop_due(u64::MAX)).collect::<Vec<_>>();
+        starts.windows(2).map(|pair| pair[1] - pair[0]).collect()
+    }
+
+    #[test]
+    fn fixed_gaps_are_equal_and_poisson_gaps_exponential() {
+        assert_eq!(gaps(Arrivals::Fixed), [100_000; 9999]);
+        let gaps = gaps(Arrivals::Poisson);
+        assert!(gaps.len().abs_diff(10_000) < 300);
+        let long = gaps.iter().filter(|gap| **gap > 200_000).count();
+        assert!(long.abs_diff(1353) < 120, "e^-2 of them are above twice the mean: {long}");
+    }
+}

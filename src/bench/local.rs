@@ -1,0 +1,194 @@
+//! The cluster in this process as a backend of the load. It checks that no read is stale.
+
+use super::cluster::Cluster;
+use super::load::{Answer, Backend, Retry};
+use super::options::{BenchArgs, ReadModeArg};
+use super::slots::Slots;
+use raftyard::{Bytes, Limit, LogIndex, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode, Unknown};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Sends requests through the handles of the groups. It belongs to the thread that made it.
+pub(super) struct Local<'a> {
+    cluster: &'a Cluster,
+    nodes: u16,
+    slots: Slots<Request>,
+    read_mode: ReadMode,
+    /// None in a load without reads.
+    check: Option<ReadCheck>,
+}
+
+enum Request {
+    Write(Propose),
+    Read(Read),
+}
+
+/// An answer must be at least as new as every answer that its group gave before the request.
+struct ReadCheck {
+    /// The highest index answered, by group.
+    newest: Vec<LogIndex>,
+    /// By slot: the group, and its `newest` at the time of the request.
+    expected: Vec<(usize, LogIndex)>,
+    stale: u64,
+}
+
+impl Local<'_> {
+    pub(super) fn new<'a>(args: &BenchArgs, cluster: &'a Cluster) -> Local<'a> {
+        let slots = args.concurrency as usize;
+        let read_mode = match args.read_mode {
+            ReadModeArg::Index => ReadMode::Index,
+            ReadModeArg::Lease => ReadMode::Lease,
+            ReadModeArg::Follower => ReadMode::Follower,
+        };
+        let check = (args.reads > 0).then(|| ReadCheck::new(args.groups as usize, slots));
+        Local { cluster, nodes: args.nodes, slots: Slots::new(slots), read_mode, check }
+    }
+
+    /// None in a load without reads.
+    pub(super) fn stale_reads(&self) -> Option<u64> {
+        self.check.as_ref().map(|check| check.stale)
+    }
+}
+
+impl Backend for Local<'_> {
+    fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
+        if let Some(check) = &mut self.check {
+            check.begin(slot, group as usize);
+        }
+        let request = match value {
+            Some(value) => Request::Write(self.cluster.handle(node, group).propose(value)),
+            None => {
+                let node = (node + u16::from(self.read_mode == ReadMode::Follower)) % self.nodes;
+                Request::Read(self.cluster.handle(node, group).read(self.read_mode, Bytes::new()))
+            }
+        };
+        self.slots.put(slot, request);
+    }
+
+    fn poll_answer(&mut self) -> Option<(usize, Answer)> {
+        let (slot, answer) = self.slots.poll_ended()?;
+        if let (Some(check), Answer::Done(index)) = (&mut self.check, answer) {
+            check.end(slot, index);
+        }
+        Some((slot, answer))
+    }
+
+    fn wait(&mut self, at_most: Duration) {
+        if !at_most.is_zero() {
+            self.slots.sleep(at_most);
+        }
+    }
+}
+
+impl ReadCheck {
+    fn new(groups: usize, slots: usize) -> ReadCheck {
+        ReadCheck { newest: vec![LogIndex(0); groups], expected: vec![(0, LogIndex(0)); slots], stale: 0 }
+    }
+
+    fn begin(&mut self, slot: usize, group: usize) {
+        self.expected[slot] = (group, self.newest[group]);
+    }
+
+    fn end(&mut self, slot: usize, index: LogIndex) {
+        let (group, expected) = self.expected[slot];
+        self.stale += u64::from(index < expected);
+        self.newest[group] = self.newest[group].max(index);
+    }
+}
+
+impl Future for Request {
+    type Output = Answer;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Answer> {
+        match self.get_mut() {
+            Request::Write(write) => Pin::new(write).poll(context).map(|result| match result {
+                Ok(applied) => Answer::Done(applied.index),
+                Err(ProposeError::Unknown(why)) => Answer::Unknown(unknown_name(why)),
+                Err(ProposeError::NotProposed(why)) => refused(why),
+            }),
+            Request::Read(read) => {
+                Pin::new(read).poll(context).map(|result| result.map_or_else(read_refused, |it| Answer::Done(it.index)))
+            }
+        }
+    }
+}
+
+fn refused(why: NotProposed) -> Answer {
+    let retry = match why {
+        NotProposed::NotLeader { leader: Some(leader) } => Retry::Leader((leader.0 - 1) as u16),
+        NotProposed::Overloaded(_) | NotProposed::Superseded | NotProposed::TooLarge { .. } => Retry::Later,
+        _ => Retry::NextNode,
+    };
+    Answer::Refused(not_proposed_name(why), retry)
+}
+
+fn read_refused(why: ReadError) -> Answer {
+    let name = match why {
+        ReadError::NotLeader { leader } => return refused(NotProposed::NotLeader { leader }),
+        ReadError::Unavailable(why) => return refused(why.into()),
+        ReadError::NoCommitYet => "no_commit_yet",
+        ReadError::LeasesOff | ReadError::NoLease => "no_lease",
+        ReadError::LeaderChanged => "read_leader_changed",
+        ReadError::TimedOut => "read_timed_out",
+    };
+    Answer::Refused(name, Retry::Later)
+}
+
+fn not_proposed_name(why: NotProposed) -> &'static str {
+    match why {
+        NotProposed::NotLeader { .. } => "not_leader",
+        NotProposed::Overloaded(overload) => overloaded_name(overload.limit),
+        NotProposed::NoSuchGroup => "no_such_group",
+        NotProposed::TooLarge { .. } => "too_large",
+        NotProposed::Transferring => "transferring",
+        NotProposed::Superseded => "superseded",
+        NotProposed::DiskFull => "disk_full",
+        NotProposed::WalFailed => "wal_failed",
+        NotProposed::GroupFailed => "group_failed",
+        NotProposed::ShuttingDown => "shutting_down",
+    }
+}
+
+fn overloaded_name(limit: Limit) -> &'static str {
+    match limit {
+        Limit::Mailbox => "overloaded_mailbox",
+        Limit::MailboxBytes => "overloaded_mailbox_bytes",
+        Limit::Proposals => "overloaded_proposals",
+        Limit::LogMemory => "overloaded_log_memory",
+        Limit::Uncommitted => "overloaded_uncommitted",
+        Limit::Reads => "overloaded_reads",
+        Limit::Compactions => "overloaded_compactions",
+        Limit::Surveys => "overloaded_surveys",
+        Limit::Moves => "overloaded_moves",
+    }
+}
+
+fn unknown_name(why: Unknown) -> &'static str {
+    match why {
+        Unknown::TimedOut => "unknown_timed_out",
+        Unknown::LeaderChanged => "unknown_leader_changed",
+        Unknown::Stopped => "unknown_stopped",
+        Unknown::WalFailed => "unknown_wal_failed",
+        Unknown::GroupFailed => "unknown_group_failed",
+        Unknown::GroupRemoved => "unknown_group_removed",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_is_stale_only_if_it_began_after_the_write_that_it_misses() {
+        let mut check = ReadCheck::new(1, 2);
+        check.begin(0, 0);
+        check.begin(1, 0);
+        check.end(0, LogIndex(5));
+        check.end(1, LogIndex(4));
+        assert_eq!(check.stale, 0);
+        check.begin(1, 0);
+        check.end(1, LogIndex(4));
+        assert_eq!(check.stale, 1);
+    }
+}

@@ -1,0 +1,117 @@
+//! Runs side by side. A run is compared with the first only if their floors agree: otherwise a ratio would tell about the
+//! machine, and be read as telling about the code.
+
+use super::sections::{FLOORS, Row, cell, row};
+use super::{Report, ratio};
+use crate::bench::floor::spread_percent;
+use crate::bench::stages::STAGES;
+use crate::numbers::figure;
+
+/// Takes one figure from a run that has it.
+type Figure = fn(&Report) -> Option<f64>;
+
+const FIGURES: [(&str, Figure); 14] = [
+    ("operations/s", |run| Some(run.throughput_ops_per_s)),
+    ("knee, operations/s", |run| run.sweep.as_ref().filter(|sweep| sweep.saturated)?.knee_ops_per_s.map(f64::from)),
+    ("p50, us", |run| Some(run.latency_us.p50)),
+    ("p99, us", |run| Some(run.latency_us.p99)),
+    ("p99.9, us", |run| Some(run.latency_us.p999)),
+    ("max, us", |run| Some(run.latency_us.max)),
+    ("CPU an operation, us", |run| run.cpu_us_per_op),
+    ("client's CPU, us", |run| run.client_cpu_us_per_op),
+    ("resident bytes a replica", |run| run.rss_bytes_per_replica),
+    ("floor: write p50, us", |run| Some(run.floor.pooled.own.durable_write_us.p50)),
+    ("floor: trip p50, us", |run| Some(run.floor.pooled.own.loopback_rtt_us.p50)),
+    ("p50 / floor", |run| run.p50_over_floor),
+    ("p99 / contended floor", |run| run.p99_over_contended_floor),
+    ("steal, %", |run| run.steal_percent),
+];
+
+/// One run or more.
+#[derive(Clone, Copy)]
+pub(in crate::bench) struct Comparison<'a> {
+    /// Invariant: not empty.
+    pub(in crate::bench) runs: &'a [Report],
+    pub(in crate::bench) tolerance_percent: u32,
+}
+
+/// The name of a run's column: labels may be long, or equal.
+pub(super) fn letter(index: usize) -> char {
+    char::from(b'A' + index as u8)
+}
+
+impl Comparison<'_> {
+    /// Why a run is not compared with the first. Only the uncontended medians are steady enough to decide that.
+    pub(super) fn refusal(self, index: usize) -> Option<String> {
+        let [first, other] = [0, index].map(|index| self.runs[index].floor.pooled.all());
+        [(0, 0), (0, 1), (1, 0), (1, 1)].into_iter().find_map(|(kind, way)| {
+            let medians = [other[kind][way]?.p50, first[kind][way]?.p50];
+            let (spread, tolerance) = (spread_percent(medians), self.tolerance_percent);
+            let ([other, first], run, raw, name) =
+                (medians.map(figure), letter(index), ["", "raw "][way], FLOORS[kind]);
+            (spread > tolerance.into()).then(|| {
+                format!(
+                    "{run} is not compared with A: their floors differ by {spread:.0} %, more than {tolerance} % \
+                 ({raw}{name}: {other} against {first} us). Measure both again on one quiet machine."
+                )
+            })
+        })
+    }
+
+    /// Refusals, then the warnings of each run.
+    pub(super) fn warnings(self) -> Vec<String> {
+        let mut warnings = (1..self.runs.len()).filter_map(|index| self.refusal(index)).collect::<Vec<_>>();
+        for (index, run) in self.runs.iter().enumerate() {
+            warnings.extend(run.warnings().iter().map(|warning| format!("{}: {warning}", letter(index))));
+        }
+        warnings
+    }
+
+    pub(super) fn figure_rows(self) -> Vec<Row> {
+        let rows = FIGURES.iter().filter_map(|(name, figure)| self.line(name, figure));
+        [self.head("")].into_iter().chain(rows).collect()
+    }
+
+    pub(super) fn stage_rows(self) -> Vec<Row> {
+        let line =
+            |name: &str| self.line(&name.replace('_', " "), |run| Some(run.stages.as_ref()?.get(name)?.latency.mean));
+        let head = self.runs.iter().any(|run| run.stages.is_some()).then(|| self.head("stages, mean us"));
+        head.into_iter().chain(STAGES.into_iter().filter_map(line)).collect()
+    }
+
+    fn compared(self) -> impl Iterator<Item = usize> {
+        (1..self.runs.len()).filter(move |index| self.refusal(*index).is_none())
+    }
+
+    fn head(self, name: &str) -> Row {
+        let ratios = self.compared().map(|index| format!("{} / A", letter(index)));
+        row(name, (0..self.runs.len()).map(|index| letter(index).to_string()).chain(ratios))
+    }
+
+    fn line(self, name: &str, figure: impl Fn(&Report) -> Option<f64>) -> Option<Row> {
+        let values = self.runs.iter().map(figure).collect::<Vec<_>>();
+        let ratios = self.compared().map(|index| ratio(values[index]?, values[0]?));
+        values.iter().any(Option::is_some).then(|| row(name, values.iter().copied().chain(ratios).map(cell)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::sample;
+    use super::*;
+
+    #[test]
+    fn only_runs_on_a_like_floor_get_a_ratio() {
+        let mut runs = vec![sample(); 4];
+        runs[1].floor.pooled.own.durable_write_us.p50 *= 1.3;
+        runs[2].floor.pooled.own.durable_write_us.p50 *= 1.2;
+        runs[2].throughput_ops_per_s = 3000.0;
+        runs[3].floor.pooled.own.loopback_rtt_us.p50 /= 1.3;
+        let comparison = Comparison { runs: &runs, tolerance_percent: 25 };
+        let rows = comparison.figure_rows();
+        assert_eq!(rows[0].1, ["A", "B", "C", "D", "C / A"]);
+        assert_eq!(rows[1].1, ["2,000", "2,000", "3,000", "2,000", "1.50"]);
+        assert!(comparison.warnings()[1].starts_with("D is not compared with A: their floors differ by 30 %"));
+        assert!(Comparison { tolerance_percent: 31, ..comparison }.warnings().is_empty());
+    }
+}

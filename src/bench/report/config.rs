@@ -1,0 +1,50 @@
+//! What a run was asked for, as data and in words.
+
+use crate::bench::options::{Arrivals, BenchArgs};
+use crate::numbers::thousands;
+use serde::{Deserialize, Serialize};
+
+/// What was asked for, and how it ran.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::bench) struct Config {
+    #[serde(flatten)]
+    pub(in crate::bench) args: BenchArgs,
+    pub(in crate::bench) pinned: bool,
+    pub(in crate::bench) machine_cores: usize,
+}
+
+impl Config {
+    /// The lines before the table.
+    pub(in crate::bench) fn introduction(&self) -> String {
+        let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.described()));
+        if !self.pinned && self.args.target.is_empty() {
+            let (cores, machine) = (self.args.cores(), self.machine_cores);
+            text += &format!("unpinned: the cluster has {cores} cores in all, this machine has {machine}\n");
+        }
+        text
+    }
+
+    pub(super) fn described(&self) -> String {
+        let args = &self.args;
+        let nodes = match args.target.first() {
+            Some(target) => format!("{} nodes at {target}", args.nodes),
+            None => format!("{} nodes of {} cores", args.nodes, args.cores_per_node),
+        };
+        let up_to = args.value_bytes_max.map(|max| format!(" to {max}")).unwrap_or_default();
+        let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
+        let parts = [
+            Some(format!("{nodes}, {} groups", args.groups)),
+            args.skew().map(|exponent| format!("zipfian {exponent}")),
+            Some(format!("values of {}{up_to} B", args.value_bytes)),
+            (args.reads > 0).then(|| format!("{} % {:?} reads", args.reads, args.read_mode).to_lowercase()),
+            Some(match (args.rate, &args.sweep) {
+                (Some(rate), _) => format!("open loop at {}/s ({arrivals})", thousands(rate.into())),
+                (None, Some(_)) => format!("open loop at half the knee ({arrivals})"),
+                (None, None) => format!("concurrency {}", args.concurrency),
+            }),
+            (args.stages > 0).then(|| format!("stages of 1 in {}", args.stages)),
+            Some(format!("{} s, seed {}", args.duration.as_secs_f64(), args.seed)),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}

@@ -1,0 +1,93 @@
+//! The files of reports: JSON, the page, and histograms.
+
+use super::{Comparison, Report, page};
+use crate::bench::BenchError;
+use crate::bench::floor::TOLERANCE_PERCENT;
+use crate::bench::options::BenchArgs;
+use crate::bench::stages::STAGES;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::{Path, PathBuf};
+
+/// A hundred times a large report.
+const JSON_BYTES_MAX: u64 = 32 << 20;
+
+/// Finds out before the run whether its files can be written. They stay empty if the run fails, so that an old report
+/// can't pass for new.
+pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
+    if let Some(directory) = &args.hgrm {
+        std::fs::create_dir_all(directory).map_err(failed("--hgrm", directory))?;
+        write("--hgrm", &directory.join("latency.hgrm"), "")?;
+    }
+    if let Some(path) = &args.json {
+        write("--json", path, "")?;
+    }
+    if let Some(path) = &args.html {
+        check_distinct(path, args.json.as_slice())?;
+        write("--html", path, "")?;
+    }
+    Ok(())
+}
+
+/// Refuses a page in the place of one of these existing reports.
+pub(in crate::bench) fn check_distinct(page: &Path, reports: &[PathBuf]) -> Result<(), BenchError> {
+    match page.canonicalize() {
+        Ok(real) if reports.iter().flat_map(|it| it.canonicalize()).any(|it| it == real) => {
+            Err(BenchError::SameFile(page.to_owned()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Writes the files that the run was asked for.
+pub(in crate::bench) fn write_all(report: &Report) -> Result<(), BenchError> {
+    let args = &report.config.args;
+    if let Some(path) = &args.json {
+        let json = serde_json::to_string_pretty(report).map_err(io::Error::from).map_err(failed("--json", path))?;
+        write("--json", path, &json)?;
+    }
+    if let Some(path) = &args.html {
+        write_page(path, Comparison { runs: std::slice::from_ref(report), tolerance_percent: TOLERANCE_PERCENT })?;
+    }
+    args.hgrm.as_ref().map_or(Ok(()), |directory| write_histograms(directory, report))
+}
+
+pub(in crate::bench) fn write_page(path: &Path, comparison: Comparison<'_>) -> Result<(), BenchError> {
+    write("--html", path, &page::render(comparison))
+}
+
+/// Reads a report. One without a label is named by its file.
+pub(in crate::bench) fn read(path: &Path) -> Result<Report, BenchError> {
+    let parse = |file: File| Ok(serde_json::from_reader::<_, Report>(BufReader::new(file.take(JSON_BYTES_MAX)))?);
+    let mut report =
+        File::open(path).and_then(parse).map_err(|source| BenchError::Input { path: path.to_owned(), source })?;
+    report.config.args.label.get_or_insert_with(|| path.with_extension("").display().to_string());
+    // Earlier versions did not write the ratios.
+    report.divide_by_floor();
+    Ok(report)
+}
+
+fn write_histograms(directory: &Path, report: &Report) -> Result<(), BenchError> {
+    let (writes, reads) = (report.write_latency_us.as_ref(), report.read_latency_us.as_ref());
+    let totals = [("latency", Some(&report.latency_us)), ("latency-writes", writes), ("latency-reads", reads)];
+    let stage = |name| Some(&report.stages.as_ref()?.get(name)?.latency);
+    let stages = STAGES.map(|name| (format!("stage-{name}"), stage(name)));
+    for (name, latency) in totals.map(|(name, latency)| (name.to_owned(), latency)).into_iter().chain(stages) {
+        let path = directory.join(name + ".hgrm");
+        match latency.filter(|latency| latency.count > 0) {
+            Some(latency) => write("--hgrm", &path, &latency.hgrm())?,
+            // That of an earlier run would pass for this one's.
+            None if path.exists() => std::fs::remove_file(&path).map_err(failed("--hgrm", &path))?,
+            None => {}
+        }
+    }
+    Ok(())
+}
+
+fn write(flag: &'static str, path: &Path, text: &str) -> Result<(), BenchError> {
+    std::fs::write(path, text).map_err(failed(flag, path))
+}
+
+fn failed(flag: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BenchError {
+    move |source| BenchError::Output { flag, path: path.to_owned(), source }
+}

@@ -1,0 +1,245 @@
+//! What a run is summed up to. The JSON file is this, and table and page are made from nothing else.
+
+mod chart;
+mod compare;
+mod config;
+pub(super) mod files;
+mod page;
+mod sections;
+pub(super) mod table;
+
+pub(super) use compare::Comparison;
+pub(super) use config::Config;
+
+use super::environment::Environment;
+use super::floor::{Floor, Pair};
+use super::histogram::Latency;
+use super::load::{History, Interval};
+use super::run::Measured;
+use super::stages::{Stage, StageRecorders, Traced};
+use super::sweep::Sweep;
+use super::verify::Outcome;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The report. Fields are only ever added, and at the end: scripts read them, some by their order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    raftyard_version: String,
+    pub(super) config: Config,
+    throughput_ops_per_s: f64,
+    latency_us: Latency,
+    /// All nodes and the client together, user and kernel. Unknown for running nodes.
+    cpu_us_per_op: Option<f64>,
+    /// Of the whole process, at the end of the load.
+    rss_bytes: u64,
+    /// What creating the groups and electing their leaders added, divided by their replicas.
+    pub(super) rss_bytes_per_replica: Option<f64>,
+    floor: Floor,
+    /// Operations acknowledged within the window: those that throughput counts.
+    pub(super) acknowledged: u64,
+    /// Operations acknowledged in all, warm-up and last answers included: those that were verified.
+    acknowledged_in_all: u64,
+    /// Attempts answered otherwise, by kind. An operation answered `not_leader` or `overloaded_*` was proposed again.
+    errors: BTreeMap<String, u64>,
+    /// Writes whose outcome stayed unknown.
+    unknown: u64,
+    pub(super) verified: Verified,
+    /// The median latency over the sum of the floors' medians.
+    p50_over_floor: Option<f64>,
+    /// The p99 over the sum of the floors' p99 under as many writers as nodes.
+    p99_over_contended_floor: Option<f64>,
+    client_cpu_us_per_op: Option<f64>,
+    steal_percent: Option<f64>,
+    open_loop: Option<OpenLoop>,
+    sweep: Option<Sweep>,
+    #[serde(default)]
+    environment: Environment,
+    /// Only of a load that has both.
+    write_latency_us: Option<Latency>,
+    read_latency_us: Option<Latency>,
+    stages: Option<BTreeMap<String, Stage>>,
+    traced: Option<Traced>,
+    #[serde(default)]
+    timeline: Vec<Point>,
+}
+
+/// Whether the cluster kept its word; none for what was not checked.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Verified {
+    pub(super) replicas_equal: Option<bool>,
+    pub(super) acknowledged_applied_once: Option<bool>,
+    pub(super) stale_reads: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct OpenLoop {
+    rate: u32,
+    /// Operations that were due within the window.
+    offered: u64,
+    /// Those of them that were never acknowledged.
+    unfinished: u64,
+}
+
+/// An interval of the measured time.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Point {
+    end_s: f64,
+    ops_per_s: f64,
+    /// None if nothing was acknowledged.
+    p50_us: Option<f64>,
+    p99_us: Option<f64>,
+    max_us: Option<f64>,
+    cpus: f64,
+}
+
+impl Report {
+    /// Sums a run up.
+    pub(super) fn new(config: Config, measured: Measured, history: &History, verified: Verified) -> Report {
+        let Measured { rate, load, sweep, floor, environment, rss_bytes } = measured;
+        let (acknowledged, latency_us) = (load.acknowledged(), load.latencies().summary());
+        let per_op = |cpu: Duration| ratio(cpu.as_secs_f64() * 1e6, acknowledged as f64).unwrap_or(0.0);
+        let mixed = load.reads.count() > 0 && load.writes.count() > 0;
+        let (stages, traced) =
+            load.stages.as_ref().filter(|_| load.writes.count() > 0).map(StageRecorders::summary).unzip();
+        let mut report = Report {
+            raftyard_version: env!("CARGO_PKG_VERSION").to_owned(),
+            throughput_ops_per_s: load.throughput(),
+            cpu_us_per_op: config.args.target.is_empty().then(|| per_op(load.usage.process)),
+            rss_bytes,
+            rss_bytes_per_replica: None,
+            acknowledged,
+            acknowledged_in_all: history.acknowledged,
+            errors: history.errors.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect(),
+            unknown: history.writes.iter().filter(|write| write.outcome == Outcome::Unknown).count() as u64,
+            p50_over_floor: None,
+            p99_over_contended_floor: None,
+            client_cpu_us_per_op: Some(per_op(load.usage.thread)),
+            steal_percent: load.usage.steal_percent(),
+            open_loop: rate.map(|rate| OpenLoop {
+                rate,
+                offered: latency_us.count,
+                unfinished: load.unfinished.count(),
+            }),
+            write_latency_us: mixed.then(|| load.writes.summary()),
+            read_latency_us: mixed.then(|| load.reads.summary()),
+            timeline: timeline(&load.intervals),
+            config,
+            latency_us,
+            floor,
+            verified,
+            sweep,
+            environment,
+            stages,
+            traced,
+        };
+        report.divide_by_floor();
+        report
+    }
+
+    fn divide_by_floor(&mut self) {
+        let floor = &self.floor.pooled;
+        self.p50_over_floor = ratio(self.latency_us.p50, floor.own.p50());
+        self.p99_over_contended_floor = ratio(self.latency_us.p99, floor.contended.map_or(0.0, Pair::p99));
+    }
+
+    fn label(&self) -> &str {
+        self.config.args.label.as_deref().unwrap_or("this run")
+    }
+}
+
+fn timeline(intervals: &[Interval]) -> Vec<Point> {
+    let points = intervals.iter().scan(Duration::ZERO, |end, Interval { length, latencies, cpus }| {
+        *end += *length;
+        let [p50_us, p99_us, max_us] =
+            [0.5, 0.99, 1.0].map(|at| (latencies.count() > 0).then(|| latencies.micros_at(at)));
+        let ops_per_s = latencies.count() as f64 / length.as_secs_f64();
+        Some(Point { end_s: end.as_secs_f64(), ops_per_s, p50_us, p99_us, max_us, cpus: *cpus })
+    });
+    points.collect()
+}
+
+fn ratio(value: f64, base: f64) -> Option<f64> {
+    (base > 0.0).then(|| value / base)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::bench::floor::Quantiles;
+    use crate::bench::load::{self, Answer};
+    use crate::bench::options::BenchArgs;
+    use raftyard::LogIndex;
+
+    /// A run of 2,000 operations in a second, of 4 ms each.
+    pub(super) fn sample() -> Report {
+        let (mut load, mut history) = load::tests::run(None, |_, _, _| (Answer::Done(LogIndex(1)), 500));
+        load.usage.process = Duration::from_millis(40);
+        history.errors.insert("not_leader", 3);
+        history.writes[0].outcome = Outcome::Unknown;
+        let quantiles = |p50, p99| Quantiles { p50, p99, count: 100 };
+        let pair = |p50, p99| Pair { durable_write_us: quantiles(p50, p99), loopback_rtt_us: quantiles(95.0, 100.0) };
+        let mut floor = Floor::default();
+        (floor.pooled.own, floor.pooled.contended) = (pair(105.0, 153.0), Some(pair(200.0, 900.0)));
+        let config = Config { args: BenchArgs::default(), pinned: false, machine_cores: 2 };
+        let verified =
+            Verified { replicas_equal: Some(true), acknowledged_applied_once: Some(true), stale_reads: None };
+        let report = Report::new(config, Measured { load, floor, ..Measured::default() }, &history, verified);
+        Report { rss_bytes_per_replica: Some(1700.0), ..report }
+    }
+
+    #[test]
+    fn a_run_is_summed_up() {
+        let report = sample();
+        assert_eq!((report.acknowledged, report.acknowledged_in_all, report.unknown), (2000, 2207, 1));
+        assert_eq!((report.throughput_ops_per_s, report.cpu_us_per_op), (2000.0, Some(20.0)));
+        assert_eq!(report.p50_over_floor.map(f64::round), Some(20.0));
+        assert_eq!(report.p99_over_contended_floor.map(f64::round), Some(4.0));
+    }
+
+    /// `scripts/median.sh` counts them.
+    #[test]
+    fn the_first_medians_in_the_json_are_of_latency_write_and_round_trip() {
+        let json = serde_json::to_string(&sample()).expect("serialises");
+        let medians = json.split("\"p50\":").skip(1).take(3).map(|rest| &rest[..3]);
+        assert_eq!(medians.collect::<Vec<_>>(), ["400", "105", "95."]);
+    }
+
+    #[test]
+    fn the_json_has_the_promised_fields() {
+        let json = serde_json::to_value(sample()).expect("serialises");
+        for path in [
+            "/config/nodes",
+            "/config/cores_per_node",
+            "/config/groups",
+            "/config/value_bytes",
+            "/config/concurrency",
+            "/config/duration_s",
+            "/config/warmup_s",
+            "/config/seed",
+            "/throughput_ops_per_s",
+            "/latency_us/p50",
+            "/latency_us/p90",
+            "/latency_us/p99",
+            "/latency_us/p999",
+            "/latency_us/p9999",
+            "/latency_us/max",
+            "/cpu_us_per_op",
+            "/rss_bytes",
+            "/rss_bytes_per_replica",
+            "/floor/durable_write_us/p50",
+            "/floor/durable_write_us/p99",
+            "/floor/loopback_rtt_us/p50",
+            "/floor/loopback_rtt_us/p99",
+            "/acknowledged",
+            "/unknown",
+        ] {
+            assert!(json.pointer(path).is_some_and(serde_json::Value::is_number), "{path} in {json:#}");
+        }
+        assert_eq!(json.pointer("/config/durability"), Some(&"sync".into()));
+        assert_eq!(json.pointer("/errors/not_leader"), Some(&3.into()));
+        assert_eq!(json.pointer("/verified/replicas_equal"), Some(&true.into()));
+        assert_eq!(json.pointer("/verified/acknowledged_applied_once"), Some(&true.into()));
+    }
+}

@@ -1,0 +1,207 @@
+//! The report for a browser: one file without scripts, which loads nothing. Every text of a run passes [`escape`].
+
+use super::chart::{self, Scale, Series};
+use super::compare::letter;
+use super::sections::{Row, row};
+use super::{Comparison, Point, Report};
+use crate::bench::stages::{STAGES, Stage};
+use crate::bench::sweep::Step;
+use crate::numbers::figure;
+
+const HEAD: &str = "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\
+    <meta name='viewport' content='width=device-width, initial-scale=1'>\
+    <meta http-equiv='Content-Security-Policy' content=\"default-src 'none'; style-src 'unsafe-inline'\">";
+
+type Points = Vec<(f64, f64)>;
+
+/// A chart, with a solid and a dashed line for each run.
+struct Chart {
+    title: &'static str,
+    caption: &'static str,
+    scales: (Scale, Scale),
+    lines: fn(&Report) -> [Points; 2],
+}
+
+const CHARTS: [Chart; 5] = [
+    Chart {
+        title: "Latency by percentile",
+        caption: "Both axes are logarithmic. Dashed: the floor, write + round trip at p50.",
+        scales: (Scale::Percentile, Scale::Latency),
+        lines: percentiles,
+    },
+    Chart {
+        title: "Latency by rate",
+        caption: "The sweep, by operations offered a second. Solid: p50. Dashed: p99.",
+        scales: (Scale::Linear, Scale::Latency),
+        lines: |run| [over_rate(run, |step| step.p50_us), over_rate(run, |step| step.p99_us)],
+    },
+    Chart {
+        title: "Latency over time",
+        caption: "By measured second. Solid: p50. Dashed: p99.",
+        scales: (Scale::Linear, Scale::Latency),
+        lines: |run| [over_time(run, |point| point.p50_us), over_time(run, |point| point.p99_us)],
+    },
+    Chart {
+        title: "Throughput",
+        caption: "Operations acknowledged a second, by measured second.",
+        scales: (Scale::Linear, Scale::Linear),
+        lines: |run| [over_time(run, |point| Some(point.ops_per_s)), Vec::new()],
+    },
+    Chart {
+        title: "CPU",
+        caption: "CPUs that the benchmark's process kept busy, by measured second.",
+        scales: (Scale::Linear, Scale::Linear),
+        lines: |run| [over_time(run, |point| Some(point.cpus)), Vec::new()],
+    },
+];
+
+pub(super) fn render(comparison: Comparison<'_>) -> String {
+    let runs = comparison.runs.iter().enumerate().collect::<Vec<_>>();
+    let title = escape(&comparison.runs.iter().map(Report::label).collect::<Vec<_>>().join(", "));
+    let style = include_str!("page.css");
+    let mut page = format!("{HEAD}<title>raftyard bench: {title}</title>\n<style>\n{style}</style></head>\n");
+    page += "<body><main><h1>raftyard bench</h1>\n";
+    for &(index, run) in &runs {
+        page += &format!("<p><b>{}</b> <small>{}</small></p>\n", name(index, run), escape(&run.config.described()));
+    }
+    for warning in comparison.warnings() {
+        page += &format!("<p class='warning'>{}</p>\n", escape(&warning));
+    }
+    // Lines in one chart are a comparison too.
+    let (together, apart): (Vec<_>, Vec<_>) = runs.iter().partition(|(index, _)| comparison.refusal(*index).is_none());
+    page += &section("Results", &(card("Summary", &table(&comparison.figure_rows())) + &charts(&together)));
+    for run in apart {
+        page += &section(&format!("{}, on another floor", letter(run.0)), &charts(&[run]));
+    }
+    let each = |body: fn(&Report) -> String| {
+        runs.iter().map(|&(index, run)| card(&name(index, run), &body(run))).collect::<String>()
+    };
+    page += &section("Stages", &each(stages));
+    page += &section("Sweep", &each(|run| table(&run.sweep_rows())));
+    page += &section("Floor", &each(|run| table(&run.floor_rows()) + &table(&run.ratio_rows())));
+    page += &section("Operations", &each(operations));
+    page += &section("Environment", &each(environment));
+    page + "</main></body></html>\n"
+}
+
+fn charts(runs: &[(usize, &Report)]) -> String {
+    let cards = CHARTS.iter().filter_map(|Chart { title, caption, scales, lines }| {
+        let (mut series, mut legend) = (Vec::new(), String::new());
+        for &(colour, run) in runs {
+            let [solid, dashed] = lines(run);
+            if runs.len() > 1 && !solid.is_empty() {
+                legend += &format!("<span>{}</span>", name(colour, run));
+            }
+            series.extend([(false, solid), (true, dashed)].map(|(dashed, points)| Series { colour, dashed, points }));
+        }
+        let svg = chart::render(title, *scales, &series)?;
+        Some(card(
+            title,
+            &format!("<div class='chart'>{svg}</div><p class='legend'>{legend}</p><small>{caption}</small>"),
+        ))
+    });
+    cards.collect()
+}
+
+fn percentiles(run: &Report) -> [Points; 2] {
+    let count = run.latency_us.count as f64;
+    let curve = run.latency_us.cumulative().map(|(micros, total)| (count / (count - total as f64 + 1.0), micros));
+    let curve = curve.collect::<Points>();
+    let floor = curve.iter().map(|point| (point.0, run.floor.pooled.own.p50())).collect();
+    [curve, floor]
+}
+
+fn over_time(run: &Report, value: fn(&Point) -> Option<f64>) -> Points {
+    run.timeline.iter().map(|point| (point.end_s, value(point).unwrap_or(f64::NAN))).collect()
+}
+
+fn over_rate(run: &Report, value: fn(&Step) -> f64) -> Points {
+    run.sweep.iter().flat_map(|sweep| &sweep.steps).map(|step| (step.rate.into(), value(step))).collect()
+}
+
+fn stages(run: &Report) -> String {
+    let (Some(stages), Some(traced)) = (&run.stages, &run.traced) else {
+        return "<small>Not measured. That takes --stages, writes, and a cluster in the process.</small>".to_owned();
+    };
+    let bar = |what: &str, value: fn(&Stage) -> f64| {
+        let mut html = format!("<small>{what}: {} us</small><div class='bar'>", figure(value(&traced.total_us)));
+        for (colour, name) in STAGES.into_iter().enumerate() {
+            let micros = stages.get(name).map_or(0.0, value);
+            html += &format!("<span class='c{colour}' style='flex:{micros:.2}' title='{name}: {micros:.1} us'></span>");
+        }
+        html + "</div>"
+    };
+    let mut html =
+        bar("Mean", |stage| stage.latency.mean) + &bar("Tail mean, of the slowest 1 %", |stage| stage.tail_mean);
+    html += "<p class='legend'>";
+    for (colour, name) in STAGES.iter().enumerate() {
+        html += &format!("<span><i class='c{colour}'></i>{}</span>", name.replace('_', " "));
+    }
+    html += &format!("</p>{}", table(&run.stage_rows()));
+    html + "<small>Means add up to the total; percentiles don't. The leader writes its log during replication, so only \
+        the time by which that takes longer is a stage.</small>"
+}
+
+fn operations(run: &Report) -> String {
+    table(&run.latency_rows()) + &table(&[vec![row("outcome", [""])], run.outcome_rows()].concat())
+}
+
+fn environment(run: &Report) -> String {
+    let fact = |(name, fact): &(String, String)| format!("<dt>{}</dt><dd>{}</dd>", escape(name), escape(fact));
+    format!("<dl>{}</dl>", run.facts().iter().map(fact).collect::<String>())
+}
+
+fn table(rows: &[Row]) -> String {
+    if rows.is_empty() {
+        return String::new();
+    }
+    let mut html = "<div class='table' tabindex='0'><table>".to_owned();
+    for (index, (name, cells)) in rows.iter().enumerate() {
+        let tag = if index == 0 { "th" } else { "td" };
+        html += &format!("<tr><th>{}</th>", escape(name));
+        html.extend(cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape(cell))));
+        html += "</tr>\n";
+    }
+    html + "</table></div>"
+}
+
+fn name(index: usize, run: &Report) -> String {
+    format!("<i class='c{index}'></i>{}: {}", letter(index), escape(run.label()))
+}
+
+fn section(title: &str, cards: &str) -> String {
+    if cards.is_empty() { String::new() } else { format!("<h2>{title}</h2><div class='cards'>{cards}</div>\n") }
+}
+
+fn card(title: &str, body: &str) -> String {
+    if body.is_empty() { String::new() } else { format!("<section><h3>{title}</h3>{body}</section>\n") }
+}
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\'', "&#39;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::sample;
+    use super::*;
+
+    #[test]
+    fn every_text_of_a_run_stays_text() {
+        let (mut run, text) = (sample(), || "<em>&".to_owned());
+        (run.config.args.label, run.config.args.target, run.raftyard_version) = (Some(text()), vec![text()], text());
+        run.environment.insert(text(), text());
+        run.errors.insert(text(), 1);
+        let page = render(Comparison { runs: &[run.clone(), run], tolerance_percent: 25 });
+        assert!(page.contains("&lt;em&gt;&amp;") && !page.contains("<em>"));
+    }
+
+    #[test]
+    fn runs_on_different_floors_share_no_chart() {
+        let mut runs = [sample(), sample()];
+        runs[1].floor.pooled.own.durable_write_us.p50 *= 1.5;
+        let charts =
+            |tolerance_percent| render(Comparison { runs: &runs, tolerance_percent }).matches("<h3>CPU").count();
+        assert_eq!((charts(25), charts(60)), (2, 1));
+    }
+}

@@ -1,0 +1,163 @@
+//! The tables and warnings of one run as plain text, which terminal and page lay out in their own ways.
+
+use super::Report;
+use crate::bench::floor::{Pair, Probes, TOLERANCE_PERCENT};
+use crate::bench::histogram::Latency;
+use crate::bench::options::DurabilityArg;
+use crate::bench::stages::STAGES;
+use crate::numbers::{figure, thousands};
+
+/// From this much steal on, the p99 may be the host's.
+const STEAL_PERCENT_MAX: f64 = 1.0;
+
+/// What [`Probes::all`] measures.
+pub(super) const FLOORS: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
+
+/// A name and its cells. The first row of a table is its head.
+pub(super) type Row = (String, Vec<String>);
+
+pub(super) fn row(name: &str, cells: impl IntoIterator<Item = impl Into<String>>) -> Row {
+    (name.to_owned(), cells.into_iter().map(Into::into).collect())
+}
+
+pub(super) fn cell(value: Option<f64>) -> String {
+    value.map_or_else(|| "-".to_owned(), figure)
+}
+
+impl Report {
+    pub(super) fn latency_rows(&self) -> Vec<Row> {
+        let (writes, reads) = (self.write_latency_us.as_ref(), self.read_latency_us.as_ref());
+        let kinds = [("latency, us", Some(&self.latency_us)), ("  writes", writes), ("  reads", reads)];
+        let rows = kinds.into_iter().filter_map(|(name, latency)| Some(row(name, latency?.percentiles().map(figure))));
+        [row("", Latency::NAMES)].into_iter().chain(rows).collect()
+    }
+
+    pub(super) fn stage_rows(&self) -> Vec<Row> {
+        let (Some(stages), Some(traced)) = (&self.stages, &self.traced) else { return Vec::new() };
+        let line = |name: &str, it: &Latency, tail| {
+            row(name, [Some(it.mean), tail, Some(it.p50), Some(it.p99), Some(it.max)].map(cell))
+        };
+        let mut rows = vec![row("stages of a write, us", ["mean", "tail mean", "p50", "p99", "max"])];
+        let stages = STAGES.into_iter().filter_map(|name| Some((name, stages.get(name)?)));
+        for (name, stage) in stages.chain([("total", &traced.total_us)]) {
+            rows.push(line(&name.replace('_', " "), &stage.latency, Some(stage.tail_mean)));
+        }
+        rows.push(line("log write with overlap", &traced.leader_write_us, None));
+        rows
+    }
+
+    pub(super) fn sweep_rows(&self) -> Vec<Row> {
+        let Some(sweep) = &self.sweep else { return Vec::new() };
+        let steps = sweep.steps.iter().map(|step| {
+            let knee = if sweep.saturated && sweep.knee_ops_per_s == Some(step.rate) { " (knee)" } else { "" };
+            let verdict = [thousands(step.unfinished), if step.sustained { "yes" } else { "no" }.to_owned()];
+            let cells = [step.ops_per_s, step.p50_us, step.p99_us].map(figure).into_iter().chain(verdict);
+            row(&(thousands(step.rate.into()) + knee), cells)
+        });
+        [row("sweep, offered/s", ["done/s", "p50, us", "p99, us", "unfinished", "sustained"])]
+            .into_iter()
+            .chain(steps)
+            .collect()
+    }
+
+    pub(super) fn floor_rows(&self) -> Vec<Row> {
+        let (floor, writers) = (&self.floor, self.writers());
+        let line = |name: &str, p99, value: &dyn Fn(&Probes) -> Option<f64>| {
+            let moments = floor.moments().map(|moment| moment.and_then(value));
+            row(name, [value(&floor.pooled), p99].into_iter().chain(moments).map(cell))
+        };
+        let mut rows = vec![row("floor, in this run", ["p50", "p99", "p50 before", "amid", "after"])];
+        for (kind, name) in FLOORS.iter().enumerate() {
+            let names = [
+                format!("{name}, us"),
+                "  raw system calls".to_owned(),
+                format!("  {writers}"),
+                format!("  {writers}, raw"),
+            ];
+            for (way, name) in names.iter().enumerate() {
+                let Some(pooled) = floor.pooled.all()[kind][way] else { continue };
+                rows.push(line(name, Some(pooled.p99), &|probes| Some(probes.all()[kind][way]?.p50)));
+            }
+        }
+        let steal = floor.moments().map(|moment| cell(moment.and_then(|probes| probes.steal_percent)));
+        rows.push(row("steal, %", [String::new(), String::new()].into_iter().chain(steal)));
+        rows
+    }
+
+    pub(super) fn ratio_rows(&self) -> Vec<Row> {
+        let (latency, floor) = (&self.latency_us, &self.floor.pooled);
+        let at_knee = self.sweep.as_ref().is_some_and(|sweep| sweep.saturated && sweep.knee_ops_per_s.is_some());
+        let p99 = [self.p99_over_contended_floor, Some(latency.p99), floor.contended.map(Pair::p99)];
+        vec![
+            row(
+                if at_knee { "at half the knee's rate" } else { "against the floor" },
+                ["ratio", "run, us", "floor, us"],
+            ),
+            row("p50 / (write + trip)", [self.p50_over_floor, Some(latency.p50), Some(floor.own.p50())].map(cell)),
+            row(&format!("p99 / (same, {})", self.writers()), p99.map(cell)),
+        ]
+    }
+
+    fn writers(&self) -> String {
+        match self.config.args.nodes {
+            1 => "1 writer".to_owned(),
+            writers => format!("{writers} writers"),
+        }
+    }
+
+    /// What became of the operations. It has no head.
+    pub(super) fn outcome_rows(&self) -> Vec<Row> {
+        let counts = [
+            ("offered", self.open_loop.map(|open| open.offered)),
+            ("unfinished", self.open_loop.map(|open| open.unfinished)),
+            ("acknowledged", Some(self.acknowledged)),
+            ("with warm-up", Some(self.acknowledged_in_all)),
+            ("unknown", Some(self.unknown)),
+            ("stale reads", self.verified.stale_reads),
+        ];
+        let counts = counts.into_iter().filter_map(|(name, count)| Some(row(name, [thousands(count?)])));
+        let errors = self.errors.iter().map(|(kind, count)| row(&format!("answered {kind}"), [thousands(*count)]));
+        let check =
+            |name, held: Option<bool>| row(name, [held.map_or("unchecked", |held| if held { "yes" } else { "NO" })]);
+        let checks = [
+            check("replicas equal", self.verified.replicas_equal),
+            check("acknowledged applied once", self.verified.acknowledged_applied_once),
+        ];
+        counts.chain(errors).chain(checks).collect()
+    }
+
+    pub(super) fn facts(&self) -> Vec<(String, String)> {
+        let own = [
+            ("durability", self.config.args.durability.described().to_owned()),
+            ("version", self.raftyard_version.clone()),
+            ("machine cores", self.config.machine_cores.to_string()),
+        ];
+        let others = self.environment.iter().map(|(name, fact)| (name.as_str(), fact.clone()));
+        own.into_iter().chain(others).map(|(name, fact)| (name.replace('_', " "), fact)).collect()
+    }
+
+    /// What a reader must know before believing the figures.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let (args, verified, sweep) = (&self.config.args, &self.verified, self.sweep.as_ref());
+        let broken = [verified.replicas_equal, verified.acknowledged_applied_once].contains(&Some(false));
+        let (drift, steal) = (self.floor.drift_percent(), self.steal_percent.unwrap_or(0.0));
+        let unfinished = self.open_loop.map_or(0, |open| open.unfinished);
+        let incomplete = self.traced.as_ref().map_or(0, |traced| traced.incomplete);
+        let warnings: [(bool, &str); _] = [
+            (broken || verified.stale_reads > Some(0), "NOT VERIFIED: the cluster broke a promise"),
+            (args.durability == DurabilityArg::None, "writes were not synced, though those of the floor were"),
+            (self.environment.get("build").is_some_and(|it| it == "debug"), "a debug build; measure with --release"),
+            (!args.target.is_empty(), "floor, steal, CPU and environment are those of the client's machine"),
+            (unfinished > 0, &format!("{} operations unfinished: latencies are lower bounds", thousands(unfinished))),
+            (incomplete > 0, &format!("{} sampled writes are missing from the stages", thousands(incomplete))),
+            (drift > TOLERANCE_PERCENT.into(), &format!("the floor moved by {drift:.0} % during the run")),
+            (
+                steal >= STEAL_PERCENT_MAX,
+                &format!("the host took {steal:.1} % of the CPU time: the tail may be its own"),
+            ),
+            (sweep.is_some_and(|it| !it.saturated), "no knee: the highest rate was sustained; sweep higher"),
+            (sweep.is_some_and(|it| it.knee_ops_per_s.is_none()), "no knee: no rate was sustained; sweep lower"),
+        ];
+        warnings.into_iter().filter(|(holds, _)| *holds).map(|(_, warning)| warning.to_owned()).collect()
+    }
+}

@@ -1,0 +1,74 @@
+//! The report for a terminal.
+
+use super::compare::letter;
+use super::sections::{Row, row};
+use super::{Comparison, Report};
+use crate::numbers::figure;
+
+/// Width of a column of numbers, without the space before it.
+const WIDTH: usize = 10;
+/// Width of the column of names.
+const NAME_WIDTH: usize = 26;
+const RULE_WIDTH: usize = NAME_WIDTH + 6 * (WIDTH + 1);
+
+pub(in crate::bench) fn of_run(report: &Report) -> String {
+    let mut summary = vec![row("operations/s", [figure(report.throughput_ops_per_s)])];
+    summary.extend(report.latency_rows());
+    let costs = [
+        ("CPU an operation, us", report.cpu_us_per_op),
+        ("client's CPU, us", report.client_cpu_us_per_op),
+        ("steal, %", report.steal_percent),
+        ("resident bytes a replica", report.rss_bytes_per_replica),
+    ];
+    summary.extend(costs.into_iter().filter_map(|(name, cost)| Some(row(name, [figure(cost?)]))));
+    let facts = report.facts().into_iter().map(|(name, fact)| row(&name, [format!("{fact:WIDTH$}")])).collect();
+    let (sweep, stages, floor) = (report.sweep_rows(), report.stage_rows(), report.floor_rows());
+    lay_out(&[facts, sweep, summary, stages, floor, report.ratio_rows(), report.outcome_rows()], &report.warnings())
+}
+
+pub(in crate::bench) fn of_comparison(comparison: Comparison<'_>) -> String {
+    let mut text = String::new();
+    for (index, run) in comparison.runs.iter().enumerate() {
+        text += &(printable(&format!("{}  {}: {}", letter(index), run.label(), run.config.described())) + "\n");
+    }
+    text + &lay_out(&[comparison.figure_rows(), comparison.stage_rows()], &comparison.warnings())
+}
+
+fn lay_out(tables: &[Vec<Row>], warnings: &[String]) -> String {
+    let mut lines = vec!["-".repeat(RULE_WIDTH)];
+    for table in tables.iter().filter(|table| !table.is_empty()) {
+        for (name, cells) in table {
+            lines.push(cells.iter().fold(format!("{name:NAME_WIDTH$}"), |line, cell| format!("{line} {cell:>WIDTH$}")));
+        }
+        lines.push("-".repeat(RULE_WIDTH));
+    }
+    lines.extend(warnings.iter().map(|warning| format!("note: {warning}")));
+    lines.iter().map(|line| printable(line.trim_end()) + "\n").collect()
+}
+
+/// Text from somebody else's report must not steer the terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::sample;
+    use super::*;
+
+    #[test]
+    fn the_table_says_what_was_measured_and_whether_it_holds() {
+        let mut report = sample();
+        let table = of_run(&report);
+        for words in ["operations/s", "2,000", "p99.99", "sync (", "durable 4 KiB write", "105", "4.00", "not_leader"] {
+            assert!(table.contains(words), "{words} in\n{table}");
+        }
+        assert!(!table.contains("NO") && !table.contains("moved"));
+        assert!(table.lines().all(|line| line.len() <= RULE_WIDTH), "{table}");
+        report.verified.replicas_equal = Some(false);
+        report.floor.before = Some(report.floor.pooled.clone());
+        report.floor.after.insert(report.floor.pooled.clone()).own.durable_write_us.p50 += 100.0;
+        let table = of_run(&report);
+        assert!(table.contains("NOT VERIFIED") && table.contains("the floor moved by 50 %"), "{table}");
+    }
+}

@@ -1,0 +1,138 @@
+//! The course of a run: a cluster, the sweep, floor and load in turns, and the verification.
+
+use super::BenchError;
+use super::cluster::Cluster;
+use super::data_dir::DataDir;
+use super::environment::{self, Environment};
+use super::floor::{Floor, FloorMeter};
+use super::ledger::Ledger;
+use super::load::{Backend, Client, Measurement, Plan};
+use super::local::Local;
+use super::report::{Config, Report, Verified};
+use super::sweep::{Step, Sweep};
+use super::target::{Target, Topology};
+use super::usage;
+use super::verify::{self, Verdict};
+use crate::cli::interrupt::Interrupt;
+use crate::cli::progress::Progress;
+use raftyard::Trace;
+use std::num::{NonZeroU32, NonZeroU64};
+use std::time::Duration;
+
+/// After the load, replicas that have applied nothing more for this long are compared as they are.
+const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
+/// Longest warm-up of a step of a sweep.
+const STEP_WARMUP_MAX: Duration = Duration::from_millis(200);
+
+/// What every part of a run needs.
+pub(super) struct Run<'a> {
+    pub(super) config: &'a Config,
+    pub(super) data: &'a DataDir,
+    pub(super) progress: &'a mut Progress,
+    pub(super) interrupt: &'a Interrupt,
+}
+
+/// What was measured, on either kind of cluster.
+#[derive(Default)]
+pub(super) struct Measured {
+    /// None for a closed loop.
+    pub(super) rate: Option<u32>,
+    pub(super) load: Measurement,
+    pub(super) sweep: Option<Sweep>,
+    pub(super) floor: Floor,
+    pub(super) environment: Environment,
+    pub(super) rss_bytes: u64,
+}
+
+impl Run<'_> {
+    /// Runs against a new cluster in this process.
+    pub(super) fn in_process(mut self) -> Result<(Report, Verdict), BenchError> {
+        let args = &self.config.args;
+        let ledger = Ledger::new(args.nodes, args.groups);
+        let trace = NonZeroU32::new(args.stages).map(Trace::new);
+        // First of all, because a node says in one line what this machine lacks.
+        let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
+        let without_groups = usage::resident_bytes();
+        cluster.create_groups(self.progress, self.interrupt)?;
+        let leaders = cluster.wait_for_leaders(self.progress, self.interrupt)?;
+        let growth = usage::resident_bytes().saturating_sub(without_groups);
+
+        let mut client = Client::new(args, Local::new(args, &cluster), leaders, trace);
+        let measured = self.measure(&mut client)?;
+        let (history, stale_reads) = (client.history, client.backend.stale_reads());
+
+        self.progress.phase("verifying", 1);
+        cluster.wait_for_replicas(CATCH_UP_PATIENCE, self.interrupt);
+        cluster.shutdown()?;
+        let verdict = verify::verify(&history.writes, &ledger.by_group(&ledger.take()));
+        let verified = Verified {
+            replicas_equal: Some(verdict.replicas_equal()),
+            acknowledged_applied_once: Some(verdict.acknowledged_applied_once()),
+            stale_reads,
+        };
+        let mut report = Report::new(self.config.clone(), measured, &history, verified);
+        report.rss_bytes_per_replica = Some(growth as f64 / args.replicas() as f64);
+        Ok((report, verdict))
+    }
+
+    /// Runs against running nodes, whose replicas can't be looked into.
+    pub(super) fn on_target(mut self, topology: &Topology) -> Result<(Report, Verdict), BenchError> {
+        let args = &self.config.args;
+        let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
+        let measured = self.measure(&mut client);
+        self.progress.phase("verifying", 1);
+        // Also after an interruption, because this deletes the keys.
+        let stale_reads = client.backend.finish();
+        let mut measured = measured?;
+        measured.environment.insert("target_version".to_owned(), topology.version.clone());
+        let verified = Verified { stale_reads: Some(stale_reads?), ..Verified::default() };
+        Ok((Report::new(self.config.clone(), measured, &client.history, verified), Verdict::default()))
+    }
+
+    fn measure(&mut self, client: &mut Client<impl Backend>) -> Result<Measured, BenchError> {
+        let args = &self.config.args;
+        let directory = self.data.make_for_floor()?;
+        let environment = environment::describe(&directory);
+        // By default the kernel may wake the client 50 us late. If this is refused, that counts as latency.
+        let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
+        let sweep = args.sweep.as_ref().map(|rates| Sweep::run(rates, |rate| self.step(client, rate))).transpose()?;
+        let rate = sweep.as_ref().map(Sweep::half_rate).or(args.rate);
+        let plan = Plan { rate, warmup: args.warmup, duration: args.duration / if args.no_pause { 1 } else { 2 } };
+
+        let mut meter = FloorMeter::new(directory, args.nodes, args.duration);
+        let mut floor = |run: &mut Self| {
+            run.progress.phase("measuring the floor", 1);
+            meter.measure(run.interrupt)
+        };
+        let (mut load, mut amid) = (Measurement::default(), None);
+        let before = floor(self)?;
+        self.load("load", client, plan, &mut load)?;
+        if !args.no_pause {
+            amid = Some(floor(self)?);
+            self.load("load, second half", client, plan, &mut load)?;
+        }
+        let rss_bytes = usage::resident_bytes();
+        let after = floor(self)?;
+        Ok(Measured { rate, load, sweep, floor: meter.finish(before, amid, after), environment, rss_bytes })
+    }
+
+    fn step(&mut self, client: &mut Client<impl Backend>, rate: u32) -> Result<Step, BenchError> {
+        let args = &self.config.args;
+        let plan = Plan { rate: Some(rate), warmup: args.warmup.min(STEP_WARMUP_MAX), duration: args.step_duration };
+        let mut measurement = Measurement::default();
+        self.load("sweep", client, plan, &mut measurement)?;
+        Ok(Step::of(rate, &measurement))
+    }
+
+    fn load(
+        &mut self,
+        phase: &'static str,
+        client: &mut Client<impl Backend>,
+        plan: Plan,
+        into: &mut Measurement,
+    ) -> Result<(), BenchError> {
+        self.progress.phase(phase, (plan.warmup + plan.duration).as_millis() as u64);
+        client.run(plan, into, self.progress, self.interrupt);
+        BenchError::check(self.interrupt)
+    }
+}

@@ -1,0 +1,241 @@
+//! Cuts the latency of a write into stages, from the timestamps of all nodes.
+//!
+//! The stages follow the critical path, so they add up to the latency exactly. That path leads through the follower whose
+//! acknowledgement completed the majority. The leader writes its own log meanwhile, and only the time by which that write
+//! outlasts the replication is a stage.
+
+use super::histogram::{Latency, Recorder};
+use super::options::NODES_MAX;
+use raftyard::{GroupId, LogIndex, NodeId, Trace, TraceEvent, TracePoint};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The stages in order, as the JSON names them.
+pub(super) const STAGES: [&str; 9] =
+    ["client", "mailbox", "turn", "network_out", "follower_write", "network_back", "log_write", "apply", "answer"];
+
+/// Twice the writes that can be under way. Only those that were never acknowledged pile up to it.
+const TIMELINES_MAX: usize = 1 << 17;
+/// For the tail's means, writes are classed by their latency: this many classes for each doubling.
+const CLASSES_PER_OCTAVE: usize = 32;
+
+type StageNanos = [u64; STAGES.len()];
+
+/// The timestamps of the writes under way.
+pub(super) struct Timelines {
+    trace: Trace,
+    /// Followers that make a majority with the leader.
+    followers_needed: u32,
+    open: FxHashMap<(GroupId, LogIndex), Timeline>,
+}
+
+/// The client's timestamps of a write.
+#[derive(Clone, Copy)]
+pub(super) struct ClientTimes {
+    pub(super) due: u64,
+    pub(super) submitted: u64,
+    pub(super) answered: u64,
+}
+
+/// When an entry first passed each point; 0 if it has not.
+#[derive(Default)]
+struct Timeline {
+    leader: usize,
+    proposed: u64,
+    turn_ended: u64,
+    received: [u64; NODES_MAX],
+    durable: [u64; NODES_MAX],
+    /// One bit a node.
+    acknowledged_by: u16,
+    /// The follower that completed the majority.
+    follower: usize,
+    acknowledged: u64,
+    applied: u64,
+}
+
+impl Timelines {
+    pub(super) fn new(trace: Trace, nodes: u16) -> Timelines {
+        Timelines { trace, followers_needed: u32::from(nodes / 2), open: FxHashMap::default() }
+    }
+
+    /// A write was acknowledged. Records its stages if it was traced and is to be counted.
+    pub(super) fn finish(
+        &mut self,
+        group: GroupId,
+        index: LogIndex,
+        client: ClientTimes,
+        into: Option<&mut StageRecorders>,
+    ) {
+        if !self.trace.samples(group, index) {
+            return;
+        }
+        while let Some(event) = self.trace.poll_event() {
+            self.handle_event(event);
+        }
+        let (timeline, Some(into)) = (self.open.remove(&(group, index)), into) else { return };
+        match timeline.and_then(|timeline| timeline.cut(client, self.followers_needed > 0)) {
+            Some((stages, leader_write)) => into.record(stages, client.answered - client.due, leader_write),
+            None => into.incomplete += 1,
+        }
+    }
+
+    fn handle_event(&mut self, TraceEvent { group, index, node, point, at_nanos }: TraceEvent) {
+        let place = |node: NodeId| node.0 as usize - 1;
+        if point == TracePoint::Proposed {
+            if self.open.len() == TIMELINES_MAX {
+                self.open.clear();
+            }
+            self.open
+                .insert((group, index), Timeline { leader: place(node), proposed: at_nanos, ..Timeline::default() });
+            return;
+        }
+        // The slowest follower often reports after the answer.
+        let Some(timeline) = self.open.get_mut(&(group, index)) else { return };
+        let time = match point {
+            TracePoint::Received => &mut timeline.received[place(node)],
+            TracePoint::Durable => &mut timeline.durable[place(node)],
+            _ if place(node) != timeline.leader => return,
+            TracePoint::TurnEnded => &mut timeline.turn_ended,
+            TracePoint::Applied => &mut timeline.applied,
+            TracePoint::Acknowledged(follower) if timeline.acknowledged == 0 => {
+                timeline.acknowledged_by |= 1 << place(follower);
+                if timeline.acknowledged_by.count_ones() < self.followers_needed {
+                    return;
+                }
+                timeline.follower = place(follower);
+                &mut timeline.acknowledged
+            }
+            _ => return,
+        };
+        if *time == 0 {
+            *time = at_nanos;
+        }
+    }
+}
+
+impl Timeline {
+    /// The stages, and the whole of the leader's write. None if a point is missing or out of order.
+    fn cut(&self, client: ClientTimes, replicated: bool) -> Option<(StageNanos, u64)> {
+        let [received, durable, acknowledged] = match replicated {
+            true => [self.received[self.follower], self.durable[self.follower], self.acknowledged],
+            false => [self.turn_ended; 3],
+        };
+        let (ClientTimes { due, submitted, answered }, Timeline { proposed, turn_ended, applied, .. }) = (client, self);
+        let written = self.durable[self.leader];
+        let both = acknowledged.max(written);
+        let points =
+            [due, submitted, *proposed, *turn_ended, received, durable, acknowledged, both, *applied, answered];
+        let stages = points.is_sorted().then(|| std::array::from_fn(|stage| points[stage + 1] - points[stage]));
+        stages.zip(written.checked_sub(self.turn_ended))
+    }
+}
+
+/// The stages of many writes.
+pub(super) struct StageRecorders {
+    stages: [Recorder; STAGES.len()],
+    total: Recorder,
+    leader_write: Recorder,
+    /// By class of latency: the number of writes, and the sums of their stages.
+    classes: Vec<(u64, StageNanos)>,
+    incomplete: u64,
+}
+
+/// One stage in the report, in microseconds.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Stage {
+    /// Its mean among the writes whose total is p99 or more. Unlike percentiles, these add up.
+    pub(super) tail_mean: f64,
+    #[serde(flatten)]
+    pub(super) latency: Latency,
+}
+
+/// The writes that the stages are of.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Traced {
+    pub(super) total_us: Stage,
+    /// The leader's own write from the end of its turn, including what overlaps with replication.
+    pub(super) leader_write_us: Latency,
+    /// Sampled writes without stages: the leader changed, or events were dropped.
+    pub(super) incomplete: u64,
+}
+
+impl StageRecorders {
+    pub(super) fn new() -> StageRecorders {
+        let (stages, total, leader_write) = Default::default();
+        let classes = vec![Default::default(); 64 * CLASSES_PER_OCTAVE + 1];
+        StageRecorders { stages, total, leader_write, classes, incomplete: 0 }
+    }
+
+    fn record(&mut self, stages: StageNanos, total: u64, leader_write: u64) {
+        self.total.record(total);
+        self.leader_write.record(leader_write);
+        let (count, sums) = &mut self.classes[class_of(total as f64)];
+        *count += 1;
+        for ((recorder, sum), nanos) in self.stages.iter_mut().zip(sums).zip(stages) {
+            recorder.record(nanos);
+            *sum = sum.saturating_add(nanos);
+        }
+    }
+
+    pub(super) fn summary(&self) -> (BTreeMap<String, Stage>, Traced) {
+        let latency = self.total.summary();
+        // A percentile is the upper end of its bucket, up to a thousandth above its samples.
+        let tail = &self.classes[class_of(latency.p99 * 999.0)..];
+        let count = tail.iter().map(|(count, _)| count).sum::<u64>().max(1) as f64;
+        let stages = STAGES.iter().enumerate().map(|(stage, name)| {
+            let tail_mean = tail.iter().map(|(_, sums)| sums[stage] as f64).sum::<f64>() / count / 1e3;
+            ((*name).to_owned(), Stage { tail_mean, latency: self.stages[stage].summary() })
+        });
+        let stages = stages.collect::<BTreeMap<_, _>>();
+        let total_us = Stage { tail_mean: stages.values().map(|stage| stage.tail_mean).sum(), latency };
+        (stages, Traced { total_us, leader_write_us: self.leader_write.summary(), incomplete: self.incomplete })
+    }
+}
+
+fn class_of(nanos: f64) -> usize {
+    (nanos.log2() * CLASSES_PER_OCTAVE as f64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use TracePoint::{Acknowledged, Applied, Durable, Proposed, Received, TurnEnded};
+
+    /// The stages of a write that node 1 leads, given events by node and microsecond.
+    fn stages(nodes: u16, events: &[(u64, TracePoint, u64)]) -> Option<[u64; 9]> {
+        let mut timelines = Timelines::new(Trace::new(std::num::NonZeroU32::MIN), nodes);
+        let (group, index, mut recorders) = (GroupId(1), LogIndex(2), StageRecorders::new());
+        for &(node, point, at) in [(1, Proposed, 4), (1, TurnEnded, 7), (1, Applied, 90)].iter().chain(events) {
+            timelines.handle_event(TraceEvent { group, index, node: NodeId(node), point, at_nanos: at * 1000 });
+        }
+        let client = ClientTimes { due: 1000, submitted: 2000, answered: 99_000 };
+        timelines.finish(group, index, client, Some(&mut recorders));
+        let (stages, traced) = recorders.summary();
+        assert!(stages.values().all(|stage| stage.tail_mean == stage.latency.mean));
+        (traced.incomplete == 0).then(|| STAGES.map(|name| stages[name].latency.mean as u64))
+    }
+
+    #[test]
+    fn the_path_leads_through_the_follower_that_completed_the_majority() {
+        let events = [
+            (2, Received, 10),
+            (3, Received, 12),
+            (3, Received, 20),
+            (3, Durable, 30),
+            (1, Acknowledged(NodeId(3)), 36),
+            (1, Acknowledged(NodeId(3)), 38),
+            (1, Durable, 50),
+            (2, Durable, 60),
+            (1, Acknowledged(NodeId(2)), 70),
+        ];
+        assert_eq!(stages(3, &events), Some([1, 2, 3, 5, 18, 6, 14, 40, 9]));
+        assert_eq!(stages(5, &events), Some([1, 2, 3, 3, 50, 10, 0, 20, 9]));
+    }
+
+    #[test]
+    fn only_a_single_node_needs_no_follower() {
+        assert_eq!(stages(1, &[(1, Durable, 50)]), Some([1, 2, 3, 0, 0, 0, 43, 40, 9]));
+        assert_eq!(stages(3, &[(1, Durable, 50)]), None);
+    }
+}

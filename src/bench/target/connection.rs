@@ -1,0 +1,97 @@
+//! One pipelined connection to a node. It is opened on demand, and blocks only for that.
+
+use super::resp::{self, Reply};
+use super::topology::connect;
+use rustix::event::{PollFd, PollFlags};
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const RECONNECT_AFTER: Duration = Duration::from_secs(1);
+/// Twice the time in which a node answers even without a majority.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// No further command is queued while this much is unsent.
+const UNSENT_BYTES_MAX: usize = 4 << 20;
+
+/// A connection, and the requests `R` that wait for its replies.
+pub(super) struct Connection<R> {
+    socket: Option<TcpStream>,
+    unsent: Vec<u8>,
+    received: Vec<u8>,
+    waiting: VecDeque<R>,
+    /// When it last received something, or began to wait.
+    heard: Instant,
+    connect_at: Instant,
+}
+
+impl<R> Connection<R> {
+    pub(super) fn new() -> Connection<R> {
+        let (unsent, received, waiting) = Default::default();
+        Connection { socket: None, unsent, received, waiting, heard: Instant::now(), connect_at: Instant::now() }
+    }
+
+    /// Connects if necessary. Returns whether it is open.
+    pub(super) fn open(&mut self, addresses: &[SocketAddr]) -> bool {
+        if self.socket.is_none() && self.connect_at <= Instant::now() {
+            let began = Instant::now();
+            let socket = connect(addresses, CONNECT_TIMEOUT).ok();
+            self.socket = socket.filter(|socket| socket.set_nodelay(true).and(socket.set_nonblocking(true)).is_ok());
+            // The whole load stands still for a host that doesn't answer, so that is tried seldom.
+            self.connect_at = began + RECONNECT_AFTER.max(began.elapsed() * 100);
+        }
+        self.socket.is_some()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.unsent.len() >= UNSENT_BYTES_MAX
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    pub(super) fn queue(&mut self, command: &[&[u8]], request: R) {
+        if self.is_idle() {
+            self.heard = Instant::now();
+        }
+        resp::encode(command, &mut self.unsent);
+        self.waiting.push_back(request);
+    }
+
+    /// Sends what the socket takes, and returns what to wait for; nothing if it is idle.
+    pub(super) fn flush(&mut self) -> Option<PollFd<'_>> {
+        let mut socket = self.socket.as_ref().filter(|_| !self.waiting.is_empty())?;
+        // A socket that fails here is readable, and fails again in `receive`.
+        if !self.unsent.is_empty()
+            && let Ok(sent) = socket.write(&self.unsent)
+        {
+            self.unsent.drain(..sent);
+        }
+        Some(PollFd::new(socket, if self.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT }))
+    }
+
+    /// Passes on the replies that have come. If the connection has failed, its requests are passed on without one.
+    pub(super) fn receive(&mut self, ready: bool, chunk: &mut [u8], mut take: impl FnMut(R, Option<Reply<'_>>)) {
+        if ready && self.read(chunk, &mut take).is_err() || self.heard.elapsed() > SILENCE_MAX {
+            self.waiting.drain(..).for_each(|request| take(request, None));
+            *self = Connection { connect_at: self.connect_at, ..Connection::new() };
+        }
+    }
+
+    fn read(&mut self, chunk: &mut [u8], take: &mut impl FnMut(R, Option<Reply<'_>>)) -> io::Result<()> {
+        match self.socket.as_ref().ok_or(ErrorKind::NotConnected)?.read(chunk) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
+            read => self.received.extend_from_slice(&chunk[..read?]),
+        }
+        self.heard = Instant::now();
+        let mut rest = &self.received[..];
+        while let Some(reply) = resp::decode(&mut rest)? {
+            take(self.waiting.pop_front().ok_or(ErrorKind::InvalidData)?, Some(reply));
+        }
+        self.received.drain(..self.received.len() - rest.len());
+        Ok(())
+    }
+}

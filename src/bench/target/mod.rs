@@ -1,0 +1,179 @@
+//! Running `raftyard serve` nodes as a backend of the load: `SET` and `GET` over the Redis Cluster protocol.
+//!
+//! It touches one key in each group, named for this run alone, and deletes them at the end.
+
+mod connection;
+mod registers;
+mod resp;
+mod topology;
+
+pub(super) use topology::Topology;
+
+use super::load::{Answer, Backend, Retry};
+use connection::Connection;
+use raftyard::LogIndex;
+use registers::Registers;
+use resp::Reply;
+use rustix::event::{Timespec, poll};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant, SystemTime};
+
+/// How long the last reads are repeated, and the deletions: enough for an election.
+const FINISH_PATIENCE: Duration = Duration::from_secs(10);
+const FINISH_BACK_OFF: Duration = Duration::from_millis(20);
+/// Most bytes taken from a socket at a time.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Why running nodes can't be measured.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TargetError {
+    #[error("--target {seed}: {source}; give HOST:PORT at which a running `raftyard serve` takes clients")]
+    Ask { seed: String, source: std::io::Error },
+    #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
+    NoLeaders,
+    #[error("--target: {groups} groups stopped answering, and keys {prefix}* are left; check the nodes and run again")]
+    Unavailable { groups: usize, prefix: String },
+}
+
+/// The connections to all nodes.
+pub(super) struct Target<'a> {
+    topology: &'a Topology,
+    prefix: String,
+    /// By group.
+    keys: Vec<String>,
+    /// By node, equally many for each.
+    connections: Vec<Connection<(usize, Request)>>,
+    registers: Registers,
+    answers: VecDeque<(usize, Answer)>,
+    chunk: Vec<u8>,
+}
+
+#[derive(Clone, Copy)]
+enum Request {
+    Set { id: u64 },
+    Get { group: u32, newest: Option<u64> },
+    Delete,
+}
+
+impl Target<'_> {
+    pub(super) fn new(topology: &Topology, connections_per_node: u16) -> Target<'_> {
+        let prefix = format!("raftyard-bench:{:x}:", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
+        let connections = topology.nodes.len() * usize::from(connections_per_node);
+        Target {
+            topology,
+            keys: topology.keys(&prefix),
+            prefix,
+            connections: (0..connections).map(|_| Connection::new()).collect(),
+            registers: Registers::new(topology.leaders.len()),
+            answers: VecDeque::new(),
+            chunk: vec![0; CHUNK_BYTES],
+        }
+    }
+
+    /// Reads every key once more and deletes it. Returns how many reads of the whole run were stale.
+    pub(super) fn finish(&mut self) -> Result<u64, TargetError> {
+        self.take_all_answers();
+        self.for_all_groups(|target, node, group| target.submit(group as usize, node, group, None))?;
+        self.for_all_groups(|target, node, group| target.send(group as usize, node, group, Request::Delete, &[]))?;
+        Ok(self.registers.stale_reads)
+    }
+
+    /// Repeats a request, whose slot is its group, on one node after the other until it is done in every group.
+    fn for_all_groups(&mut self, request: impl Fn(&mut Self, u16, u32)) -> Result<(), TargetError> {
+        let (began, mut round) = (Instant::now(), 0);
+        let mut groups = (0..self.keys.len()).collect::<Vec<_>>();
+        while began.elapsed() < FINISH_PATIENCE || round < self.topology.nodes.len() {
+            for group in groups {
+                let node = (usize::from(self.topology.leaders[group]) + round) % self.topology.nodes.len();
+                request(self, node as u16, group as u32);
+            }
+            let failed = self.take_all_answers().into_iter().filter(|(_, answer)| !matches!(answer, Answer::Done(_)));
+            groups = failed.map(|(group, _)| group).collect();
+            if groups.is_empty() {
+                return Ok(());
+            }
+            round += 1;
+            std::thread::sleep(FINISH_BACK_OFF);
+        }
+        Err(TargetError::Unavailable { groups: groups.len(), prefix: self.prefix.clone() })
+    }
+
+    fn take_all_answers(&mut self) -> VecDeque<(usize, Answer)> {
+        while !self.connections.iter().all(Connection::is_idle) {
+            self.wait(FINISH_BACK_OFF);
+        }
+        std::mem::take(&mut self.answers)
+    }
+
+    fn send(&mut self, slot: usize, node: u16, group: u32, request: Request, value: &[u8]) {
+        let per_node = self.connections.len() / self.topology.nodes.len();
+        let connection = &mut self.connections[usize::from(node) * per_node + slot % per_node];
+        if !connection.open(&self.topology.nodes[usize::from(node)].1) {
+            return self.answers.push_back((slot, Answer::Refused("unreachable", Retry::NextNode)));
+        }
+        if connection.is_full() {
+            return self.answers.push_back((slot, Answer::Refused("send_buffer_full", Retry::Later)));
+        }
+        let key = self.keys[group as usize].as_bytes();
+        match request {
+            Request::Set { .. } => connection.queue(&[b"SET", key, value], (slot, request)),
+            Request::Get { .. } => connection.queue(&[b"GET", key], (slot, request)),
+            Request::Delete => connection.queue(&[b"DEL", key], (slot, request)),
+        }
+    }
+}
+
+impl Backend for Target<'_> {
+    fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
+        let request = match &value {
+            Some(value) => Request::Set { id: self.registers.begin_write(group, value) },
+            None => Request::Get { group, newest: self.registers.newest(group) },
+        };
+        self.send(slot, node, group, request, &value.unwrap_or_default());
+    }
+
+    fn poll_answer(&mut self) -> Option<(usize, Answer)> {
+        self.answers.pop_front()
+    }
+
+    fn wait(&mut self, at_most: Duration) {
+        let Target { topology, connections, registers, answers, chunk, .. } = self;
+        let mut sockets = connections.iter_mut().filter_map(Connection::flush).collect::<Vec<_>>();
+        // After a signal no socket is ready, and the caller comes again.
+        let _ = poll(&mut sockets, Timespec::try_from(at_most).ok().as_ref());
+        let ready = sockets.iter().map(|socket| !socket.revents().is_empty()).collect::<Vec<_>>();
+        for (connection, ready) in connections.iter_mut().filter(|connection| !connection.is_idle()).zip(ready) {
+            connection.receive(ready, chunk, |(slot, request), reply| {
+                answers.push_back((slot, answer(request, reply, topology, registers)));
+            });
+        }
+    }
+}
+
+fn answer(request: Request, reply: Option<Reply<'_>>, topology: &Topology, registers: &mut Registers) -> Answer {
+    match (request, reply) {
+        (Request::Set { id }, Some(Reply::Text(b"OK"))) => registers.acknowledge(id),
+        (Request::Get { group, newest }, Some(Reply::Text(value))) => registers.check_read(group, newest, Some(value)),
+        (Request::Get { group, newest }, Some(Reply::Null)) => registers.check_read(group, newest, None),
+        (Request::Delete, Some(Reply::Integer(_))) => {}
+        (_, Some(Reply::Error(error))) => return refusal(error, topology),
+        (_, Some(_)) => return Answer::Unknown("unknown_reply"),
+        (Request::Set { .. }, None) => return Answer::Unknown("unknown_disconnected"),
+        (_, None) => return Answer::Refused("disconnected", Retry::NextNode),
+    }
+    Answer::Done(LogIndex(0))
+}
+
+fn refusal(error: &str, topology: &Topology) -> Answer {
+    let mut words = error.split(' ');
+    match words.next() {
+        Some("MOVED") => {
+            let leader = words.nth(1).and_then(|to| topology.nodes.iter().position(|(name, _)| name == to));
+            Answer::Refused("not_leader", leader.map_or(Retry::NextNode, |leader| Retry::Leader(leader as u16)))
+        }
+        Some("TRYAGAIN") => Answer::Refused("try_again", Retry::Later),
+        Some("CLUSTERDOWN") => Answer::Refused("cluster_down", Retry::NextNode),
+        Some("ERR") => Answer::Refused("error", Retry::Later),
+        _ => Answer::Unknown("unknown_outcome"),
+    }
+}

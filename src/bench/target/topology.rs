@@ -1,0 +1,145 @@
+//! Asks a running node which nodes and groups its cluster has, and who leads them.
+
+use super::TargetError;
+use super::resp::{self, Reply};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+/// The hash slots of the Redis Cluster protocol.
+const HASH_SLOTS: usize = 16384;
+const NODES_MAX: usize = 64;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A cluster of `raftyard serve`.
+#[derive(Debug)]
+pub(in crate::bench) struct Topology {
+    /// Each node as `MOVED` names it, and the addresses of that name.
+    pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
+    /// By group, as an index into `nodes`.
+    pub(in crate::bench) leaders: Vec<u16>,
+    pub(in crate::bench) version: String,
+}
+
+impl Topology {
+    /// Asks the first of `seeds` that answers.
+    pub(in crate::bench) fn discover(seeds: &[String]) -> Result<Topology, TargetError> {
+        let mut result = Err(TargetError::NoLeaders);
+        for seed in seeds {
+            result = result.or_else(|_| ask(seed).map_err(|source| TargetError::Ask { seed: seed.clone(), source }));
+        }
+        result.and_then(|topology| if topology.nodes.is_empty() { Err(TargetError::NoLeaders) } else { Ok(topology) })
+    }
+
+    /// One key in each group, all beginning with `prefix`.
+    pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
+        let mut keys = vec![String::new(); self.leaders.len()];
+        let (mut missing, mut tag) = (keys.len(), 0_u32);
+        while missing > 0 {
+            let hash = crc16::State::<crc16::XMODEM>::calculate(tag.to_string().as_bytes());
+            let key = &mut keys[self.group_of(i64::from(hash))];
+            if key.is_empty() {
+                *key = format!("{prefix}{{{tag}}}");
+                missing -= 1;
+            }
+            tag += 1;
+        }
+        keys
+    }
+
+    /// Groups have equal ranges of hash slots.
+    fn group_of(&self, hash: i64) -> usize {
+        hash as usize % HASH_SLOTS * self.leaders.len() / HASH_SLOTS
+    }
+
+    /// Takes one element of the reply to `CLUSTER SLOTS`.
+    fn add_range(&mut self, range: &Reply<'_>) -> io::Result<()> {
+        let Reply::Array(range) = range else { return Err(foreign()) };
+        let [Reply::Integer(first), Reply::Integer(last), leader, others @ ..] = &range[..] else {
+            return Err(foreign());
+        };
+        let leader = self.add_node(leader)?;
+        for group in self.group_of(*first)..=self.group_of(*last) {
+            self.leaders[group] = leader;
+        }
+        others.iter().try_for_each(|node| self.add_node(node).map(drop))
+    }
+
+    fn add_node(&mut self, node: &Reply<'_>) -> io::Result<u16> {
+        let Reply::Array(node) = node else { return Err(foreign()) };
+        let [Reply::Text(host), Reply::Integer(port), ..] = node[..] else { return Err(foreign()) };
+        let name = format!("{}:{port}", String::from_utf8_lossy(host));
+        if let Some(known) = self.nodes.iter().position(|(known, _)| *known == name) {
+            return Ok(known as u16);
+        }
+        if self.nodes.len() == NODES_MAX {
+            return Err(foreign());
+        }
+        let unresolved = |error| io::Error::other(format!("it names the node {name:?}: {error}"));
+        let addresses = name.to_socket_addrs().map_err(unresolved)?.collect();
+        self.nodes.push((name, addresses));
+        Ok(self.nodes.len() as u16 - 1)
+    }
+}
+
+/// Connects to the first address that accepts.
+pub(super) fn connect(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
+    }
+    result
+}
+
+fn ask(seed: &str) -> io::Result<Topology> {
+    let mut socket = connect(seed.to_socket_addrs()?.as_slice(), TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let mut topology = call(&mut socket, &[b"INFO"], |reply| {
+        let Reply::Text(info) = reply else { return Err(foreign()) };
+        let info = String::from_utf8_lossy(info);
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(foreign);
+        let groups = field("groups:")?.parse().ok().filter(|it| (1..=HASH_SLOTS).contains(it)).ok_or_else(foreign)?;
+        Ok(Topology { nodes: Vec::new(), leaders: vec![0; groups], version: field("raftyard_version:")?.to_owned() })
+    })?;
+    call(&mut socket, &[b"CLUSTER", b"SLOTS"], |reply| match reply {
+        Reply::Array(ranges) => ranges.iter().try_for_each(|range| topology.add_range(range)),
+        _ => Err(foreign()),
+    })?;
+    Ok(topology)
+}
+
+fn call<T>(socket: &mut TcpStream, command: &[&[u8]], take: impl FnOnce(Reply<'_>) -> io::Result<T>) -> io::Result<T> {
+    let (mut bytes, mut chunk) = (Vec::new(), vec![0; 1 << 20]);
+    resp::encode(command, &mut bytes);
+    socket.write_all(&bytes)?;
+    bytes.clear();
+    loop {
+        match socket.read(&mut chunk) {
+            Ok(0) => return Err(io::Error::other("it closed the connection")),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
+            read => bytes.extend_from_slice(&chunk[..read?]),
+        }
+        match resp::decode(&mut &bytes[..])? {
+            Some(Reply::Error(error)) => return Err(io::Error::other(format!("it replies {error:?}"))),
+            Some(reply) => return take(reply),
+            None => {}
+        }
+    }
+}
+
+fn foreign() -> io::Error {
+    io::Error::other("it is another kind of server")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_group_gets_a_key_even_with_one_hash_slot_each() {
+        let keys = Topology { nodes: Vec::new(), leaders: vec![0; HASH_SLOTS], version: String::new() }.keys("k");
+        // What `CLUSTER KEYSLOT` says of 0 and 1.
+        assert_eq!([&keys[13907], &keys[9842]], ["k{0}", "k{1}"]);
+        assert!(keys.iter().all(|key| !key.is_empty()));
+    }
+}
