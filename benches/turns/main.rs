@@ -253,7 +253,7 @@ fn run(options: &Options) -> Result<(), ProposeError> {
         load(&mut cluster, groups, options.concurrency, options.writes / 10 + 1, &value, &mut random)?;
         (cluster.turns, cluster.batches) = (0, 0);
         let began = std::time::Instant::now();
-measured_writes(|| load(&mut cluster, groups, options.concurrency, options.writes, &value, &mut random))?;
+        measured_writes(|| load(&mut cluster, groups, options.concurrency, options.writes, &value, &mut random))?;
         let took = began.elapsed().as_secs_f64() * 1e6;
         let each = |count: f64| count / options.writes as f64;
         let (turns, batches) = (each(cluster.turns as f64), each(cluster.batches as f64));

@@ -1,7 +1,7 @@
 //! Runs side by side. A run is compared with the first only if their floors agree: otherwise a ratio would tell about the
 //! machine, and be read as telling about the code.
 
-use super::sections::{FLOORS, Row, cell, row};
+use super::sections::{Row, cell, row};
 use super::{Report, ratio};
 use crate::bench::floor::spread_percent;
 use crate::bench::stages::STAGES;
@@ -41,18 +41,19 @@ pub(super) fn letter(index: usize) -> char {
 }
 
 impl Comparison<'_> {
-    /// Why a run is not compared with the first. Only the uncontended medians are steady enough to decide that.
+    /// Why a run is not compared with the first. Only sums of uncontended medians are steady enough to decide that: a
+    /// round trip alone moves by half from one second to the next, which is a few percent of a write's latency.
     pub(super) fn refusal(self, index: usize) -> Option<String> {
-        let [first, other] = [0, index].map(|index| self.runs[index].floor.pooled.all());
-        [(0, 0), (0, 1), (1, 0), (1, 1)].into_iter().find_map(|(kind, way)| {
-            let medians = [other[kind][way]?.p50, first[kind][way]?.p50];
+        let [first, other] = [0, index].map(|index| &self.runs[index].floor.pooled);
+        let ways = [("", Some(first.own), Some(other.own)), ("raw ", first.raw, other.raw)];
+        ways.into_iter().find_map(|(way, first, other)| {
+            let medians = [other?.p50(), first?.p50()];
             let (spread, tolerance) = (spread_percent(medians), self.tolerance_percent);
-            let ([other, first], run, raw, name) =
-                (medians.map(figure), letter(index), ["", "raw "][way], FLOORS[kind]);
+            let ([other, first], run) = (medians.map(figure), letter(index));
             (spread > tolerance.into()).then(|| {
                 format!(
                     "{run} is not compared with A: their floors differ by {spread:.0} %, more than {tolerance} % \
-                 ({raw}{name}: {other} against {first} us). Measure both again on one quiet machine."
+                     ({way}write + trip: {other} against {first} us). Measure both again on one quiet machine."
                 )
             })
         })
@@ -103,10 +104,10 @@ mod tests {
     #[test]
     fn only_runs_on_a_like_floor_get_a_ratio() {
         let mut runs = vec![sample(); 4];
-        runs[1].floor.pooled.own.durable_write_us.p50 *= 1.3;
-        runs[2].floor.pooled.own.durable_write_us.p50 *= 1.2;
+        runs[1].floor.pooled.own.durable_write_us.p50 += 60.0;
+        runs[2].floor.pooled.own.durable_write_us.p50 += 40.0;
         runs[2].throughput_ops_per_s = 3000.0;
-        runs[3].floor.pooled.own.loopback_rtt_us.p50 /= 1.3;
+        runs[3].floor.pooled.own.loopback_rtt_us.p50 -= 46.0;
         let comparison = Comparison { runs: &runs, tolerance_percent: 25 };
         let rows = comparison.figure_rows();
         assert_eq!(rows[0].1, ["A", "B", "C", "D", "C / A"]);

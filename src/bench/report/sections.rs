@@ -11,7 +11,7 @@ use crate::numbers::{figure, thousands};
 const STEAL_PERCENT_MAX: f64 = 1.0;
 
 /// What [`Probes::all`] measures.
-pub(super) const FLOORS: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
+const FLOORS: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
 
 /// A name and its cells. The first row of a table is its head.
 pub(super) type Row = (String, Vec<String>);
