@@ -10,6 +10,10 @@ mod serve;
 
 use std::process::ExitCode;
 
+/// Commands and answers are freed on other threads than made them, which costs the system's allocator a tenth of a core's time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     cli::run(std::env::args_os())
 }
