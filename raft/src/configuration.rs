@@ -397,6 +397,9 @@ impl Configuration {
                 *value = of(seats.trailing_zeros() as usize);
                 seats &= seats - 1;
             }
+            if let [a, b, c] = values[..count] {
+                return a.max(b).min(a.min(b).max(c));
+            }
             values[..count].sort_unstable_by(|a, b| b.cmp(a));
             values[count / 2]
         };

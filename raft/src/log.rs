@@ -154,7 +154,12 @@ impl Log {
 
     /// The last index of a run that starts at `first`, ends at or before `last`, and has at most `bytes_max` bytes, but
     /// at least one entry; and its bytes. `first` is in memory and not after `last`.
+    #[inline]
     pub(crate) fn prefix(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> (LogIndex, usize) {
+        // Among very many groups most have one entry at a time.
+        if let Some(newest) = self.newest().filter(|newest| newest.index == first && first == last) {
+            return (first, newest.cost());
+        }
         let (left, right) = self.slice(first, last);
         prefix(left.iter().chain(right), first, bytes_max)
     }

@@ -186,7 +186,9 @@ impl Runs {
         let run = match newest {
             Some(run) => run,
             None => {
-                let at = self.find(first);
+                // Or it has just left them. A search of the whole list would read memory that is in no cache.
+                let back = self.runs.iter().rev().take(NEWEST_MAX).position(|run| run.first == first);
+                let at = back.map_or_else(|| self.find(first), |back| self.runs.len() - 1 - back);
                 self.runs.get_mut(at)?
             }
         };
