@@ -16,6 +16,7 @@ step() {
 }
 
 step cargo fmt --all --check
+step bash scripts/lint.sh
 step cargo clippy --workspace --all-targets --locked -- -D warnings
 step cargo test --workspace --locked
 # The tests of a core once more, with state machines that work beside it.

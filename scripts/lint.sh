@@ -23,7 +23,7 @@ check_gofmt() {
 [[ -x $tools/bin/pip ]] || step python3 -m venv "$tools"
 step "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile "${linters[@]}"
 
-step "$tools/bin/shellcheck" scripts/lint.sh scripts/rivals.sh
+step "$tools/bin/shellcheck" scripts/{instructions,lint,publish,rivals}.sh
 step "$tools/bin/ruff" format --no-cache --config "$rivals/ruff.toml" --diff "${python_sources[@]}"
 step "$tools/bin/ruff" check --no-cache --config "$rivals/ruff.toml" "${python_sources[@]}"
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_sources[@]}"
