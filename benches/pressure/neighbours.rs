@@ -58,6 +58,8 @@ struct Neighbour {
     blocks: Duration,
     snapshot_bytes: usize,
     dir: Option<PathBuf>,
+    /// What it has received. To delete so much would hold up the disk, so it stays to the end.
+    _file: Option<Arc<File>>,
 }
 
 impl Engine for Neighbour {
@@ -113,7 +115,7 @@ impl EngineSink for Received {
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
         assert_eq!(self.bytes, self.engine.snapshot_bytes, "a snapshot comes whole");
         self.file.iter().try_for_each(File::sync_data)?;
-        Ok(Box::new(Neighbour { applied: base.position, ..self.engine }))
+        Ok(Box::new(Neighbour { applied: base.position, _file: self.file.map(Arc::new), ..self.engine }))
     }
 }
 
