@@ -79,6 +79,9 @@ class Program:
         flags += ["--warmup", f"{window.warmup_ms}ms", "--duration", f"{window.duration_ms}ms"]
         flags += ["--nodes", "3", "--value-bytes", "128", "--durability", "sync", "--data-dir", "data"]
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
+            # One window, as the rivals have. Earlier versions know no pause.
+            usage = run([*self.command, "bench", "--help"], Path(directory), install.environment(), 10)
+            flags += ["--no-pause"] if "--no-pause" in usage else []
             run([*self.command, "bench", *flags], Path(directory), install.environment(), _timeout_s(window, 1))
             report: Report = json.loads(Path(directory, "report.json").read_text())
         return report
