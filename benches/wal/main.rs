@@ -6,6 +6,7 @@
 
 mod case;
 mod floor;
+#[allow(dead_code, reason = "the command has more uses for it")]
 #[path = "../../src/numbers.rs"]
 mod numbers;
 mod options;
