@@ -143,7 +143,8 @@ pub struct CoreStatus {
     /// Bytes of log entries in memory. Above `log_bytes_max` the core accepts no proposals.
     pub log_bytes: usize,
     /// The few groups that the core worked for most, busiest first. They are counted over windows of ten seconds; this
-    /// is the last complete window, or the first one while it lasts.
+    /// is the last complete window, or the first one while it lasts. Among many groups one is counted only from when a
+    /// sample has found it.
     pub busiest: Vec<GroupLoad>,
 }
 
