@@ -212,14 +212,11 @@ impl Ring {
             self.push(opcode::Timeout::new(&raw const *self.alarm_after).build().user_data(ALARM))?;
             self.alarm = Some(wake_by);
         }
-        match self.ring.submit() {
-            Ok(_) => {}
-            Err(error) if matches!(error.raw_os_error(), Some(errno::EAGAIN | errno::EBUSY | errno::EINTR)) => {
-                return Ok(false);
-            }
-            Err(error) => return Err(error),
-        }
-        Ok(self.ring.completion().is_empty())
+        // The kernel notifies only of the first deferred completion. One from before the eventfd was registered would keep it
+        // silent for ever, so they are all taken now, which a mere submission does not do.
+        self.wait(Duration::ZERO)?;
+        let submitted = self.ring.submission().is_empty();
+        Ok(submitted && self.ring.completion().is_empty())
     }
 
     /// Reports what has completed, in order.

@@ -42,9 +42,6 @@ const TASKS_WAIT_MAX: Duration = Duration::from_millis(1);
 /// How long tasks may take to end when their core has ended. What is left of them then is dropped.
 const TASKS_END_MAX: Duration = Duration::from_secs(1);
 
-/// Time between two looks at the tasks of a core that has ended.
-const END_PAUSE: Duration = Duration::from_micros(200);
-
 thread_local! {
     /// Wakes the core's loop on this thread, if that is a task.
     static LOOP: RefCell<Option<Rc<Wake>>> = const { RefCell::new(None) };
@@ -202,27 +199,20 @@ impl Driver {
         }
         LOOP.set(None);
         local::close();
-        // Not by a timer of the executor, which may sleep through one that is due just as it parks.
-        let pause = async || {
-            std::thread::sleep(END_PAUSE);
-            wake.woken.set(false);
-            ring(&bell);
-            wake.wait().await;
-        };
         if let Some(hosting) = hosting {
-            self.serve_other_cores(&hosting.end(), &running, &pause).await;
+            self.serve_other_cores(&hosting.end(), &running).await;
         }
         // Their requests are refused from now on.
         self.mailbox.close();
-        running.end(self.id, &pause).await;
         wake.ended.set(true);
         ring(&bell);
+        running.end(self.id).await;
         // It closes its eventfd.
         watcher.await;
     }
 
     /// Groups that moved to other cores have left their engines here. These are closed when their cores end.
-    async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Running>, pause: &impl AsyncFn()) {
+    async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Running>) {
         let end_by = clock::now().after(SHUTDOWN_MAX);
         while left.load(Ordering::Acquire) > 0 && clock::now() < end_by {
             while let Some(mail) = self.mailbox.receive() {
@@ -231,7 +221,7 @@ impl Driver {
                     mail => drop(mail.refuse(Unavailable::Stopped).map(Answer::deliver)),
                 }
             }
-            pause().await;
+            glommio::timer::sleep(Duration::from_millis(1)).await;
         }
     }
 
@@ -263,7 +253,7 @@ struct Running {
 impl Running {
     /// Waits for all of them, and drops those that take too long. The executor would leak them with all that they hold, so
     /// nobody who waits for one would be answered.
-    async fn end(&self, core: CoreId, pause: &impl AsyncFn()) {
+    async fn end(&self, core: CoreId) {
         let end_by = clock::now().after(TASKS_END_MAX);
         while !self.tasks.borrow().is_empty() {
             if clock::now() >= end_by && !self.cancelled.replace(true) {
@@ -271,7 +261,7 @@ impl Running {
                 tracing::warn!(core = core.0, tasks = late.len(), "tasks did not end in time");
                 late.into_iter().for_each(Waker::wake);
             }
-            pause().await;
+            glommio::timer::sleep(Duration::from_millis(1)).await;
         }
     }
 }
