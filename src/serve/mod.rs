@@ -3,13 +3,16 @@
 //! A single thread with an executor of its own serves the clients. It uses the groups like any other user of the
 //! library, and keeps no data itself: everything about keys comes from the groups.
 
+pub(crate) mod admin;
 mod cluster;
 mod commands;
 mod connection;
 mod front;
 mod leave;
 mod machine;
+mod membership;
 mod nodes;
+mod operator;
 mod options;
 mod outcome;
 mod port;
@@ -17,8 +20,10 @@ mod reply;
 mod request;
 mod session;
 mod slots;
+pub(crate) mod tls;
 mod touched;
 
+pub(crate) use operator::{OperatorCommand, OperatorError};
 pub(crate) use options::{OptionError, ServeArgs};
 
 use crate::cli::interrupt::Interrupt;

@@ -18,7 +18,7 @@ pub(crate) struct Ports {
     /// The address for clients.
     pub(super) clients: Address,
     /// The port of the node's first core, for other nodes.
-    replication: u16,
+    pub(super) replication: u16,
 }
 
 impl Ports {

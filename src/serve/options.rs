@@ -15,9 +15,10 @@ use raftyard::{NodeConfig, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
-use std::net::IpAddr;
-use std::path::PathBuf;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tracing::level_filters::LevelFilter;
 
 /// Bytes of the largest request, chosen so that its command fits into a log entry.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
@@ -44,12 +45,36 @@ pub(super) struct Options {
     address: Option<Ports>,
     client_port: Option<u16>,
     listen: Option<IpAddr>,
+    /// Nodes of the cluster that this one is to join.
+    pub(super) join: Vec<Address>,
+    pub(super) replicas: Option<usize>,
+    /// Empty if none is named.
+    pub(super) zone: String,
+    /// The first core's own port for clients.
+    pub(super) core_port: Option<u16>,
+    pub(super) admin: AdminPort,
+    pub(super) password: Option<String>,
+    pub(super) tls_dir: Option<PathBuf>,
+    pub(super) tls_clients: bool,
+    pub(super) tls_admin: bool,
+    pub(super) log_json: bool,
+    pub(super) log_level: Option<LevelFilter>,
+    entry_bytes_max: Option<usize>,
     /// `None`: the same as when the data directory was created.
     pub(super) slots: Option<Slots>,
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
     /// The beacon's settings in the file.
     beacon: Option<(PathBuf, toml::Table)>,
+}
+
+/// Where the admin port is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AdminPort {
+    /// On loopback, above the port for clients, if that is free.
+    Default,
+    At(SocketAddr),
+    Off,
 }
 
 /// The members of the cluster.
@@ -105,6 +130,8 @@ pub(crate) enum OptionError {
     Unknown { path: PathBuf, key: String },
     #[error("{at}: no text, number, true or false")]
     Kind { at: Source },
+    #[error("tls_clients and tls_admin need certificates: set tls_dir")]
+    NoCertificates,
     #[error("{0} is no UTF-8")]
     NotText(String),
     #[error("{at} = {value:?}: allowed is {allowed}")]
@@ -129,6 +156,13 @@ pub(crate) enum OptionError {
 fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Option<String>, OptionError> {
     let text = variable(name).map_or(Ok(None), |value| variable_text(name, value));
     text.map_err(|_| OptionError::NotText(name.to_owned()))
+}
+
+/// The first line of a file. The error says what is allowed.
+pub(super) fn read_password(path: &Path) -> Result<String, String> {
+    let text = std::fs::read_to_string(path).map_err(|error| format!("a text file that can be read ({error})"))?;
+    let line = text.trim_start_matches('\u{feff}').lines().next().map(str::trim).filter(|line| !line.is_empty());
+    line.map(str::to_owned).ok_or_else(|| "a file with the password on its first line".to_owned())
 }
 
 impl Args for ServeArgs {
@@ -185,6 +219,10 @@ impl Options {
                 (None, None) => {}
             }
         }
+        if options.tls_dir.is_none() && (options.tls_clients || options.tls_admin) {
+            return Err(OptionError::NoCertificates);
+        }
+        options.node.entry_bytes_max = options.entry_bytes_max.unwrap_or(options.node.entry_bytes_max);
         options.limits.request_bytes_max = options.limits.request_bytes_max.min(options.node.entry_bytes_max);
         Ok(options)
     }
@@ -266,6 +304,18 @@ impl Default for Options {
             client_port: None,
             beacon: None,
             listen: None,
+            join: Vec::new(),
+            replicas: None,
+            zone: String::new(),
+            core_port: None,
+            admin: AdminPort::Default,
+            password: None,
+            tls_dir: None,
+            tls_clients: false,
+            tls_admin: false,
+            log_json: false,
+            log_level: None,
+            entry_bytes_max: None,
             slots: None,
             limits: Limits {
                 connections_max: 1000,

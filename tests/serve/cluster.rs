@@ -35,16 +35,25 @@ pub(crate) fn raftyard(home: &TempDir) -> Command {
 }
 
 pub(crate) struct Cluster {
-    home: TempDir,
+    pub(crate) home: TempDir,
     /// Where clients reach the nodes.
     pub(crate) addresses: Vec<SocketAddr>,
     peers: String,
+    /// Further flags of each node, for its next start.
+    pub(crate) flags: Vec<Vec<String>>,
     children: Vec<Option<Child>>,
 }
 
 impl Cluster {
     /// Starts three nodes, and waits until every slot has a leader that everybody knows.
     pub(crate) fn start() -> Cluster {
+        let mut cluster = Cluster::new();
+        cluster.start_all();
+        cluster
+    }
+
+    /// Three nodes that don't run yet.
+    pub(crate) fn new() -> Cluster {
         let ports = free_ports(6);
         let (clients, replication) = ports.split_at(3);
         let entry = |(place, (clients, replication)): (usize, (&SocketAddr, &SocketAddr))| {
@@ -53,11 +62,19 @@ impl Cluster {
         let peers: Vec<_> = clients.iter().zip(replication).enumerate().map(entry).collect();
         let home = tempfile::tempdir().expect("a directory");
         let children = vec![None, None, None];
-        let mut cluster = Cluster { home, addresses: clients.to_vec(), peers: peers.join(","), children };
-        (0..3).for_each(|place| cluster.spawn(place));
-        cluster.wait_until_served();
-        cluster.wait_until_even();
-        cluster
+        Cluster { home, addresses: clients.to_vec(), peers: peers.join(","), flags: vec![Vec::new(); 3], children }
+    }
+
+    pub(crate) fn start_all(&mut self) {
+        (0..3).for_each(|place| self.spawn(place));
+        self.wait_until_served();
+        self.wait_until_even();
+    }
+
+    /// Sends a signal, such as `HUP` or `STOP`.
+    pub(crate) fn signal(&self, place: usize, signal: &str) {
+        let id = self.children[place].as_ref().expect("it runs").id().to_string();
+        assert!(Command::new("kill").args(["-s", signal, &id]).status().expect("every system has it").success());
     }
 
     /// Waits until each node leads its third of the groups: from then on nothing moves by itself.
@@ -74,18 +91,24 @@ impl Cluster {
         let log = self.home.path().join(format!("log-{place}"));
         let log = OpenOptions::new().create(true).append(true).open(log).expect("a log");
         let mut command = raftyard(&self.home);
-        command.env("RAFTYARD_LOG", "info").args([
-            "--node",
-            &(place + 1).to_string(),
-            "--peers",
-            &self.peers,
-            "--groups",
-            "16",
-        ]);
-        // Short, so that the tests are. Nothing here depends on them.
-        command.args(["--heartbeat-interval-ms", "30", "--election-timeout-min-ms", "300"]);
-        command.args(["--election-timeout-max-ms", "600", "--segment-bytes", "1048576", "--retain-bytes", "65536"]);
-        command.args(["--request-bytes-max", "100000"]);
+        // As variables, so that flags win. The times are short so that the tests are; nothing here depends on them.
+        for (name, value) in [
+            ("LOG", "info"),
+            ("ADMIN", "off"),
+            ("GROUPS", "16"),
+            ("HEARTBEAT_INTERVAL_MS", "30"),
+            ("ELECTION_TIMEOUT_MIN_MS", "300"),
+            ("ELECTION_TIMEOUT_MAX_MS", "600"),
+            ("SEGMENT_BYTES", "1048576"),
+            ("RETAIN_BYTES", "65536"),
+            ("REQUEST_BYTES_MAX", "100000"),
+        ] {
+            command.env(format!("RAFTYARD_{name}"), value);
+        }
+        if place < 3 {
+            command.env("RAFTYARD_NODE", (place + 1).to_string()).env("RAFTYARD_PEERS", &self.peers);
+        }
+        command.args(&self.flags[place]);
         command.stdout(log.try_clone().expect("a log")).stderr(log);
         self.children[place] = Some(command.spawn().expect("it starts"));
     }
@@ -100,9 +123,9 @@ impl Cluster {
 
     /// SIGTERM. Returns what the node logged.
     pub(crate) fn end(&mut self, place: usize) -> String {
+        self.signal(place, "TERM");
         let mut child = self.children[place].take().expect("it runs");
-        let killed = Command::new("kill").arg(child.id().to_string()).status().expect("every system has it");
-        assert!(killed.success() && child.wait().expect("a child").success());
+        assert!(child.wait().expect("a child").success());
         self.log(place)
     }
 

@@ -1,12 +1,17 @@
 //! `raftyard serve` as its users have it: three processes, and clients of the Redis Cluster protocol.
 
+mod admin;
 mod clients;
 mod cluster;
+mod commands;
+mod connections;
 mod discovery;
 mod judged;
 mod kills;
 mod limits;
 mod refused;
+mod tls;
+mod topology;
 
 #[path = "../sim/src/linear.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the simulator needs more of it")]

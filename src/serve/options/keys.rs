@@ -1,9 +1,9 @@
 //! Every setting of `raftyard serve`: its names, its help, and what it takes.
 
-use super::{Options, REQUEST_BYTES_MAX};
+use super::{AdminPort, Options, REQUEST_BYTES_MAX};
 use crate::serve::nodes::Ports;
 use crate::serve::slots::{SLOTS, Slots};
-use raftyard::{Durability, NodeConfig, NodeId};
+use raftyard::{Configuration, Durability, NodeConfig, NodeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -38,13 +38,29 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 26] = [
+pub(super) const KEYS: [Key; 39] = [
     key("node", "N", "This node's number among the peers [default: 1]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
     }),
     key("peers", "LIST", "All nodes, the same list on each: 1=10.0.0.1:6379,2=10.0.0.2:6379,..", |o, v| {
         o.peers = Some(peers(v)?);
+        Ok(())
+    }),
+    key("join", "LIST", "For a new node: one or more nodes of a running cluster, such as 10.0.0.1:6379", |o, v| {
+        let address = |entry: &str| entry.parse().map_err(|_| format!("a list of host:port, and {entry:?} is none"));
+        o.join = entries(v).map(address).collect::<Result<_, _>>()?;
+        Ok(())
+    }),
+    key("replicas", "N", "Copies of each group in a new cluster [default: its number of nodes, at least 3]", |o, v| {
+        o.replicas = Some(number(v, 1, Configuration::MEMBERS_MAX)?);
+        Ok(())
+    }),
+    key("zone", "NAME", "The rack or data centre of this node: copies of a group are spread over zones", |o, v| {
+        if v.len() > ZONE_BYTES_MAX || v.contains(char::is_control) {
+            return Err(format!("a name of up to {ZONE_BYTES_MAX} bytes, on one line"));
+        }
+        o.zone = v.to_owned();
         Ok(())
     }),
     key(
@@ -67,6 +83,57 @@ pub(super) const KEYS: [Key; 26] = [
     ),
     key("listen", "IP", "Where it listens [default: everywhere, or loopback if its address is there]", |o, v| {
         o.listen = Some(v.parse().map_err(|_| "an IP address such as 0.0.0.0".to_owned())?);
+        Ok(())
+    }),
+    key("core-port", "PORT", "The first core's own port for clients; each further core takes the next", |o, v| {
+        o.core_port = Some(number(v, 1, u16::MAX)?);
+        Ok(())
+    }),
+    key(
+        "admin",
+        "IP:PORT",
+        "Metrics, probes and the status page, or off [default: loopback, client port + 20000]",
+        |o, v| {
+            o.admin = match (v, v.parse::<u16>()) {
+                ("off" | "false", _) => AdminPort::Off,
+                (_, Ok(port)) => AdminPort::At(([127, 0, 0, 1], port).into()),
+                _ => {
+                    AdminPort::At(v.parse().map_err(|_| "a port, an address such as 0.0.0.0:26379, or off".to_owned())?)
+                }
+            };
+            Ok(())
+        },
+    ),
+    key("password", "TEXT", "What clients give with AUTH, the same on all nodes", |o, v| {
+        o.password = Some(v.to_owned()).filter(|password| !password.is_empty());
+        Ok(())
+    }),
+    key("password-file", "FILE", "A file with the password on its first line", |o, v| {
+        o.password = Some(super::read_password(v.as_ref())?);
+        Ok(())
+    }),
+    key("tls-dir", "DIR", "This node's certificates, as `raftyard certs` makes them: TLS between nodes", |o, v| {
+        o.tls_dir = Some(v.into());
+        Ok(())
+    }),
+    key("tls-clients", "BOOL", "TLS on the ports for clients, too [default: false]", |o, v| {
+        o.tls_clients = boolean(v)?;
+        Ok(())
+    }),
+    key("tls-admin", "BOOL", "TLS on the admin port, too [default: false]", |o, v| {
+        o.tls_admin = boolean(v)?;
+        Ok(())
+    }),
+    key("log-format", "FORMAT", "human or json [default: human]", |o, v| {
+        o.log_json = match v {
+            "human" => false,
+            "json" => true,
+            _ => return Err("human or json".to_owned()),
+        };
+        Ok(())
+    }),
+    key("log-level", "LEVEL", "error, warn, info, debug, trace or off; wins over RAFTYARD_LOG", |o, v| {
+        o.log_level = Some(v.parse().map_err(|_| "error, warn, info, debug, trace or off".to_owned())?);
         Ok(())
     }),
     key("data-dir", "DIR", "Where it keeps its logs, on a disk [default: ./raftyard-N]", |o, v| {
@@ -95,7 +162,7 @@ pub(super) const KEYS: [Key; 26] = [
         "BOOL",
         "Each core gets a CPU of its own: for a node that has the machine to itself [default: false]",
         |o, v| {
-            o.node.pin = v.parse().map_err(|_| "true or false".to_owned())?;
+            o.node.pin = boolean(v)?;
             Ok(())
         },
     ),
@@ -178,6 +245,10 @@ pub(super) const KEYS: [Key; 26] = [
         o.node = o.node.clone().with_segment_bytes(number(v, 1, u64::MAX)?);
         Ok(())
     }),
+    key("entry-bytes-max", "N", "Bytes of the largest log entry", |o, v| {
+        o.entry_bytes_max = Some(number(v, 1024, u32::MAX as usize)?);
+        Ok(())
+    }),
     key("send-buffer-bytes-max", "N", "Bytes that may wait to be sent to one core of another node", |o, v| {
         o.node.send_buffer_bytes_max = number(v, 1, NodeConfig::SEND_BUFFER_BYTES_MAX)?;
         Ok(())
@@ -186,6 +257,17 @@ pub(super) const KEYS: [Key; 26] = [
 
 const PLACE: &str = "host:port, such as 10.0.0.1:6379; or host:port@port, with the port for other nodes, which else is 10000 \
                      higher";
+const ZONE_BYTES_MAX: usize = 128;
+
+fn boolean(value: &str) -> Result<bool, String> {
+    value.to_ascii_lowercase().parse().map_err(|_| "true or false".to_owned())
+}
+
+/// The entries of a list. A comma too many does no harm.
+fn entries(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
+}
+
 fn number<N: FromStr + PartialOrd + fmt::Display>(value: &str, min: N, max: N) -> Result<N, String> {
     let number = value.parse().ok().filter(|number| (&min..=&max).contains(&number));
     number.ok_or_else(|| format!("a number, {min} to {max}"))
@@ -196,9 +278,10 @@ fn milliseconds(value: &str) -> Result<Duration, String> {
 }
 
 fn peers(list: &str) -> Result<BTreeMap<NodeId, Ports>, String> {
-    let allowed = || format!("a list such as 1=10.0.0.1:6379,2=10.0.0.2:6379, each place {PLACE}");
+    const LIST: &str = "a list such as 1=10.0.0.1:6379,2=10.0.0.2:6379";
     let mut peers = BTreeMap::new();
-    for entry in list.split(',') {
+    for entry in entries(list) {
+        let allowed = || format!("{LIST}, and {entry:?} is not number={PLACE}");
         let (id, place) = entry.split_once('=').ok_or_else(allowed)?;
         let id = id.trim().parse().ok().filter(|id| *id > 0).map(NodeId).ok_or_else(allowed)?;
         let place = place.trim().parse().map_err(|_| allowed())?;
@@ -206,5 +289,5 @@ fn peers(list: &str) -> Result<BTreeMap<NodeId, Ports>, String> {
             return Err(format!("each node once, and {id} is there twice"));
         }
     }
-    Ok(peers)
+    if peers.is_empty() { Err(LIST.to_owned()) } else { Ok(peers) }
 }
