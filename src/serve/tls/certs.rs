@@ -1,0 +1,155 @@
+//! `raftyard certs`: a certificate authority, and certificates that it signs. It never overwrites a file.
+
+use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
+use crate::cli::stdout;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+const AUTHORITY_KEY_FILE: &str = "ca.key";
+const AUTHORITY_DAYS: u32 = 3650;
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Every certificate is valid for these, so that tools and probes can reach a node from its own machine.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// The arguments of `raftyard certs`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CertsArgs {
+    /// Where to write. An authority that is there already signs the new certificates
+    #[arg(long, default_value = "certs")]
+    dir: PathBuf,
+    /// The nodes that get a certificate, each in DIR/node-ID
+    #[arg(long, visible_alias = "node", value_name = "ID,..", value_delimiter = ',', default_value = "1,2,3")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    nodes: Vec<u64>,
+    /// Make a single certificate that is valid for every node of the cluster, in DIR/any-node
+    #[arg(long, conflicts_with = "nodes")]
+    any_node: bool,
+    /// The cluster's id
+    #[arg(long, value_name = "ID", default_value_t = 1)]
+    cluster: u64,
+    /// The names and IP addresses by which clients reach these nodes, besides loopback
+    #[arg(long, visible_alias = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+    /// How long the nodes' certificates are valid
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
+    days: u32,
+}
+
+/// Why no certificates were made.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertsError {
+    #[error("{path:?}: {error}")]
+    File { path: PathBuf, error: io::Error },
+    #[error("{0:?} exists: move it away to renew its certificate, or name other nodes (--nodes)")]
+    Exists(PathBuf),
+    #[error("the authority in {0:?} was not made by this command, or its key is not its own: choose another --dir")]
+    Foreign(PathBuf),
+    #[error("can't make a certificate: {0}")]
+    Make(#[from] rcgen::Error),
+    #[error("can't write to standard output: {0}")]
+    Output(io::Error),
+}
+
+pub(crate) fn run(args: &CertsArgs) -> Result<(), CertsError> {
+    let nodes: BTreeSet<Option<u64>> =
+        if args.any_node { [None].into() } else { args.nodes.iter().copied().map(Some).collect() };
+    let directory = |node: Option<u64>| args.dir.join(node.map_or("any-node".into(), |node| format!("node-{node}")));
+    if let Some(taken) = nodes.iter().copied().map(directory).find(|directory| directory.exists()) {
+        return Err(CertsError::Exists(taken));
+    }
+    let authority = Authority::open(&args.dir)?;
+    for node in nodes {
+        let (name, directory) = (name(args.cluster, node), directory(node));
+        let (certificate, key) = authority.sign(&name, &args.hosts, args.days)?;
+        create(&directory, AUTHORITY_FILE, &authority.certificate)?;
+        create(&directory, CERTIFICATE_FILE, &certificate)?;
+        create(&directory, KEY_FILE, &key)?;
+        let line = format!("{name}, valid for {} days: --tls-dir {directory:?}\n", args.days);
+        stdout::say(&line).map_err(CertsError::Output)?;
+    }
+    Ok(())
+}
+
+/// The name of a node in its certificate, or of all nodes.
+fn name(cluster: u64, node: Option<u64>) -> String {
+    format!("{}.cluster-{cluster}.raftyard", node.map_or("*".into(), |node| format!("node-{node}")))
+}
+
+fn host(text: &str) -> io::Result<String> {
+    server_name(text.strip_prefix("*.").unwrap_or(text))?;
+    Ok(text.trim_matches(['[', ']']).to_owned())
+}
+
+struct Authority {
+    /// In PEM.
+    certificate: String,
+    key: KeyPair,
+}
+
+impl Authority {
+    fn new() -> Result<Authority, rcgen::Error> {
+        let key = KeyPair::generate()?;
+        Ok(Authority { certificate: Authority::params()?.self_signed(&key)?.pem(), key })
+    }
+
+    /// Reads the authority in a directory, or makes one there.
+    fn open(directory: &Path) -> Result<Authority, CertsError> {
+        if !directory.join(AUTHORITY_FILE).exists() {
+            let authority = Authority::new()?;
+            create(directory, AUTHORITY_KEY_FILE, &authority.key.serialize_pem())?;
+            create(directory, AUTHORITY_FILE, &authority.certificate)?;
+            return Ok(authority);
+        }
+        let read = |path: PathBuf| fs::read_to_string(&path).map_err(|error| CertsError::File { path, error });
+        let foreign = || CertsError::Foreign(directory.to_owned());
+        let key = KeyPair::from_pem(&read(directory.join(AUTHORITY_KEY_FILE))?).map_err(|_| foreign())?;
+        let authority = Authority { certificate: read(directory.join(AUTHORITY_FILE))?, key };
+        Ok(authority)
+    }
+
+    fn params() -> Result<CertificateParams, rcgen::Error> {
+        let mut params = params("Raftyard CA", Vec::new(), AUTHORITY_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        Ok(params)
+    }
+
+    /// A new certificate and its key, in PEM.
+    fn sign(&self, name: &str, hosts: &[String], days: u32) -> Result<(String, String), rcgen::Error> {
+        let names = [name].into_iter().chain(LOOPBACK).map(str::to_owned).chain(hosts.iter().cloned());
+        let mut params = params(name, names.collect(), days)?;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.use_authority_key_identifier_extension = true;
+        let key = KeyPair::generate()?;
+        let certificate = params.signed_by(&key, &Issuer::new(Authority::params()?, &self.key))?;
+        Ok((certificate.pem(), key.serialize_pem()))
+    }
+}
+
+fn params(subject: &str, names: Vec<String>, days: u32) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::new(names)?;
+    params.distinguished_name.push(DnType::CommonName, subject);
+    let now = SystemTime::now();
+    // The clock of another machine may be behind.
+    params.not_before = (now - DAY).into();
+    params.not_after = (now + DAY * days).into();
+    Ok(params)
+}
+
+/// Writes a new file. Only its owner can read a key.
+fn create(directory: &Path, name: &str, text: &str) -> Result<(), CertsError> {
+    let path = directory.join(name);
+    let mode = if [KEY_FILE, AUTHORITY_KEY_FILE].contains(&name) { 0o600 } else { 0o644 };
+    fs::create_dir_all(directory)
+        .and_then(|()| File::options().write(true).create_new(true).mode(mode).open(&path))
+        .and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(|error| CertsError::File { path, error })
+}
