@@ -7,6 +7,7 @@ pub(crate) mod beacon;
 pub(crate) mod interrupt;
 pub(crate) mod progress;
 pub(crate) mod stdout;
+pub(crate) mod table;
 #[cfg(feature = "beacon")]
 pub(crate) mod toml_file;
 pub(crate) mod voice;

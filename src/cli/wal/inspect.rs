@@ -1,9 +1,10 @@
 //! `raftyard wal inspect`.
 
 use super::WalCommandError;
-use super::table::{Table, at, groups};
 use super::target::{Found, Target};
+use super::words::{at, groups};
 use crate::cli::stdout::say;
+use crate::cli::table::Table;
 use crate::numbers::thousands;
 use clap::Args;
 use raftyard_raft::{DiskLoss, NodeId};

@@ -6,9 +6,9 @@
 mod dump;
 mod inspect;
 mod probe;
-mod table;
 mod target;
 mod verify;
+mod words;
 
 use clap::Subcommand;
 pub(crate) use probe::ProbeError;

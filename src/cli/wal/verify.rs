@@ -2,8 +2,8 @@
 
 use super::WalCommandError;
 use super::inspect::{describe, whose};
-use super::table::{at, groups};
 use super::target::Target;
+use super::words::{at, groups};
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
 use crate::numbers::thousands;

@@ -1,0 +1,57 @@
+//! Tables for a terminal.
+
+use std::fmt;
+
+/// Lines of cells under a head: the first column to the left, the others to the right, each as wide as it needs.
+pub(crate) struct Table<const N: usize> {
+    head: [&'static str; N],
+    rows: Vec<[String; N]>,
+}
+
+impl<const N: usize> Table<N> {
+    pub(crate) fn new(head: [&'static str; N]) -> Table<N> {
+        Table { head, rows: Vec::new() }
+    }
+
+    pub(crate) fn row(&mut self, cells: [String; N]) {
+        self.rows.push(cells);
+    }
+}
+
+impl<const N: usize> fmt::Display for Table<N> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let head = self.head.map(str::to_owned);
+        write_columns(f, std::iter::once(&head).chain(&self.rows).map(|cells| &cells[..]))
+    }
+}
+
+/// Writes lines as a [`Table`] does. All have the same number of cells, at least one.
+pub(crate) fn write_columns<'a>(
+    f: &mut fmt::Formatter<'_>,
+    lines: impl Iterator<Item = &'a [String]> + Clone,
+) -> fmt::Result {
+    let width = |column: usize| lines.clone().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
+    let widths: Vec<_> = (0..lines.clone().next().map_or(0, <[_]>::len)).map(width).collect();
+    for cells in lines {
+        write!(f, "{:<width$}", cells[0], width = widths[0])?;
+        for (cell, width) in cells.iter().zip(&widths).skip(1) {
+            write!(f, "  {cell:>width$}")?;
+        }
+        writeln!(f)?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::numbers::thousands;
+
+    #[test]
+    fn columns_are_as_wide_as_they_need_to_be() {
+        let mut table = Table::new(["name", "n"]);
+        table.row(["a".to_owned(), thousands(1_234_567)]);
+        table.row(["longer".to_owned(), thousands(12)]);
+        assert_eq!(table.to_string(), "name            n\na       1,234,567\nlonger         12\n");
+    }
+}
