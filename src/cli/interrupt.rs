@@ -15,8 +15,12 @@ impl Interrupt {
     /// Listens from now on. A second signal ends the process at once, in case the orderly end hangs. The end of the terminal is
     /// none for who was started to outlive it.
     pub(crate) fn listen() -> io::Result<Interrupt> {
+        Interrupt::listen_to(if ignores_hangup() { &[SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM, SIGHUP] })
+    }
+
+    fn listen_to(signals: &[i32]) -> io::Result<Interrupt> {
         let flag = Arc::new(AtomicBool::new(false));
-        for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|signal| *signal != SIGHUP || !ignores_hangup()) {
+        for &signal in signals {
             signal_hook::flag::register_conditional_default(signal, Arc::clone(&flag))?;
             signal_hook::flag::register(signal, Arc::clone(&flag))?;
         }
@@ -26,6 +30,34 @@ impl Interrupt {
     /// Whether a signal came.
     pub(crate) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The signals of a server: SIGINT and SIGTERM end it as with an [`Interrupt`], and SIGHUP asks it to reload.
+#[cfg(feature = "beacon")]
+#[derive(Clone, Debug)]
+pub(crate) struct Signals {
+    end: Interrupt,
+    reload: Arc<AtomicBool>,
+}
+
+#[cfg(feature = "beacon")]
+impl Signals {
+    /// Listens from now on.
+    pub(crate) fn listen() -> io::Result<Signals> {
+        let reload = Arc::default();
+        signal_hook::flag::register(SIGHUP, Arc::clone(&reload))?;
+        Ok(Signals { end: Interrupt::listen_to(&[SIGINT, SIGTERM])?, reload })
+    }
+
+    /// Whether the server was asked to end.
+    pub(crate) fn should_end(&self) -> bool {
+        self.end.is_set()
+    }
+
+    /// Whether SIGHUP came since the last call.
+    pub(crate) fn take_reload(&self) -> bool {
+        self.reload.swap(false, Ordering::Relaxed)
     }
 }
 

@@ -3,7 +3,7 @@
 pub(crate) mod file;
 mod watch;
 
-use super::interrupt::Interrupt;
+use super::interrupt::Signals;
 use super::stdout::say;
 use super::voice::Voice;
 use clap::{Args, Subcommand};
@@ -119,7 +119,7 @@ fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
 
 /// Runs a member until somebody asks it to end, and tells what changes.
 fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
-    let interrupt = Interrupt::listen().map_err(BeaconCommandError::Signals)?;
+    let signals = Signals::listen().map_err(BeaconCommandError::Signals)?;
     let config = match file {
         Some(path) => file::load(path)?,
         None => BeaconConfig::from_env()?,
@@ -136,7 +136,10 @@ fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
             other.say(format!("configuration: {stamp}, {} bytes\n", bytes.len()));
         }
     });
-    while !interrupt.is_set() && !beacon.has_ended() {
+    while !signals.should_end() && !beacon.has_ended() {
+        if signals.take_reload() {
+            voice.say("SIGHUP: new certificates are used within seconds; other settings need a restart\n");
+        }
         let status = beacon.status();
         if (status.role, &status.leader_url) != (told.role, &told.leader_url) {
             let leader = status.leader_url.as_deref().unwrap_or("unknown");
