@@ -15,7 +15,7 @@ mod wal;
 
 use crate::bench::{self, BenchCommand, BenchError};
 #[cfg(feature = "serve")]
-use crate::serve::{self, ServeArgs, ServeError};
+use crate::serve::{self, OperatorCommand, OperatorError, ServeArgs, ServeError};
 #[cfg(feature = "beacon")]
 use beacon::BeaconCommandError;
 use clap::{Parser, Subcommand};
@@ -57,6 +57,9 @@ enum Command {
     /// Runs a node of a replicated key-value store that speaks the Redis Cluster protocol.
     #[cfg(feature = "serve")]
     Serve(ServeArgs),
+    #[cfg(feature = "serve")]
+    #[command(flatten)]
+    Operator(OperatorCommand),
     /// Tools for logs and their disks.
     #[command(subcommand)]
     Wal(Wal),
@@ -95,6 +98,8 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             ServeError::Options(_) => EXIT_USAGE,
             _ => EXIT_FAILED,
         }),
+        #[cfg(feature = "serve")]
+        Command::Operator(command) => ended(&log, command.name(), command.run(), OperatorError::exit_code),
         Command::Wal(command) => ended(&log, command.name(), wal::run(&command), |error| match error {
             WalCommandError::Damaged { .. } => EXIT_DAMAGED,
             WalCommandError::Probe(ProbeError::Interrupted) => EXIT_INTERRUPTED,
