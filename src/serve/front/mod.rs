@@ -1,5 +1,7 @@
 //! The state that all client connections share: the groups, the nodes, and how much is under way.
 
+pub(super) mod counters;
+
 use super::nodes::Nodes;
 use super::reply::Reply;
 use super::slots::Slots;
