@@ -1,25 +1,28 @@
 //! Replies to clients, in both versions of the protocol.
 
 use bytes::{Bytes, BytesMut};
-use redis_protocol::resp2::encode as resp2;
-use redis_protocol::resp2::types::BytesFrame as Resp2;
-use redis_protocol::resp3::encode::complete as resp3;
-use redis_protocol::resp3::types::BytesFrame as Resp3;
 use std::borrow::Cow;
+use std::io::{Cursor, Write};
 
 /// A reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     /// A fixed status word.
     Word(&'static str),
+    /// A status line of a script.
+    Status(Bytes),
     /// A single line that begins with a code in capitals, on which clients act.
     Error(Cow<'static, str>),
     Integer(i64),
     Value(Bytes),
     Missing,
+    MissingList,
     List(Vec<Reply>),
+    Set(Vec<Reply>),
     /// Names and their values. Written as a flat list in version 2.
     Map(Vec<(&'static str, Reply)>),
+    /// The same with any names.
+    Pairs(Vec<(Reply, Reply)>),
 }
 
 /// The protocol version that a client has chosen.
@@ -28,6 +31,22 @@ pub(super) enum Version {
     #[default]
     Resp2,
     Resp3,
+}
+
+/// Where replies are written.
+pub(super) trait Sink {
+    fn put(&mut self, bytes: &[u8]);
+
+    /// The same for a value, which a sink may keep instead of copying it.
+    fn put_value(&mut self, value: Bytes) {
+        self.put(&value);
+    }
+}
+
+impl Sink for BytesMut {
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
+    }
 }
 
 pub(super) const OK: Reply = Reply::Word("OK");
@@ -41,53 +60,68 @@ impl Reply {
         Reply::Value(text.into().into())
     }
 
-    /// Appends the reply to `out`.
-    pub(super) fn write(self, version: Version, out: &mut BytesMut) {
-        let written = match version {
-            Version::Resp2 => resp2::extend_encode(out, &self.in_resp2(), false),
-            Version::Resp3 => resp3::extend_encode(out, &self.in_resp3(), false),
+    /// About how much memory the reply takes.
+    pub(super) fn bytes(&self) -> usize {
+        let content = match self {
+            Reply::Word(_) | Reply::Integer(_) | Reply::Missing | Reply::MissingList => 0,
+            Reply::Error(text) => text.len(),
+            Reply::Status(bytes) | Reply::Value(bytes) => bytes.len(),
+            Reply::List(list) | Reply::Set(list) => list.iter().map(Reply::bytes).sum(),
+            Reply::Map(map) => map.iter().map(|(_, value)| value.bytes()).sum(),
+            Reply::Pairs(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
         };
-        written.expect("a buffer that grows takes every frame");
+        size_of::<Reply>() + content
     }
 
-    fn in_resp2(self) -> Resp2 {
+    /// Appends the reply to `out`. The encoder of `redis-protocol` would copy every value, and shuffle maps.
+    pub(super) fn write(self, version: Version, out: &mut impl Sink) {
+        let resp3 = version == Version::Resp3;
         match self {
-            Reply::Word(word) => Resp2::SimpleString(Bytes::from_static(word.as_bytes())),
-            Reply::Error(text) => Resp2::Error(one_line(text).into()),
-            Reply::Integer(integer) => Resp2::Integer(integer),
-            Reply::Value(value) => Resp2::BulkString(value),
-            Reply::Missing => Resp2::Null,
-            Reply::List(list) => Resp2::Array(list.into_iter().map(Reply::in_resp2).collect()),
-            Reply::Map(map) => Resp2::Array(
-                map.into_iter().flat_map(|(name, meant)| [name_of(name), meant]).map(Reply::in_resp2).collect(),
-            ),
-        }
-    }
-
-    fn in_resp3(self) -> Resp3 {
-        let attributes = None;
-        match self {
-            Reply::Word(word) => Resp3::SimpleString { data: Bytes::from_static(word.as_bytes()), attributes },
-            Reply::Error(text) => Resp3::SimpleError { data: one_line(text).into(), attributes },
-            Reply::Integer(data) => Resp3::Number { data, attributes },
-            Reply::Value(data) => Resp3::BlobString { data, attributes },
-            Reply::Missing => Resp3::Null,
-            Reply::List(list) => Resp3::Array { data: list.into_iter().map(Reply::in_resp3).collect(), attributes },
+            Reply::Word(word) => line(b'+', word.as_bytes(), out),
+            Reply::Status(text) => line(b'+', &text, out),
+            Reply::Error(text) => line(b'-', text.as_bytes(), out),
+            Reply::Integer(integer) => number(b':', integer, out),
+            Reply::Value(value) => {
+                number(b'$', value.len() as i64, out);
+                out.put_value(value);
+                out.put(b"\r\n");
+            }
+            Reply::Missing | Reply::MissingList if resp3 => out.put(b"_\r\n"),
+            Reply::Missing => out.put(b"$-1\r\n"),
+            Reply::MissingList => out.put(b"*-1\r\n"),
+            Reply::Set(set) if resp3 => aggregate(b'~', set.len(), set, version, out),
+            Reply::List(list) | Reply::Set(list) => aggregate(b'*', list.len(), list, version, out),
             Reply::Map(map) => {
-                let map = map.into_iter().map(|(name, meant)| (name_of(name).in_resp3(), meant.in_resp3()));
-                Resp3::Map { data: map.collect(), attributes }
+                let pairs = map.into_iter().map(|(name, value)| (Reply::Value(name.into()), value));
+                Reply::Pairs(pairs.collect()).write(version, out);
+            }
+            Reply::Pairs(pairs) => {
+                let (kind, count) = if resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
+                aggregate(kind, count, pairs.into_iter().flat_map(<[Reply; 2]>::from), version, out);
             }
         }
     }
 }
 
-fn name_of(name: &'static str) -> Reply {
-    Reply::Value(Bytes::from_static(name.as_bytes()))
+fn aggregate(kind: u8, count: usize, parts: impl IntoIterator<Item = Reply>, version: Version, out: &mut impl Sink) {
+    number(kind, count as i64, out);
+    parts.into_iter().for_each(|part| part.write(version, out));
 }
 
-/// Replaces line breaks. An error may quote a client's input, and a line break in it would begin another reply.
-fn one_line(text: Cow<'static, str>) -> String {
-    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+fn number(kind: u8, number: i64, out: &mut impl Sink) {
+    let mut line = Cursor::new([kind; 24]);
+    line.set_position(1);
+    write!(line, "{number}\r\n").expect("a number has at most 20 characters");
+    out.put(&line.get_ref()[..line.position() as usize]);
+}
+
+/// Writes control characters as spaces. A line may quote a client's input, and a break in it would begin another reply.
+fn line(kind: u8, text: &[u8], out: &mut impl Sink) {
+    for (index, part) in text.split(u8::is_ascii_control).enumerate() {
+        out.put(&[if index == 0 { kind } else { b' ' }]);
+        out.put(part);
+    }
+    out.put(b"\r\n");
 }
 
 #[cfg(test)]
@@ -109,6 +143,8 @@ mod tests {
             (Reply::Value("a\r\n".into()), "$3\r\na\r\n\r\n", "$3\r\na\r\n\r\n"),
             (Reply::Missing, "$-1\r\n", "_\r\n"),
             (Reply::error("ERR a\r\n+b"), "-ERR a  +b\r\n", "-ERR a  +b\r\n"),
+            (Reply::Integer(i64::MIN), ":-9223372036854775808\r\n", ":-9223372036854775808\r\n"),
+            (Reply::Set(vec![Reply::MissingList]), "*1\r\n*-1\r\n", "~1\r\n_\r\n"),
             (map, "*2\r\n$1\r\nn\r\n*2\r\n:-5\r\n$-1\r\n", "%1\r\n$1\r\nn\r\n*2\r\n:-5\r\n_\r\n"),
         ] {
             assert_eq!(written(reply.clone(), Version::Resp2), resp2);
