@@ -38,7 +38,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 39] = [
+pub(super) const KEYS: [Key; 40] = [
     key("node", "N", "This node's number among the peers [default: 1]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -174,6 +174,15 @@ pub(super) const KEYS: [Key; 39] = [
         };
         Ok(())
     }),
+    key(
+        "leases",
+        "BOOL",
+        "Leaders answer reads without asking the others; not for machines that may be paused [default: false]",
+        |o, v| {
+            o.node.leases = boolean(v)?;
+            Ok(())
+        },
+    ),
     key("connections-max", "N", "Clients at a time [default: 1000]", |o, v| {
         o.limits.connections_max = number(v, 1, 1 << 20)?;
         Ok(())
