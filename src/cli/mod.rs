@@ -23,7 +23,7 @@ use clap::{Parser, Subcommand};
 use raftyard::beacon::ClientError;
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::process::ExitCode;
 use voice::Voice;
 use wal::{ProbeError, Wal, WalCommandError};
@@ -144,8 +144,6 @@ fn start_log() -> Voice {
     let wanted = std::env::var("RAFTYARD_LOG").ok().and_then(|level| level.parse().ok());
     tracing_subscriber::fmt()
         .with_writer(move || log.clone())
-        // The same colours as if it wrote there itself.
-        .with_ansi(std::io::stderr().is_terminal())
         .with_max_level(wanted.unwrap_or(tracing_subscriber::filter::LevelFilter::WARN))
         .init();
     voice
