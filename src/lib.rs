@@ -14,6 +14,7 @@ mod deadline;
 mod ending;
 pub mod errors;
 mod group;
+pub mod health;
 mod log_reader;
 mod node;
 mod options;

@@ -356,7 +356,7 @@ impl Node {
         Statuses::begin(self.mailboxes(), |reply| Mail::StatusQuery { only, reply })
     }
 
-    fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {
+    pub(crate) fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {
         self.cores.iter().map(|core| &*core.mailbox)
     }
 

@@ -8,6 +8,7 @@ pub mod driver;
 pub mod engine;
 pub mod event;
 pub mod group;
+pub mod health;
 pub mod mail;
 pub mod mailbox;
 mod outcome;

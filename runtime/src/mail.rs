@@ -4,6 +4,7 @@ use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
+use crate::health::CoreHealth;
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_storage::starts::Lineage;
@@ -29,6 +30,9 @@ pub type StatusReply = Reply<Result<Vec<GroupStatus>, Unavailable>>;
 
 /// Sends the status of a core. It is a list of one, so that the answers of several cores can be joined.
 pub type LoadReply = Reply<Result<Vec<CoreStatus>, Unavailable>>;
+
+/// Sends the health of a core, also as a list of one.
+pub type HealthReply = Reply<Result<Vec<CoreHealth>, Unavailable>>;
 
 /// Which groups a status query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -308,6 +312,11 @@ pub enum Mail {
         /// Receives the answer.
         reply: LoadReply,
     },
+    /// Report how the core, its log, its groups and its peers are doing.
+    Health {
+        /// Receives the answer.
+        reply: HealthReply,
+    },
     /// Report the status of all groups of the core.
     StatusQuery {
         /// Which of them to include.
@@ -378,6 +387,8 @@ pub enum Answer {
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
     /// To [`Mail::Load`].
     Load(LoadReply, Result<Vec<CoreStatus>, Unavailable>),
+    /// To [`Mail::Health`].
+    Health(HealthReply, Result<Vec<CoreHealth>, Unavailable>),
     /// To [`Mail::StatusQuery`].
     StatusQuery(StatusReply, Result<Vec<GroupStatus>, Unavailable>),
     /// To [`Mail::Shutdown`].
@@ -408,6 +419,7 @@ impl Answer {
             Answer::Status(reply, status) => drop(reply.send(status.map(|s| *s))),
             Answer::Locate(reply, result) => drop(reply.send(result)),
             Answer::Load(reply, result) => drop(reply.send(result)),
+            Answer::Health(reply, result) => drop(reply.send(result)),
             Answer::StatusQuery(reply, result) => drop(reply.send(result)),
             Answer::Shutdown(reply) => drop(reply.send(())),
         }

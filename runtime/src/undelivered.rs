@@ -33,6 +33,7 @@ impl Mail {
             Mail::CreateGroups { .. }
             | Mail::CheckMembers { .. }
             | Mail::Load { .. }
+            | Mail::Health { .. }
             | Mail::StatusQuery { .. }
             | Mail::Core(_)
             | Mail::Spawn(_)
@@ -78,6 +79,7 @@ impl Mail {
             Mail::Status { reply, .. } => Answer::Status(reply, Err(why)),
             Mail::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Mail::Load { reply } => Answer::Load(reply, Err(why)),
+            Mail::Health { reply } => Answer::Health(reply, Err(why)),
             Mail::StatusQuery { reply, .. } => Answer::StatusQuery(reply, Err(why)),
             Mail::Shutdown { reply } => Answer::Shutdown(reply),
             Mail::Core(_)

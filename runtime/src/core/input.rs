@@ -104,6 +104,10 @@ impl Core {
                 let status = vec![self.core_status()];
                 self.host.cx.answer(Answer::Load(reply, Ok(status)));
             }
+            Mail::Health { reply } => {
+                let load = self.core_status();
+                self.queries.handle_health(&mut self.host, load, reply);
+            }
             Mail::StatusQuery { only, reply } => self.queries.handle(&mut self.host, only, reply),
             Mail::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {

@@ -13,6 +13,7 @@ mod engines;
 mod events;
 mod group;
 mod groups;
+mod health;
 mod host;
 mod input;
 pub mod jobs;

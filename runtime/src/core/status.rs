@@ -3,8 +3,9 @@
 
 use super::group::deadlines::Slot;
 use super::host::Host;
-use crate::group::{Failure, GroupStatus, PeerStatus, RoleName};
-use crate::mail::{Answer, Limit, Only, StatusReply, Unavailable};
+use crate::group::{CoreStatus, Failure, GroupStatus, PeerStatus, RoleName};
+use crate::health::CoreHealth;
+use crate::mail::{Answer, HealthReply, Limit, Only, StatusReply, Unavailable};
 use std::collections::VecDeque;
 
 /// Most queries that wait at a time; further ones are refused.
@@ -21,11 +22,37 @@ pub(super) struct StatusQueries {
 /// A query under way.
 #[derive(Debug)]
 struct StatusQuery {
-    only: Only,
     /// The slot to visit next.
     next: Slot,
-    found: Vec<GroupStatus>,
-    reply: StatusReply,
+    found: Found,
+}
+
+/// What a query has found so far, and who gets it.
+#[derive(Debug)]
+enum Found {
+    Statuses(Only, Vec<GroupStatus>, StatusReply),
+    Health(Box<CoreHealth>, HealthReply),
+}
+
+impl Found {
+    fn add(&mut self, host: &Host, slot: Slot) {
+        match self {
+            Found::Statuses(only, found, _) => {
+                let status = host.status_of(slot);
+                if *only == Only::Everybody || is_unhealthy(&status) {
+                    found.push(status);
+                }
+            }
+            Found::Health(health, _) => health.count(host, slot),
+        }
+    }
+
+    fn into_answer(self, outcome: Result<(), Unavailable>) -> Answer {
+        match self {
+            Found::Statuses(_, found, reply) => Answer::StatusQuery(reply, outcome.map(|()| found)),
+            Found::Health(health, reply) => Answer::Health(reply, outcome.map(|()| vec![*health])),
+        }
+    }
 }
 
 impl Host {
@@ -73,13 +100,19 @@ impl StatusQueries {
     }
 
     pub(super) fn handle(&mut self, host: &mut Host, only: Only, reply: StatusReply) {
-        if self.waiting.len() >= QUERIES_MAX {
-            return host
-                .cx
-                .answer(Answer::StatusQuery(reply, Err(Unavailable::Overloaded(host.overload(Limit::Surveys)))));
-        }
         let expected = if only == Only::Everybody { host.groups.index.len() } else { 0 };
-        self.waiting.push_back(StatusQuery { only, next: 0, found: Vec::with_capacity(expected), reply });
+        self.begin(host, Found::Statuses(only, Vec::with_capacity(expected), reply));
+    }
+
+    pub(super) fn handle_health(&mut self, host: &mut Host, load: CoreStatus, reply: HealthReply) {
+        self.begin(host, Found::Health(Box::new(CoreHealth::begin(host, load)), reply));
+    }
+
+    fn begin(&mut self, host: &mut Host, found: Found) {
+        if self.waiting.len() >= QUERIES_MAX {
+            return host.cx.answer(found.into_answer(Err(Unavailable::Overloaded(host.overload(Limit::Surveys)))));
+        }
+        self.waiting.push_back(StatusQuery { next: 0, found });
     }
 
     /// Continues the oldest query.
@@ -91,15 +124,12 @@ impl StatusQueries {
             if host.groups.index.get(&host.groups[slot].raft.group()) != Some(&slot) {
                 continue;
             }
-            let status = host.status_of(slot);
-            if query.only == Only::Everybody || is_unhealthy(&status) {
-                query.found.push(status);
-            }
+            query.found.add(host, slot);
         }
         if end < host.groups.count() {
             query.next = end;
             return self.waiting.push_front(query);
         }
-        host.cx.answer(Answer::StatusQuery(query.reply, Ok(query.found)));
+        host.cx.answer(query.found.into_answer(Ok(())));
     }
 }

@@ -59,6 +59,7 @@ impl Core {
         if self.host.log.wal.filling() != filling {
             self.admission.go_on_recording(&mut self.host);
         }
+        self.host.log.meter.note_turn(&self.host.log.wal, self.host.cx.now);
         self.host.log.seal_at = if self.host.log.wal.wants_seal() {
             self.host.log.seal_at.or(Some(self.host.cx.now.after(SEAL_AFTER)))
         } else {
@@ -313,6 +314,7 @@ impl Core {
             let bytes = entries.0.iter().chain(entries.1).map(Entry::cost).sum::<usize>() as u64;
             group.kept.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
+            self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
             let seq = self.host.log.wal.record_group(id, replica, hard_state, entries);
             if let Some(tracer) = &mut self.host.cx.tracer {
                 tracer.note_recorded(seq, id, entries);

@@ -2,11 +2,13 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
+mod meter;
 pub(super) mod readers;
 
 use crate::core::group::deadlines::Slot;
 use disk::{Evicting, Fetching, Loss};
 use durable::DurableQueue;
+use meter::Meter;
 use raftyard_raft::{GroupId, Instant, ReplicaId};
 use raftyard_storage::wal::{FetchId, Wal};
 use readers::Readers;
@@ -16,6 +18,7 @@ use rustc_hash::FxHashMap;
 pub(super) struct Log {
     pub(super) wal: Wal,
     pub(super) durable: DurableQueue,
+    pub(super) meter: Meter,
     /// Reads under way, and the replicas that requested them.
     fetching: FxHashMap<FetchId, Fetching>,
     /// Reads that the disk failed to serve. They are repeated after a while.
@@ -35,6 +38,7 @@ impl Log {
         Log {
             wal,
             durable: DurableQueue::default(),
+            meter: Meter::default(),
             fetching: FxHashMap::default(),
             refused: Vec::new(),
             losses: Vec::new(),

@@ -1,0 +1,82 @@
+//! Sums up the health of a core, group by group, while a status query visits them.
+
+use super::group::deadlines::Slot;
+use super::host::Host;
+use crate::group::CoreStatus;
+use crate::health::{CoreHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup};
+use raftyard_raft::{DiskLoss, NodeId, Role};
+
+impl CoreHealth {
+    /// The health of a core before any of its groups is counted.
+    pub(super) fn begin(host: &Host, load: CoreStatus) -> CoreHealth {
+        let mut health = CoreHealth {
+            load,
+            groups: GroupCounts::default(),
+            unhealthy: Vec::new(),
+            peers: Vec::new(),
+            disk: host.log.meter.health(&host.log.wal, host.cx.now),
+            snapshots_sent: host.cx.counters.snapshots_sent,
+            snapshots_failed: host.cx.counters.snapshots_failed,
+            snapshots_installed: host.cx.counters.snapshots_installed,
+        };
+        let up = host.links.up();
+        for &node in host.links.peers.keys() {
+            health.peer(node).connected = up.iter().any(|&(connected, _)| connected == node);
+        }
+        health
+    }
+
+    pub(super) fn count(&mut self, host: &Host, slot: Slot) {
+        let held = &host.groups[slot];
+        let problem = if held.life.failure().is_some() {
+            self.groups.failed += 1;
+            Some(GroupProblem::Failed)
+        } else if held.raft.limit() == DiskLoss::Amnesia {
+            self.groups.failed += 1;
+            Some(GroupProblem::Lost)
+        } else if held.raft.role() == Role::Leader {
+            self.groups.led += 1;
+            self.count_followers(host, slot)
+        } else if held.raft.leader().is_some() {
+            self.groups.followed += 1;
+            None
+        } else {
+            self.groups.leaderless += 1;
+            Some(GroupProblem::Leaderless)
+        };
+        if let Some(problem) = problem {
+            let group = UnhealthyGroup { problem, group: held.raft.group() };
+            self.unhealthy.insert(self.unhealthy.partition_point(|worse| *worse < group), group);
+            self.unhealthy.truncate(UnhealthyGroup::NAMED_MAX);
+        }
+    }
+
+    /// Returns the worst problem among them.
+    fn count_followers(&mut self, host: &Host, slot: Slot) -> Option<GroupProblem> {
+        let commit = host.groups[slot].raft.commit();
+        let problems = host.peers_of(slot).into_iter().filter_map(|follower| {
+            let peer = self.peer(follower.node);
+            peer.replicas += 1;
+            if follower.down_for.is_some() || !follower.reachable {
+                peer.replicas_down += 1;
+                Some(GroupProblem::ReplicaDown(peer.node))
+            } else if follower.pending || commit.0.saturating_sub(follower.match_index.0) > PeerHealth::LAG_ENTRIES_MAX
+            {
+                peer.replicas_lagging += 1;
+                Some(GroupProblem::ReplicaLagging(peer.node))
+            } else {
+                None
+            }
+        });
+        problems.min()
+    }
+
+    fn peer(&mut self, node: NodeId) -> &mut PeerHealth {
+        let place = self.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|place| {
+            let new = PeerHealth { node, connected: false, replicas: 0, replicas_down: 0, replicas_lagging: 0 };
+            self.peers.insert(place, new);
+            place
+        });
+        &mut self.peers[place]
+    }
+}
