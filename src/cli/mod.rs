@@ -5,6 +5,8 @@
 #[cfg(feature = "beacon")]
 pub(crate) mod beacon;
 pub(crate) mod interrupt;
+#[cfg(feature = "serve")]
+mod manual;
 pub(crate) mod progress;
 pub(crate) mod stdout;
 pub(crate) mod table;
@@ -15,9 +17,11 @@ mod wal;
 
 use crate::bench::{self, BenchCommand, BenchError};
 #[cfg(feature = "serve")]
-use crate::serve::{self, OperatorCommand, OperatorError, ServeArgs, ServeError};
+use crate::serve::{self, OperatorCommand, OperatorError, ServeArgs, ServeError, admin, tls::certs};
 #[cfg(feature = "beacon")]
 use beacon::BeaconCommandError;
+#[cfg(feature = "serve")]
+use clap::CommandFactory;
 use clap::{Parser, Subcommand};
 #[cfg(feature = "beacon")]
 use raftyard::beacon::ClientError;
@@ -25,6 +29,7 @@ use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::Write;
 use std::process::ExitCode;
+use tracing::level_filters::LevelFilter;
 use voice::Voice;
 use wal::{ProbeError, Wal, WalCommandError};
 
@@ -57,12 +62,30 @@ enum Command {
     /// Runs a node of a replicated key-value store that speaks the Redis Cluster protocol.
     #[cfg(feature = "serve")]
     Serve(ServeArgs),
+    /// Shows how a node of `serve` is doing; fails if it is not ready.
+    #[cfg(feature = "serve")]
+    Status(admin::command::StatusArgs),
     #[cfg(feature = "serve")]
     #[command(flatten)]
     Operator(OperatorCommand),
+    /// Makes a certificate authority and certificates for nodes.
+    #[cfg(feature = "serve")]
+    Certs(certs::CertsArgs),
     /// Tools for logs and their disks.
     #[command(subcommand)]
     Wal(Wal),
+    /// Prints the script with which a shell completes commands and flags.
+    #[cfg(feature = "serve")]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Prints the man page, or writes the pages of all commands.
+    #[cfg(feature = "serve")]
+    Man {
+        /// Where to write them, such as /usr/local/share/man/man1.
+        directory: Option<std::path::PathBuf>,
+    },
 }
 
 /// Runs the program with these arguments, the first being its own name.
@@ -80,7 +103,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let log = start_log();
+    let log = start_log(&cli.command);
     match cli.command {
         Command::Bench(args) => ended(&log, "bench", bench::run(*args), |error| match error {
             BenchError::Interrupted => EXIT_INTERRUPTED,
@@ -100,6 +123,18 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }),
         #[cfg(feature = "serve")]
         Command::Operator(command) => ended(&log, command.name(), command.run(), OperatorError::exit_code),
+        #[cfg(feature = "serve")]
+        Command::Status(args) => ended(&log, "status", admin::command::run(&args), |_| EXIT_FAILED),
+        #[cfg(feature = "serve")]
+        Command::Certs(args) => ended(&log, "certs", certs::run(&args), |_| EXIT_FAILED),
+        #[cfg(feature = "serve")]
+        Command::Completions { shell } => {
+            ended(&log, "completions", manual::completions(Cli::command(), shell), |_| EXIT_FAILED)
+        }
+        #[cfg(feature = "serve")]
+        Command::Man { directory } => {
+            ended(&log, "man", manual::man(Cli::command(), directory.as_deref()), |_| EXIT_FAILED)
+        }
         Command::Wal(command) => ended(&log, command.name(), wal::run(&command), |error| match error {
             WalCommandError::Damaged { .. } => EXIT_DAMAGED,
             WalCommandError::Probe(ProbeError::Interrupted) => EXIT_INTERRUPTED,
@@ -110,8 +145,11 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// How a command ended: one line of complaint, if any, and its exit code.
 fn ended<E: Display>(log: &Voice, command: &str, result: Result<(), E>, code: impl Fn(&E) -> u8) -> ExitCode {
-    if let Err(error) = &result {
-        log.say(format!("raftyard {command}: {error}\n"));
+    match &result {
+        Ok(()) => {}
+        #[cfg(feature = "serve")]
+        Err(error) if admin::log::exit_as_json(error) => {}
+        Err(error) => log.say(format!("raftyard {command}: {error}\n")),
     }
     log.finish();
     result.map_or_else(|error| ExitCode::from(code(&error)), |()| ExitCode::SUCCESS)
@@ -137,16 +175,24 @@ fn one_line(error: &clap::Error) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Warnings go to standard error; `RAFTYARD_LOG` (error, warn, info, debug, trace, off) changes how much.
-fn start_log() -> Voice {
+/// Warnings go to standard error. A node has a log with more settings.
+fn start_log(command: &Command) -> Voice {
     let voice = Voice::new(std::io::stderr());
     let log = voice.clone();
-    let wanted = std::env::var("RAFTYARD_LOG").ok().and_then(|level| level.parse().ok());
-    tracing_subscriber::fmt()
-        .with_writer(move || log.clone())
-        .with_max_level(wanted.unwrap_or(tracing_subscriber::filter::LevelFilter::WARN))
-        .init();
+    match command {
+        #[cfg(feature = "serve")]
+        Command::Serve(_) => admin::log::start(log),
+        _ => tracing_subscriber::fmt()
+            .with_writer(move || log.clone())
+            .with_max_level(log_level().unwrap_or(LevelFilter::WARN))
+            .init(),
+    }
     voice
+}
+
+/// The level that `RAFTYARD_LOG` asks for: error, warn, info, debug, trace or off.
+pub(crate) fn log_level() -> Option<LevelFilter> {
+    std::env::var("RAFTYARD_LOG").ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,1 +1,133 @@
-//! The admin port.
+//! Tells operators and their tools how a node is doing: log lines, metrics, probes, a page, and systemd's notifications.
+//!
+//! It has a thread of its own, so it answers while the node loads, waits or is overloaded. It only looks: nothing here
+//! changes the node.
+
+pub(crate) mod command;
+mod http;
+mod journal;
+pub(crate) mod log;
+mod metrics;
+mod monitor;
+mod page;
+mod problems;
+mod sample;
+mod status;
+mod systemd;
+mod tables;
+
+use super::front::counters::Counters;
+use super::membership::Membership;
+use super::nodes::Ports;
+use super::options::{AdminPort, Options};
+use super::tls::Tls;
+use monitor::Monitor;
+use raftyard::Node;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// The default distance from the port for clients up to the admin port.
+const PORT_OFFSET: u16 = 20_000;
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Why a node can't start, or must end.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AdminError {
+    #[error("admin = {address}: {error}; choose another address, or off")]
+    Listen { address: SocketAddr, error: io::Error },
+    #[error("can't start the admin thread: {0}")]
+    System(#[from] io::Error),
+    #[error("the log of core {core} failed: {reason}; check the disk, and start the node again")]
+    LogFailed { core: u16, reason: String },
+}
+
+/// Watches a node until it is dropped.
+pub(super) struct Admin {
+    monitor: Arc<Monitor>,
+    runtime: Handle,
+    /// The thread ends when this is dropped.
+    _running: oneshot::Sender<()>,
+}
+
+impl Admin {
+    /// Opens the admin port. `ports` are those of this node, followed by those of its peers.
+    pub(super) fn start(
+        options: &Options,
+        ports: &[Ports],
+        membership: Arc<Membership>,
+        counters: Arc<Counters>,
+        tls: Option<Tls>,
+    ) -> Result<Admin, AdminError> {
+        let tls = tls.filter(|_| options.tls_admin);
+        let listener = match options.admin {
+            AdminPort::At(address) => {
+                Ok(TcpListener::bind(address).map_err(|error| AdminError::Listen { address, error })?)
+            }
+            AdminPort::Default => {
+                bind_default(options, ports).map_err(|why| format!("off ({why}; choose one with --admin)"))
+            }
+            AdminPort::Off => Err("off".to_owned()),
+        };
+        let url = match &listener {
+            Ok(listener) => format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?),
+            Err(off) => off.clone(),
+        };
+        let monitor = Arc::new(Monitor::new(membership, counters, options.node.data_dir.clone(), url));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        if let Ok(listener) = listener {
+            let _context = runtime.enter();
+            listener.set_nonblocking(true)?;
+            runtime.spawn(http::serve(listener.try_into()?, tls, Arc::clone(&monitor)));
+        }
+        runtime.spawn(Arc::clone(&monitor).watch());
+        let (_running, dropped) = oneshot::channel();
+        let admin = Admin { monitor, runtime: runtime.handle().clone(), _running };
+        std::thread::Builder::new().name("admin".to_owned()).spawn(move || runtime.block_on(dropped))?;
+        Ok(admin)
+    }
+
+    /// Watches this node from now on.
+    pub(super) fn attach(&self, node: &Arc<Node>) {
+        self.runtime.spawn(Arc::clone(&self.monitor).count_events(node.events()));
+        self.monitor.log_start();
+        self.monitor.set_node(Arc::downgrade(node));
+    }
+
+    /// When this returns, nothing here holds the node.
+    pub(super) fn detach(&self) {
+        self.monitor.set_node(Default::default());
+    }
+
+    /// Takes over the level and the format of the log.
+    pub(super) fn reload(&self, options: &Options) {
+        log::configure(options);
+        tracing::info!("reloaded the password, certificates and log settings; other settings need a restart");
+    }
+
+    /// Fails, from a moment after a core's log has failed. Only a new start helps then.
+    pub(super) fn check(&self) -> Result<(), AdminError> {
+        self.monitor.failed_log().map_or(Ok(()), |(core, reason)| Err(AdminError::LogFailed { core, reason }))
+    }
+}
+
+impl Drop for Admin {
+    fn drop(&mut self) {
+        self.monitor.log_stop();
+    }
+}
+
+/// Nobody asked for this port, so it must not keep this node from starting, nor a peer on the same machine.
+fn bind_default(options: &Options, ports: &[Ports]) -> Result<TcpListener, String> {
+    let port = ports.first().and_then(|own| own.clients.port().checked_add(PORT_OFFSET));
+    let port = port.ok_or_else(|| format!("there is no port {PORT_OFFSET} above the one for clients"))?;
+    let is_of_a_core = |first: u16| port.checked_sub(first).is_some_and(|core| core < options.node.cores);
+    if options.core_port.is_some_and(is_of_a_core)
+        || ports.iter().any(|node| node.clients.port() == port || is_of_a_core(node.replication))
+    {
+        return Err(format!("the cluster needs port {port}"));
+    }
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| format!("port {port}: {error}"))
+}

@@ -1,0 +1,149 @@
+//! Logs when a problem begins, once a minute while it lasts, and when it ends. A problem that comes and goes is logged
+//! less often, but the last line about it is always brought up to date.
+
+use super::problems::{KINDS, Kind};
+use super::status::{Phase, Status, printable};
+use super::tables::duration;
+use std::time::{Duration, Instant};
+
+const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
+/// The least time from a warning to the next line about the same problem.
+const PAUSE_MIN: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct Journal {
+    open: Vec<Entry>,
+    was_ready: bool,
+}
+
+struct Entry {
+    kind: &'static Kind,
+    subject: Option<u64>,
+    began: Instant,
+    seen: Instant,
+    /// The last warning.
+    logged: Option<(Instant, String)>,
+}
+
+struct Line {
+    problem: &'static str,
+    subject: Option<u64>,
+    resolved: bool,
+    text: String,
+}
+
+impl Journal {
+    pub(super) fn update(&mut self, status: &Status, now: Instant) {
+        for Line { problem, subject, resolved, text } in self.lines(status, now) {
+            if resolved {
+                tracing::info!(resolved = problem, subject, "{text}");
+            } else {
+                tracing::warn!(problem, subject, "{text}");
+            }
+        }
+        if status.ready && !std::mem::replace(&mut self.was_ready, true) {
+            tracing::info!(node = status.node, nodes = status.nodes.len(), cores = status.cores.len(), "ready");
+        }
+    }
+
+    fn lines(&mut self, status: &Status, now: Instant) -> Vec<Line> {
+        let mut lines = Vec::new();
+        for problem in &status.problems {
+            let Some(kind) = KINDS.iter().find(|kind| kind.name == problem.kind) else { continue };
+            let known =
+                self.open.iter().position(|entry| (entry.kind.name, entry.subject) == (kind.name, problem.subject));
+            let place = known.unwrap_or_else(|| {
+                self.open.push(Entry { kind, subject: problem.subject, began: now, seen: now, logged: None });
+                self.open.len() - 1
+            });
+            lines.extend(self.open[place].warn(&problem.message, now));
+        }
+        // Only a node that serves can tell that a problem is over.
+        let is_over = |entry: &mut Entry| {
+            let may_log = |(at, _): &(Instant, String)| status.phase == Phase::Serving && now - *at >= PAUSE_MIN;
+            entry.seen < now && entry.logged.as_ref().is_none_or(may_log)
+        };
+        for entry in self.open.extract_if(.., is_over).filter(|entry| entry.logged.is_some()) {
+            let ended = (entry.kind.ended)(entry.subject.unwrap_or_default(), status);
+            let lasted = duration((entry.seen - entry.began).as_secs() + 1);
+            lines.push(entry.line(true, format!("{ended}, after {lasted}")));
+        }
+        lines
+    }
+}
+
+impl Entry {
+    /// The problem still exists. Returns a warning if one is due.
+    fn warn(&mut self, message: &str, now: Instant) -> Option<Line> {
+        self.seen = now;
+        let lasted = (now - self.began).as_secs();
+        let text = match &self.logged {
+            None if lasted >= self.kind.grace_seconds => message.to_owned(),
+            Some((at, _)) if now - *at >= REMINDER_INTERVAL => format!("for {} now: {message}", duration(lasted)),
+            Some((at, before)) if now - *at >= PAUSE_MIN && !words(before).eq(words(message)) => message.to_owned(),
+            _ => return None,
+        };
+        self.logged = Some((now, message.to_owned()));
+        Some(self.line(false, printable(&text)))
+    }
+
+    fn line(&self, resolved: bool, text: String) -> Line {
+        Line { problem: self.kind.name, subject: self.subject, resolved, text }
+    }
+}
+
+/// A message without its numbers: another reason is news, another count is not.
+fn words(message: &str) -> impl Iterator<Item = char> {
+    message.chars().filter(|letter| letter.is_alphabetic())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::problems;
+    use super::super::status::{CoreRow, NodeRow};
+    use super::*;
+
+    /// The lines of 200 seconds, in each of which `change` makes a healthy status what it is then.
+    fn lines(change: impl Fn(u64, &mut Status)) -> Vec<String> {
+        let (mut journal, start) = (Journal::default(), Instant::now());
+        let lines = (0..200).flat_map(|second| {
+            let nodes = vec![NodeRow { node: 3, address: "c:1".to_owned(), up: true, ..NodeRow::default() }];
+            let mut status =
+                Status { phase: Phase::Serving, nodes, cores: vec![CoreRow::default()], ..Status::default() };
+            change(second, &mut status);
+            status.problems = problems::find(&status, Duration::ZERO);
+            journal.lines(&status, start + Duration::from_secs(second))
+        });
+        lines.map(|line| line.text).collect()
+    }
+
+    #[test]
+    fn a_problem_is_logged_at_its_beginning_every_minute_and_at_its_end() {
+        let down = "node 3 is down or can't be reached (c:1)";
+        assert_eq!(
+            lines(|second, status| status.nodes[0].up = second >= 100),
+            [down, &format!("for 1m 2s now: {down}"), "node 3 is back, after 1m 40s"]
+        );
+    }
+
+    #[test]
+    fn an_election_is_no_news() {
+        assert!(lines(|second, status| status.groups.leaderless = u64::from(second % 10 < 3)).is_empty());
+    }
+
+    #[test]
+    fn a_flapping_problem_is_logged_seldom_and_its_end_is_not_left_out() {
+        let lines = lines(|second, status| status.cores[0].disk_full = second < 60 && second % 2 == 0);
+        assert_eq!(lines.len(), 20);
+        assert!(lines[19].contains("has room again"), "{lines:?}");
+    }
+
+    #[test]
+    fn a_dead_node_is_never_said_to_be_back() {
+        let after = |then: fn(&mut Status)| {
+            lines(|second, status| if second < 10 { status.nodes[0].up = false } else { then(status) })
+        };
+        assert_eq!(after(|status| status.nodes.clear())[1], "node 3 has left the cluster, after 10s");
+        assert_eq!(after(|status| status.phase = Phase::Leaving).len(), 1);
+    }
+}

@@ -1,0 +1,184 @@
+//! Looks at the node once a second, and keeps what it saw. Requests to the admin port are answered from that, so no
+//! number of them costs the cores anything.
+
+use super::journal::Journal;
+use super::sample::{Sample, Samples};
+use super::status::{Phase, Space, Status};
+use super::systemd::Systemd;
+use super::tables::duration;
+use super::{VERSION, log, problems};
+use crate::serve::front::counters::Counters;
+use crate::serve::membership::{self, Membership};
+use raftyard::health::{Health, HealthQuery};
+use raftyard::{Event, Events, Node};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A core that has not answered for so long hangs, and the process should be killed.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// A start that is refused says nothing but why. So the start is logged when the node is open, or after this time.
+const QUIET_START: Duration = Duration::from_secs(5);
+
+pub(super) struct Monitor {
+    membership: Arc<Membership>,
+    counters: Arc<Counters>,
+    data_dir: PathBuf,
+    /// Where the admin port is, or why there is none.
+    url: String,
+    started: Instant,
+    start_logged: Once,
+    /// Asks for a look ahead of time.
+    changed: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Invariant: upgraded only under the lock, so that whoever has replaced it is the node's only owner.
+    node: Weak<Node>,
+    /// The cores' last answer; empty before the first.
+    health: Arc<Health>,
+    /// When the cores were asked the question that they have not answered yet.
+    asked: Option<Instant>,
+    leader_changes: u64,
+    samples: Samples,
+}
+
+impl Monitor {
+    pub(super) fn new(membership: Arc<Membership>, counters: Arc<Counters>, data_dir: PathBuf, url: String) -> Monitor {
+        let (started, start_logged, changed) = (Instant::now(), Once::new(), Notify::new());
+        Monitor { membership, counters, data_dir, url, started, start_logged, changed, state: Mutex::default() }
+    }
+
+    pub(super) fn set_node(&self, node: Weak<Node>) {
+        self.state().node = node;
+        self.changed.notify_one();
+    }
+
+    /// Never returns.
+    pub(super) async fn watch(self: Arc<Self>) {
+        let (mut journal, mut systemd, mut query) = (Journal::default(), Systemd::default(), None);
+        loop {
+            let _ = timeout(INTERVAL, self.changed.notified()).await;
+            self.ask_cores(&mut query).await;
+            let sample = self.sample();
+            self.state().samples.push(sample);
+            let status = self.status();
+            if status.phase == Phase::Waiting || self.started.elapsed() >= QUIET_START {
+                self.log_start();
+            }
+            journal.update(&status, Instant::now());
+            systemd.update(&status, self.check_live().is_ok());
+            log::end_windows();
+        }
+    }
+
+    /// Returns when the node has ended.
+    pub(super) async fn count_events(self: Arc<Self>, mut events: Events) {
+        while let Some(event) = events.next().await {
+            match event {
+                Event::LeaderChanged { leader: Some(_), .. } => self.state().leader_changes += 1,
+                Event::CoreFailed { .. } => self.changed.notify_one(),
+                _ => {}
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// A question that is not answered in time is kept for the next call, so that none pile up before a core that hangs.
+    async fn ask_cores(&self, query: &mut Option<HealthQuery>) {
+        if query.is_none() {
+            let mut state = self.state();
+            *query = state.node.upgrade().map(|node| node.health());
+            state.asked = query.is_some().then(Instant::now);
+        }
+        let Some(pending) = query else { return };
+        let Ok(answer) = timeout(INTERVAL, pending).await else { return };
+        let mut state = self.state();
+        (*query, state.asked) = (None, None);
+        if let Ok(health) = answer {
+            state.health = Arc::new(health);
+        }
+    }
+
+    /// The counters as of now, with the cores' last answer.
+    pub(super) fn sample(&self) -> Sample {
+        let state = self.state();
+        let (health, leader_changes) = (Arc::clone(&state.health), state.leader_changes);
+        Sample { uptime: self.started.elapsed(), health, clients: self.counters.totals(), leader_changes }
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let (sample, view) = (self.sample(), self.membership.view());
+        let mut status = self.state().samples.status(&sample, self.membership.own(), &view);
+        (status.phase, status.waiting_for) = match self.membership.phase() {
+            membership::Phase::Waiting(reason) => (Phase::Waiting, Some(reason)),
+            membership::Phase::Loading => (Phase::Loading, None),
+            membership::Phase::Serving => (Phase::Serving, None),
+            membership::Phase::Leaving => (Phase::Leaving, None),
+        };
+        status.ready = self.is_ready();
+        status.filesystem = rustix::fs::statvfs(&self.data_dir).ok().map(|filesystem| Space {
+            size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
+            available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),
+        });
+        status.problems = problems::find(&status, self.silence());
+        status
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.membership.is_ready() && self.check_live().is_ok()
+    }
+
+    /// Fails only if a new start would help: not while the node loads, nor for what is wrong with other nodes.
+    pub(super) fn check_live(&self) -> Result<(), &'static str> {
+        match self.failed_log() {
+            Some(_) => Err("a log failed"),
+            None if self.silence() >= SILENCE_MAX => Err("a core hangs"),
+            None => Ok(()),
+        }
+    }
+
+    /// A core whose log failed, and why.
+    pub(super) fn failed_log(&self) -> Option<(u16, String)> {
+        self.state().health.cores.iter().find_map(|core| Some((core.load.core, core.disk.failure.clone()?)))
+    }
+
+    /// Only the first call logs.
+    pub(super) fn log_start(&self) {
+        self.start_logged.call_once(|| {
+            let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+            tracing::info!(
+                node = self.membership.own().0,
+                version = VERSION,
+                kernel = kernel.trim(),
+                pid = std::process::id(),
+                data_dir = &*self.data_dir.to_string_lossy(),
+                admin = self.url,
+                "started"
+            );
+        });
+    }
+
+    pub(super) fn log_stop(&self) {
+        if self.start_logged.is_completed() {
+            tracing::info!(
+                node = self.membership.own().0,
+                "stopped after {}",
+                duration(self.started.elapsed().as_secs())
+            );
+        }
+    }
+
+    fn silence(&self) -> Duration {
+        self.state().asked.map_or(Duration::ZERO, |asked| asked.elapsed())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

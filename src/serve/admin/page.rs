@@ -1,0 +1,91 @@
+//! The status page. It is complete without its script, which only fetches it again, and loads nothing from elsewhere.
+
+use super::sample::HISTORY_MAX;
+use super::status::{Moment, Status, Traffic};
+use super::tables::{Section, facts, sections};
+use crate::numbers::figure;
+use std::fmt::{self, Formatter};
+
+pub(super) const STYLE: &str = include_str!("page/page.css");
+pub(super) const SCRIPT: &str = include_str!("page/page.js");
+
+const HEAD: &str = r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<link rel="icon" href="data:,">
+<link rel="stylesheet" href="page.css">
+<script src="page.js" defer></script>"#;
+
+const FOOT: &str = r#"<footer>Rates and latencies are those of the last ten seconds on this node.
+Lagging and down replicas are counted in the groups that it leads.
+<a href="status.json">status.json</a> <a href="metrics">metrics</a></footer>
+</html>"#;
+
+/// A status as HTML.
+pub(super) struct Page<'a>(pub(super) &'a Status);
+
+impl fmt::Display for Page<'_> {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Page(status) = self;
+        let (node, state) = (status.node, status.state());
+        let mood = match (status.ready, status.problems.is_empty()) {
+            (true, true) => "good",
+            (false, false) => "bad",
+            _ => "warning",
+        };
+        writeln!(f, "{HEAD}\n<title>Node {node}: {state} - Raftyard</title>")?;
+        writeln!(f, r#"<p id="stale" class="note bad" role="alert" hidden></p><main>"#)?;
+        writeln!(f, r#"<h1>Raftyard node {node} <span class="{mood}">{state}</span></h1><ul class="facts">"#)?;
+        facts(status).iter().try_for_each(|fact| writeln!(f, "<li>{}</li>", escape(fact)))?;
+        writeln!(f, "</ul><div>")?;
+        for problem in &status.problems {
+            writeln!(f, r#"<p class="note {mood}">{}</p>"#, escape(&problem.message))?;
+        }
+        writeln!(f, r#"</div><div class="cards">"#)?;
+        chart(f, "Requests per second", &status.history, |traffic| Some(traffic.per_second))?;
+        chart(f, "Latency, p99 in ms", &status.history, |traffic| traffic.p99_ms)?;
+        sections(status).try_for_each(|section| table(f, &section))?;
+        writeln!(f, "</div></main>\n{FOOT}")
+    }
+}
+
+fn table(f: &mut Formatter<'_>, section: &Section) -> fmt::Result {
+    writeln!(f, r#"<section><h2>{}</h2><div class="table"><table>"#, section.title)?;
+    for (place, cells) in section.lines.iter().enumerate() {
+        let tag = if place == 0 { "th" } else { "td" };
+        write!(f, "<tr>")?;
+        cells.iter().try_for_each(|cell| write!(f, "<{tag}>{}</{tag}>", escape(cell)))?;
+        writeln!(f, "</tr>")?;
+    }
+    writeln!(f, "</table></div></section>")
+}
+
+fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], value: fn(&Traffic) -> Option<f64>) -> fmt::Result {
+    let (reads, writes): (Vec<_>, Vec<_>) = history.iter().map(|at| (value(&at.reads), value(&at.writes))).unzip();
+    let top = reads.iter().chain(&writes).flatten().copied().fold(1.0, f64::max);
+    writeln!(f, "<section><h2>{title}</h2><small>{}</small>", figure(top))?;
+    writeln!(f, r#"<svg viewBox="0 0 {HISTORY_MAX} 100" preserveAspectRatio="none" role="img" aria-label="{title}">"#)?;
+    for (class, values) in [("reads", reads), ("writes", writes)] {
+        write!(f, r#"<path class="{class}" d=""#)?;
+        // From now into the past. A moment without a value leaves a gap, and `h0` makes a dot of one that stands alone.
+        let mut pen = 'M';
+        for (x, value) in (0..=HISTORY_MAX).rev().zip(values.iter().rev()) {
+            if let Some(value) = value {
+                write!(f, "{pen}{x} {:.1}h0", 100.0 - value / top * 100.0)?;
+            }
+            pen = if value.is_some() { 'L' } else { 'M' };
+        }
+        writeln!(f, r#""/>"#)?;
+    }
+    let legend = r#"<span><b class="reads">reads</b> <b class="writes">writes</b></span>"#;
+    writeln!(f, r#"</svg><small class="axis"><span>2 min ago</span>{legend}<span>now</span></small></section>"#)
+}
+
+/// For text between tags, not for attributes.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,62 @@
+//! The page with text from elsewhere, and with more groups than `raftyard serve` has slots.
+
+use super::super::problems;
+use super::super::sample::{Sample, Samples};
+use super::super::status::{NodeRow, Phase, Problem};
+use super::*;
+use crate::serve::membership::View;
+use raftyard::{
+    Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
+};
+use std::time::{Duration, Instant};
+
+#[test]
+fn text_from_elsewhere_stays_text() {
+    let text = || "<u>\x1b[2J".to_owned();
+    let status = Status {
+        version: text(),
+        nodes: vec![NodeRow { address: text(), zone: text(), version: text(), ..NodeRow::default() }],
+        problems: vec![Problem { message: text(), ..Problem::default() }],
+        ..Status::default()
+    };
+    let page = Page(&status).to_string();
+    assert_eq!((page.matches("<u>").count(), page.matches("&lt;u&gt;").count()), (0, 5));
+    assert!(!status.to_string().contains('\x1b') && !status.summary().contains('\x1b'));
+}
+
+struct Idle;
+
+impl StateMachine for Idle {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+}
+
+/// Leaves the page in the file that `PAGE_FILE` names.
+#[test]
+#[ignore = "scripts/page.sh runs it, and opens the page in a browser"]
+fn a_hundred_thousand_groups_make_a_small_page() {
+    const LED: u64 = 99_980;
+    let (home, own) = (tempfile::tempdir().expect("a directory"), NodeId(1));
+    let listen = ([127, 0, 0, 1], 0).into();
+    let config = NodeConfig { node: own, data_dir: home.path().join("data"), listen, ..NodeConfig::default() };
+    let node = Node::open(config, |_| Idle).expect("a node");
+    let alone = Configuration::new(vec![Member { replica: ReplicaId(1), node: own }]).expect("one member");
+    let group = |id| GroupConfig { group: GroupId(id), configuration: alone.clone(), preferred_leader: None };
+    node.create_groups((1..=LED).map(group).collect()).wait().expect("new groups");
+    // Nobody ever leads these.
+    (LED + 1..=100_000).for_each(|id| node.join_group(GroupId(id), ReplicaId(2)).wait().expect("a new group"));
+    (1..=LED).for_each(|id| drop(node.group(GroupId(id)).wait_for_leader(Duration::from_secs(60))));
+
+    let began = Instant::now();
+    let health = node.health().wait().expect("it runs");
+    println!("the health of 100,000 groups took {:?}", began.elapsed());
+    assert_eq!((health.groups.led, health.groups.leaderless), (LED, 20));
+
+    let sample = Sample { health: health.into(), ..Sample::default() };
+    let mut status = Status { phase: Phase::Serving, ..Samples::default().status(&sample, own, &View::default()) };
+    status.problems = problems::find(&status, Duration::ZERO);
+    let page = Page(&status).to_string();
+    assert!(page.contains("100,000 groups") && page.len() < 16 << 10, "{page}");
+    if let Some(path) = std::env::var_os("PAGE_FILE") {
+        std::fs::write(path, page).expect("a file");
+    }
+}

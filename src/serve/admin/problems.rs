@@ -1,0 +1,115 @@
+//! What counts as a problem, and the words for its beginning and its end.
+
+use super::sample::SLOW_WRITE;
+use super::status::{Phase, Problem, Status};
+use super::tables::count;
+use std::time::Duration;
+
+/// How long the cores may take to report their health.
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// A kind of problem.
+pub(super) struct Kind {
+    pub(super) name: &'static str,
+    /// For how many seconds it may last without a line in the log: elections and restarts are no news.
+    pub(super) grace_seconds: u64,
+    /// The words for its end, given the node or core that it was about.
+    pub(super) ended: fn(u64, &Status) -> String,
+}
+
+const fn kind(name: &'static str, grace_seconds: u64, ended: fn(u64, &Status) -> String) -> Kind {
+    Kind { name, grace_seconds, ended }
+}
+
+const WAITING: Kind = kind("waiting", 0, |_, _| "the node waits no longer".to_owned());
+const LOG_FAILED: Kind = kind("log_failed", 0, |core, _| format!("the log of core {core} works again"));
+const CORE_STUCK: Kind = kind("core_stuck", 0, |_, _| "all cores answer again".to_owned());
+const NO_MAJORITY: Kind = kind("no_majority", 2, |_, _| "every group has a majority again".to_owned());
+const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has room again"));
+const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node run again".to_owned());
+const NO_LEADER: Kind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
+const PEER_DOWN: Kind = kind("peer_down", 2, |node, status| {
+    let is_member = status.nodes.iter().any(|row| row.node == node);
+    format!("node {node} {}", if is_member { "is back" } else { "has left the cluster" })
+});
+const DISK_SLOW: Kind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is fast again"));
+const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
+    let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
+    format!("node {node} {}", if is_up { "has caught up" } else { "went away before it caught up" })
+});
+
+/// Worst first.
+pub(super) static KINDS: [Kind; 10] = [
+    WAITING,
+    LOG_FAILED,
+    CORE_STUCK,
+    NO_MAJORITY,
+    DISK_FULL,
+    GROUPS_FAILED,
+    NO_LEADER,
+    PEER_DOWN,
+    DISK_SLOW,
+    REPLICAS_BEHIND,
+];
+
+/// The problems that a status shows, worst first. `silence` is for how long the cores have owed an answer.
+pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
+    let mut found = Vec::new();
+    let mut add = |kind: Kind, subject, message| found.push(Problem { kind: kind.name.to_owned(), subject, message });
+    if let Some(reason) = &status.waiting_for {
+        add(WAITING, None, reason.clone());
+    }
+    if silence > ANSWER_MAX {
+        add(CORE_STUCK, None, format!("a core has not answered for {} s", silence.as_secs()));
+    }
+    find_on_disks(status, &mut add);
+    if status.phase == Phase::Serving {
+        find_in_cluster(status, &mut add);
+    }
+    found.sort_by_key(|problem| KINDS.iter().position(|kind| kind.name == problem.kind));
+    found
+}
+
+fn find_on_disks(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String)) {
+    for row in &status.cores {
+        let core = u64::from(row.core);
+        if let Some(reason) = &row.log_failure {
+            add(LOG_FAILED, Some(core), format!("the log of core {core} failed: {reason}"));
+        }
+        if row.disk_full {
+            add(
+                DISK_FULL,
+                Some(core),
+                format!("the disk of core {core} is full: it takes no writes until there is room"),
+            );
+        }
+        if row.disk_slow {
+            add(
+                DISK_SLOW,
+                Some(core),
+                format!("the disk of core {core} is slow: a write took more than {SLOW_WRITE:?}"),
+            );
+        }
+    }
+}
+
+fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String)) {
+    for (kind, groups, what) in [
+        (NO_MAJORITY, status.groups_without_majority, "no majority is up for"),
+        (NO_LEADER, status.groups.leaderless, "no leader is known for"),
+        (GROUPS_FAILED, status.groups.failed, "this node's replica failed or was lost in"),
+    ] {
+        if groups > 0 {
+            add(kind, None, format!("{what} {}", count(groups, "group")));
+        }
+    }
+    for row in &status.nodes {
+        let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging);
+        if !row.up {
+            let address = if row.address.is_empty() { "address unknown" } else { &row.address };
+            add(PEER_DOWN, Some(node), format!("node {node} is down or can't be reached ({address})"));
+        } else if behind > 0 {
+            add(REPLICAS_BEHIND, Some(node), format!("node {node} is behind in {}", count(behind, "group")));
+        }
+    }
+}

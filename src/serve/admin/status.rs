@@ -1,0 +1,164 @@
+//! The document at `/status.json`, from which the page and `raftyard status` are made too. Its size does not depend on
+//! the number of groups. Fields may be added; a reader of another version takes what it knows.
+
+use serde::{Deserialize, Serialize};
+
+/// A node's view of itself and its cluster. Rates and latencies are those of the last ten seconds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Status {
+    pub(super) node: u64,
+    pub(super) version: String,
+    pub(super) uptime_seconds: u64,
+    pub(super) phase: Phase,
+    pub(super) waiting_for: Option<String>,
+    pub(super) ready: bool,
+    /// Worst first.
+    pub(super) problems: Vec<Problem>,
+    pub(super) nodes: Vec<NodeRow>,
+    pub(super) groups: Groups,
+    /// Of all groups that hold slots, hosted here or not.
+    pub(super) groups_without_majority: u64,
+    pub(super) connections: u64,
+    pub(super) reads: Traffic,
+    pub(super) writes: Traffic,
+    pub(super) cores: Vec<CoreRow>,
+    /// That of the data directory.
+    pub(super) filesystem: Option<Space>,
+    pub(super) busiest: Vec<BusyGroup>,
+    pub(super) unhealthy: Vec<UnhealthyGroup>,
+    /// The last two minutes, oldest first.
+    pub(super) history: Vec<Moment>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Phase {
+    Waiting,
+    #[default]
+    Loading,
+    Serving,
+    Leaving,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Problem {
+    pub(super) kind: String,
+    /// The node or core that it is about.
+    pub(super) subject: Option<u64>,
+    pub(super) message: String,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeRow {
+    pub(super) node: u64,
+    pub(super) address: String,
+    pub(super) zone: String,
+    pub(super) version: String,
+    pub(super) up: bool,
+    pub(super) cores: u16,
+    /// Groups with slots in which it votes.
+    pub(super) groups: u64,
+    pub(super) leads: u64,
+    /// Its replicas that are down, of the groups led by the node that answers.
+    pub(super) replicas_down: u64,
+    pub(super) replicas_lagging: u64,
+}
+
+/// The groups hosted here.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Groups {
+    pub(super) led: u64,
+    pub(super) followed: u64,
+    pub(super) leaderless: u64,
+    pub(super) failed: u64,
+}
+
+/// The quantiles are estimated from buckets, and absent if nothing happened.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Traffic {
+    pub(super) per_second: f64,
+    pub(super) p50_ms: Option<f64>,
+    pub(super) p99_ms: Option<f64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct CoreRow {
+    pub(super) core: u16,
+    pub(super) groups: Groups,
+    pub(super) proposals_pending: u64,
+    pub(super) entries_per_second: f64,
+    pub(super) bytes_per_second: f64,
+    pub(super) log_bytes: u64,
+    pub(super) disk_writes: Traffic,
+    pub(super) disk_slow: bool,
+    pub(super) disk_full: bool,
+    pub(super) log_failure: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Space {
+    pub(super) size_bytes: u64,
+    pub(super) available_bytes: u64,
+}
+
+/// The work for a group in its core's last window of ten seconds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct BusyGroup {
+    pub(super) group: u64,
+    /// Its first and last slot, if it has any.
+    pub(super) slots: Option<(u16, u16)>,
+    pub(super) core: u16,
+    pub(super) bytes: u64,
+    pub(super) apply_ms: f64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct UnhealthyGroup {
+    pub(super) group: u64,
+    pub(super) slots: Option<(u16, u16)>,
+    pub(super) problem: String,
+}
+
+/// The requests of about one second.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Moment {
+    pub(super) reads: Traffic,
+    pub(super) writes: Traffic,
+}
+
+impl Status {
+    /// The node's state in a word or two.
+    pub(super) fn state(&self) -> &'static str {
+        match self.phase {
+            Phase::Waiting => "waiting",
+            Phase::Loading => "loading",
+            Phase::Leaving => "shutting down",
+            Phase::Serving if !self.ready => "not ready",
+            Phase::Serving if self.problems.is_empty() => "healthy",
+            Phase::Serving => "degraded",
+        }
+    }
+
+    /// The state, and the worst problem.
+    pub(super) fn summary(&self) -> String {
+        match self.problems.first() {
+            Some(problem) => format!("{}: {}", self.state(), printable(&problem.message)),
+            None => self.state().to_owned(),
+        }
+    }
+}
+
+/// Text from elsewhere, on one line and without commands for a terminal.
+pub(super) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
