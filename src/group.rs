@@ -3,7 +3,7 @@
 use crate::log_reader::CommittedEntries;
 use crate::pending::{Pending, Unheard, ask};
 use bytes::Bytes;
-use raftyard_raft::{GroupId, LogIndex, Member, MemberChange, NodeId};
+use raftyard_raft::{GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::{GroupConfig, GroupStatus, Joining, LogEntry};
@@ -28,6 +28,8 @@ pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;
 
 /// The answer to [`GroupHandle::first_index`].
 pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
+/// The answer to [`GroupHandle::last_position`].
+pub type LastPosition = Pending<Result<LogPosition, Unavailable>>;
 
 /// The answer to [`GroupHandle::read`] and [`GroupHandle::read_stale`].
 pub type Read = Pending<Result<ReadAnswer, ReadError>>;
@@ -169,6 +171,11 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
     }
 
+    /// The term and index of the last entry in this node's log, committed or not. Reads nothing from the disk.
+    pub fn last_position(&self) -> LastPosition {
+        ask(self.cores.mailbox_of(self.group), |reply| Mail::LastPosition { group: self.group, reply })
+    }
+
     /// Every committed entry from `first` on, as it is applied on this node: for change capture. On any member; the order
     /// and the indexes are the same on all. The log is not kept for those who follow it: who falls behind what this node
     /// retains is told that it was compacted, and needs a snapshot or a query of the state machine to begin anew.
@@ -244,7 +251,7 @@ impl GroupHandle {
     ///
     /// Commands that the lost majority had acknowledged and that this replica does not have are lost. If a replica that
     /// was left out ever starts again, the group exists twice. Therefore stop those replicas permanently; of the
-    /// remaining ones choose the replica with the highest last term and index ([`GroupHandle::status`]); force the
+    /// remaining ones choose the replica with the highest last term and index ([`GroupHandle::last_position`]); force the
     /// membership there and nowhere else; then add new members. If that one is a witness, name a member with data as its
     /// learner, and promote it.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {

@@ -32,7 +32,7 @@ pub use creation::{CreateGroups, CreateGroupsError};
 pub use deadline::ProposeWithin;
 pub use group::{
     Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
-    GroupHandle, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
+    GroupHandle, LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
 };
 pub use log_reader::CommittedEntries;
 pub use node::{Node, OpenError, Shutdown};

@@ -168,6 +168,13 @@ pub enum Mail {
         /// Receives the answer.
         reply: Reply<Result<LogIndex, Unavailable>>,
     },
+    /// Report where the log ends.
+    LastPosition {
+        /// The group.
+        group: GroupId,
+        /// Receives the answer.
+        reply: Reply<Result<LogPosition, Unavailable>>,
+    },
     /// Transfer the leadership to the replica on another node.
     TransferLeadership {
         /// The group.
@@ -361,6 +368,8 @@ pub enum Answer {
     Entries(Reply<Result<Vec<LogEntry>, EntriesError>>, Result<Vec<LogEntry>, EntriesError>),
     /// To [`Mail::FirstIndex`].
     FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),
+    /// To [`Mail::LastPosition`].
+    LastPosition(Reply<Result<LogPosition, Unavailable>>, Result<LogPosition, Unavailable>),
     /// To [`Mail::TransferLeadership`].
     Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
     /// To [`Mail::ChangeMembership`].
@@ -406,6 +415,7 @@ impl Answer {
             Answer::Read(reply, result) => drop(reply.send(result)),
             Answer::Entries(reply, result) => drop(reply.send(result)),
             Answer::FirstIndex(reply, result) => drop(reply.send(result)),
+            Answer::LastPosition(reply, result) => drop(reply.send(result)),
             Answer::Transfer(reply, result) => drop(reply.send(result)),
             Answer::Change(reply, result) => drop(reply.send(result)),
             Answer::ChangeIf(reply, result) => drop(reply.send(result)),

@@ -16,6 +16,7 @@ impl Mail {
             | Mail::ReadStale { group, .. }
             | Mail::Entries { group, .. }
             | Mail::FirstIndex { group, .. }
+            | Mail::LastPosition { group, .. }
             | Mail::TransferLeadership { group, .. }
             | Mail::ChangeMembership { group, .. }
             | Mail::ChangeMembershipIf { group, .. }
@@ -66,6 +67,7 @@ impl Mail {
             }
             Mail::Entries { reply, .. } => Answer::Entries(reply, Err(why.into())),
             Mail::FirstIndex { reply, .. } => Answer::FirstIndex(reply, Err(why)),
+            Mail::LastPosition { reply, .. } => Answer::LastPosition(reply, Err(why)),
             Mail::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),
             Mail::ChangeMembership { reply, .. } => Answer::Change(reply, Err(not_changed(why))),
             Mail::ChangeMembershipIf { reply, .. } => Answer::ChangeIf(reply, Err(not_changed(why).into())),

@@ -56,6 +56,7 @@ impl Core {
                 self.host.handle_entries(Query { group, first, last, bytes_max, wait, reply });
             }
             Mail::FirstIndex { group, reply } => self.host.handle_first_index(group, reply),
+            Mail::LastPosition { group, reply } => self.host.handle_last_position(group, reply),
             Mail::TransferLeadership { group, to, reply } => {
                 if self.host.handle_transfer(now, group, to, reply) {
                     self.admission.hold(group, now.after(self.host.cx.settings.election_timeout_max));

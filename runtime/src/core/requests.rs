@@ -79,6 +79,11 @@ impl Host {
         self.cx.answer(Answer::FirstIndex(reply, first));
     }
 
+    pub(super) fn handle_last_position(&mut self, group: GroupId, reply: Reply<Result<LogPosition, Unavailable>>) {
+        let last = self.available(group).map(|slot| self.groups[slot].raft.last());
+        self.cx.answer(Answer::LastPosition(reply, last));
+    }
+
     pub(super) fn handle_change(
         &mut self,
         now: Instant,
