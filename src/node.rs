@@ -338,9 +338,23 @@ impl Node {
     /// until the node ends. Without it the limit is 100 MiB for each core. The cores share it equally.
     pub fn limit_snapshots(&self, bytes_per_second: u64) {
         let bytes_per_second = bytes_per_second.div_ceil(self.cores.len() as u64).max(1);
+        self.notify_cores(|| Mail::LimitSnapshots { bytes_per_second });
+    }
+
+    /// Hands all leaderships of this node to other voters, before it is stopped or removed; `false` ends that, and so does a
+    /// restart. Returns at once: watch [`CoreStatus::leads`] in [`load`](Node::load). Proposals wait during a transfer, and
+    /// are answered with the new leader.
+    ///
+    /// A draining node still votes and replicates. It keeps a group that no other member can lead, and campaigns only where
+    /// nobody else has won within `election_timeout_max`. A core whose disk is full does all this by itself.
+    pub fn set_draining(&self, draining: bool) {
+        self.notify_cores(|| Mail::Drain { draining });
+    }
+
+    fn notify_cores(&self, mail: impl Fn() -> Mail) {
         for mailbox in self.mailboxes() {
-            // A core that is gone sends nothing any more.
-            drop(mailbox.post(Mail::LimitSnapshots { bytes_per_second }));
+            // A core that is gone has nothing left to change.
+            drop(mailbox.post(mail()));
         }
     }
 

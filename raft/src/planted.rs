@@ -208,6 +208,12 @@ pub enum Bug {
     WitnessAnswers = 159,
     /// A witness leads for as long as it is heard.
     WitnessStays = 160,
+    /// A draining core keeps a leadership that it gets after the drain has begun.
+    DrainedOnce = 161,
+    /// A draining core never campaigns, not even where nobody else can lead.
+    DrainingNeverLeads = 162,
+    /// Leaderships are handed to a core that has said that it is draining.
+    HandedToDraining = 163,
 }
 } // bugs!
 

@@ -296,6 +296,11 @@ pub enum Mail {
         /// So many in a second from now on, each way.
         bytes_per_second: u64,
     },
+    /// Give all leaderships away and avoid new ones, or end that.
+    Drain {
+        /// Whether the node is draining from now on.
+        draining: bool,
+    },
     /// Run a task on the core's own thread.
     Spawn(Task),
     /// What came of a [job](crate::core::port::Output::Job) of this core.

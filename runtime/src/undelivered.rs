@@ -42,6 +42,7 @@ impl Mail {
             | Mail::Missed { .. }
             | Mail::Met { .. }
             | Mail::Named { .. }
+            | Mail::Drain { .. }
             | Mail::LimitSnapshots { .. }
             | Mail::Shutdown { .. } => None,
         }
@@ -90,6 +91,7 @@ impl Mail {
             | Mail::Missed { .. }
             | Mail::Met { .. }
             | Mail::Named { .. }
+            | Mail::Drain { .. }
             | Mail::LimitSnapshots { .. } => return None,
         })
     }

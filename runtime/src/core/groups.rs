@@ -438,7 +438,16 @@ impl Core {
     /// known.
     pub(super) fn hand_over_leaderships(&mut self, now: Instant) {
         let until = now.after(self.host.cx.settings.election_timeout_max);
+        self.leadership.update_draining(&mut self.host);
         for group in self.leadership.balance(&mut self.host, now) {
+            self.admission.hold(group, until);
+        }
+    }
+
+    /// Begins the next transfers of a core that gives its leaderships away. Proposals wait meanwhile.
+    pub(super) fn drain_leaderships(&mut self) {
+        let until = self.host.cx.now.after(self.host.cx.settings.election_timeout_max);
+        for group in self.leadership.draining.hand_over(&mut self.host) {
             self.admission.hold(group, until);
         }
     }

@@ -89,6 +89,10 @@ impl Core {
             Mail::Named { node } => {
                 self.host.meet(node);
             }
+            Mail::Drain { draining } => {
+                self.leadership.draining.requested = draining;
+                self.leadership.update_draining(&mut self.host);
+            }
             Mail::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }

@@ -220,7 +220,9 @@ impl Host {
         if self.groups.log_bytes > self.cx.config.log_bytes_max {
             return Err(NotProposed::Overloaded(self.overload(Limit::LogMemory)));
         }
-        if self.log.wal.is_full() {
+        // A follower names the leader instead, and a leader that is handing over will soon.
+        let keeps_group = |raft: &Raft| raft.is_alone() || raft.role() == Role::Leader && raft.transferee().is_none();
+        if self.log.wal.is_full() && keeps_group(&self.groups[slot].raft) {
             return Err(NotProposed::DiskFull);
         }
         Ok(slot)

@@ -38,6 +38,9 @@ impl Core {
             self.lifecycle.create_in_bulk(&mut self.host);
             self.lifecycle.record_creations(&mut self.host);
             self.leadership.begin_campaigns(&mut self.host);
+            if self.leadership.draining.has_work() {
+                self.drain_leaderships();
+            }
             self.host.idle_groups();
             self.snapshots.receive_snapshots(&mut self.host);
             self.poll_groups();

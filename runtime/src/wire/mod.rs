@@ -7,6 +7,7 @@ mod frame;
 mod handshake;
 mod heartbeat;
 mod redirect;
+mod reluctance;
 mod replacement;
 mod snapshot;
 
@@ -18,5 +19,6 @@ pub use frame::{
 pub use handshake::{Hello, Introduction, Purpose, Refusal, Welcome};
 pub use heartbeat::{Bucket, CoalescedGroup, CoreHeartbeat, HeartbeatPart};
 pub use redirect::Redirect;
+pub use reluctance::Reluctance;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
 pub use snapshot::{Said, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};

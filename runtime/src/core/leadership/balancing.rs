@@ -14,6 +14,7 @@ use crate::core::leadership::Leadership;
 use crate::core::liveness::heartbeats::Session;
 use crate::core::placement::preferred_leaders;
 use crate::group::PeerStatus;
+use crate::wire::Reluctance;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Raft, Role};
 use std::collections::VecDeque;
@@ -43,7 +44,7 @@ enum Health {
     Healthy,
     /// It was heard lately, and may soon be healthy.
     Unhealthy,
-    /// It has been silent for `GONE_AFTER`.
+    /// It has been silent for `GONE_AFTER`, or wants no leaderships.
     Gone,
 }
 
@@ -274,7 +275,8 @@ impl Leadership {
     fn health(&self, host: &Host, now: Instant, session: Option<&Session>, node: NodeId) -> Health {
         let timeout = host.cx.settings.election_timeout_max;
         let heard = session.map_or(Instant(0), |session| session.heard);
-        if now.since(heard.max(self.balancing.began)) >= timeout * GONE_AFTER {
+        let declines = session.is_some_and(|session| session.reluctance(now) != Reluctance::Willing);
+        if declines || now.since(heard.max(self.balancing.began)) >= timeout * GONE_AFTER {
             return Health::Gone;
         }
         let backs_off = self.balancing.backoffs.iter().any(|backoff| backoff.node == node && now < backoff.until);

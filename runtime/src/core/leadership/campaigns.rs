@@ -67,6 +67,9 @@ impl Leadership {
     }
 
     fn begin_campaign(&mut self, host: &mut Host, slot: Slot) {
+        if self.draining.abstains(host, slot) {
+            return;
+        }
         // A learner can't campaign, and the replica may have heard from a leader by now.
         if host.update(slot, |held, cx| held.runs() && held.raft.campaign(cx.now).is_ok()) {
             self.campaigns.running.push_back((slot, host.cx.now));
@@ -80,6 +83,9 @@ impl Leadership {
         }
         let raft = &host.groups[slot].raft;
         let campaigns = raft.role() != Role::Leader && raft.deadline().is_some_and(|deadline| deadline <= now);
+        if campaigns && self.draining.abstains(host, slot) {
+            return host.groups[slot].raft.put_off(now);
+        }
         // Those in `first` come first; this replica may be among them.
         let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(host, now);
         if campaigns && !room {

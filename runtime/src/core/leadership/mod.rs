@@ -2,21 +2,30 @@
 
 pub(super) mod balancing;
 pub(super) mod campaigns;
+mod draining;
 mod witness;
 
 use crate::core::group::notes::Led;
+use crate::core::host::Host;
 use balancing::Balancing;
 use campaigns::Campaigns;
+use draining::Draining;
 use raftyard_raft::Instant;
 
 pub(super) struct Leadership {
     campaigns: Campaigns,
     balancing: Balancing,
+    pub(super) draining: Draining,
 }
 
 impl Leadership {
     pub(super) fn new(now: Instant) -> Leadership {
-        Leadership { campaigns: Campaigns::default(), balancing: Balancing::new(now) }
+        Leadership { campaigns: Campaigns::default(), balancing: Balancing::new(now), draining: Draining::default() }
+    }
+
+    /// Decides anew whether this core gives its leaderships away.
+    pub(super) fn update_draining(&mut self, host: &mut Host) {
+        self.draining.update(host, self.balancing.led > 0);
     }
 
     /// How many groups this core leads, and how many of these are not on their preferred leader.

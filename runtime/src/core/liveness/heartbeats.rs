@@ -16,7 +16,8 @@ use crate::core::host::Host;
 use crate::core::port::{CoreId, LinkId};
 use crate::core::transport::links::{LinkError, Received, Speaker};
 use crate::mail::Unknown;
-use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart};
+use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, Reluctance};
+use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
 use raftyard_storage::wal::BatchSeq;
 use rustc_hash::FxHashSet;
@@ -75,6 +76,8 @@ pub(in crate::core) struct Session {
     pub(super) digests: Digests,
     /// The peer process that the session is with.
     boot: u64,
+    /// Why the peer's core would rather not lead, and until when that is believed.
+    reluctance: (Reluctance, Instant),
 }
 
 /// The coalesced heartbeats of a core.
@@ -149,6 +152,7 @@ impl Heartbeats {
                 requests_received: Vec::new(),
                 digests: Digests::default(),
                 boot: 0,
+                reluctance: Default::default(),
             });
             self.sessions.len() - 1
         })
@@ -167,6 +171,12 @@ impl Session {
     pub(in crate::core) fn lasts_for(&self, now: Instant, settings: &Settings) -> Duration {
         let heard = now.since(self.heard.min(self.acked)) < settings.election_timeout_min;
         if self.up && heard { now.since(self.began) } else { Duration::ZERO }
+    }
+
+    /// Whether the peer's core has said lately that it would rather not lead.
+    pub(in crate::core) fn reluctance(&self, now: Instant) -> Reluctance {
+        let (reluctance, until) = self.reluctance;
+        if now < until && !planted(Bug::HandedToDraining) { reluctance } else { Reluctance::Willing }
     }
 
     /// Whether groups rely on a peer that has been silent for so long that followers may elect another leader, or a
@@ -362,6 +372,9 @@ impl Host {
         }
         let Some(place) = self.heartbeats.find(speaker.from.node, speaker.core) else { return Ok(()) };
         let session = &mut self.heartbeats.sessions[place];
+        if let (FrameKind::CoalesceRequest, Some(reluctance)) = (frame.kind, Reluctance::read(frame.payload)) {
+            session.reluctance = (reluctance, now.after(self.cx.settings.election_timeout_min));
+        }
         if (own, heard) != (session.peer, session.own) {
             return Ok(());
         }
@@ -508,7 +521,7 @@ impl Host {
     /// Records that the log makes progress or has nothing to write. Runs before the end of a turn adds new writes.
     pub(in crate::core) fn note_progress(&mut self) {
         let released = self.log.wal.released();
-        // A full disk is not a slow one: leaders stay, for requests that need no write.
+        // A full disk is not a slow one: leaders that nobody can replace stay, for requests that need no write.
         if self.log.durable.is_empty() || released != self.heartbeats.progress.0 || self.log.wal.awaits_room() {
             self.heartbeats.progress = (released, self.cx.now);
         }
