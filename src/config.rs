@@ -44,11 +44,12 @@ pub struct NodeConfig {
     pub write_mode: WriteMode,
     /// Most batches of one log that are written at the same time, 1 to 4.
     pub wal_depth: usize,
-    /// Size of a log's segment file in bytes: a multiple of 4096, from 256 KiB to 1 GiB.
+    /// Size of a log's segment file in bytes: a multiple of 4096, from 256 KiB to 1 GiB. Nodes may differ in it.
     pub segment_bytes: u64,
     /// Size in bytes at which a batch of the log is full.
     pub batch_bytes_max: usize,
-    /// Size of the largest command, in bytes.
+    /// Size of the largest command that can be proposed on this node, in bytes. Nodes may differ in it: a follower takes
+    /// whatever its leader has accepted.
     pub entry_bytes_max: usize,
     /// Bytes of log entries that one core keeps in memory, over all its groups. Above this, proposals are answered with
     /// `Overloaded`.

@@ -64,12 +64,12 @@ pub struct CoreConfig {
     pub turn_share: u16,
     /// Most reads that wait for confirmation at a time.
     pub reads_max: usize,
-    /// Size of the largest command, in bytes.
+    /// Size of the largest command that can be proposed here, in bytes.
     pub entry_bytes_max: usize,
     /// Bytes of entries that a core keeps in memory, over all groups. Above this it answers proposals with
     /// `Overloaded`.
     pub log_bytes_max: usize,
-    /// Size of the largest frame, in bytes. It must hold the largest command.
+    /// Size in bytes up to which a frame is filled. It must hold the largest command.
     pub frame_bytes_max: usize,
     /// Bytes that may wait to be sent on one connection. Messages beyond this are dropped, and the protocol sends them
     /// again.

@@ -10,7 +10,7 @@ use super::jobs::{Done, Outcome};
 use super::lifecycle::creation::Wanted;
 use super::log::durable::Requester;
 use super::log::readers::Query;
-use super::peers::handshake::{HANDSHAKE_BYTES_MAX, Identity};
+use super::peers::handshake::{HANDSHAKE_BYTES_MAX, Identity, RECEIVED_BYTES_MAX};
 use super::port::{LinkId, Notice, Output};
 use super::transport::links::{Accepted, Dialled, LinkError, Speaker};
 use crate::event::Event;
@@ -172,7 +172,7 @@ impl Core {
         self.host.links.note_received(now, link, bytes.len());
         // A peer that has not introduced itself may not make this node buffer more than a handshake.
         let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
-        let frame_bytes_max = if up { self.host.cx.config.frame_bytes_max } else { HANDSHAKE_BYTES_MAX };
+        let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
         let mut reader = std::mem::take(&mut self.host.links.reader);
         let fed = decoder.feed(bytes, frame_bytes_max, |frame| self.handle_frame(now, link, &frame, &mut reader));
         self.host.links.reader = reader;
@@ -511,22 +511,17 @@ impl Host {
     }
 
     /// Whether there is room for the entries of a message, if it has any. A refused append is not answered, so the
-    /// leader's window stays full and its own limit then refuses proposals.
+    /// leader's window stays full and its own limit then refuses proposals. No entry is too large: the log makes a
+    /// longer segment for one that needs it.
     fn takes_entries(&mut self, message: &Message<'_>) -> bool {
         let Body::Append { entries: (left, right), .. } = message.body else { return true };
-        let mut entries = left.iter().chain(right).peekable();
-        if entries.peek().is_none() {
+        if left.is_empty() && right.is_empty() {
             return true;
         }
         if self.log.wal.is_full() || self.groups.log_bytes > self.cx.config.follower_log_bytes_max() {
             self.cx.counters.appends_refused += 1;
             return false;
         }
-        let bytes_max = self.cx.config.entry_bytes_max;
-        // The handshake admits only peers with a smaller or equal limit. A batch of this log has no room for larger
-        // entries.
-        let fits = entries.all(|entry| entry.data.len() <= bytes_max);
-        self.cx.counters.messages_refused += u64::from(!fits);
-        fits
+        true
     }
 }

@@ -85,7 +85,7 @@ pub enum FrameError {
         found: u8,
     },
     /// The frame is longer than allowed.
-    #[error("a frame of {bytes} bytes, at most {bytes_max} are allowed (frame_bytes_max)")]
+    #[error("a frame of {bytes} bytes, at most {bytes_max} are allowed")]
     TooLarge {
         /// Its size.
         bytes: u64,

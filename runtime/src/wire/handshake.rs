@@ -111,16 +111,18 @@ pub enum Refusal {
          node acknowledged since is missing. Its replicas are given up, and the other nodes refill them"
     )]
     Outdated(u64),
-    /// The dialling node may send larger commands than the accepting one takes, which is this many bytes.
+    /// The dialling node may send larger commands than the accepting one takes, which is this many bytes. Only older
+    /// releases refuse that.
     #[error(
-        "the node that was dialled takes commands of {0} bytes at most, and the other may send larger ones: make \
-         `entry_bytes_max` equal everywhere"
+        "the node that was dialled takes commands of {0} bytes at most, and the other may send larger ones: keep \
+         `entry_bytes_max` at that until all nodes are upgraded"
     )]
     EntryLimit(u32),
-    /// The dialling node may send larger frames than the accepting one takes, which is this many bytes.
+    /// The dialling node may send larger frames than the accepting one takes, which is this many bytes. Only older
+    /// releases refuse that.
     #[error(
-        "the node that was dialled takes frames of {0} bytes at most, and the other may send larger ones: make \
-         `frame_bytes_max` equal everywhere"
+        "the node that was dialled takes frames of {0} bytes at most, and the other may send larger ones: keep \
+         `entry_bytes_max` at half of that until all nodes are upgraded"
     )]
     FrameLimit(u32),
 }

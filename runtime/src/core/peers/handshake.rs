@@ -7,10 +7,14 @@ use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::starts::Lineage;
-use raftyard_storage::wal::{BatchSeq, StoreId};
+use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
 /// Bytes of the largest handshake frame.
 pub(in crate::core) const HANDSHAKE_BYTES_MAX: usize = 256;
+
+/// Bytes of the largest frame from a peer that was let in. It holds the largest entry that any node can be configured for:
+/// a log may have entries from another node, or from a time when the limit was higher, and every member needs them.
+pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
 
 /// Whether a peer is who it was, and this core's log says so.
 pub(in crate::core) enum Identity {
@@ -40,13 +44,6 @@ impl Host {
         }
         if !self.can_reach(hello.node) {
             return Err(Refusal::Stranger);
-        }
-        if hello.entry_bytes_max as usize > config.entry_bytes_max {
-            // A larger command may not fit into a batch of this node's log.
-            return Err(Refusal::EntryLimit(u32::try_from(config.entry_bytes_max).unwrap_or(u32::MAX)));
-        }
-        if hello.frame_bytes_max as usize > config.frame_bytes_max {
-            return Err(Refusal::FrameLimit(u32::try_from(config.frame_bytes_max).unwrap_or(u32::MAX)));
         }
         Ok(())
     }
@@ -159,14 +156,13 @@ mod tests {
             purpose: Purpose::Messages,
         };
         assert!(host.check_hello(&right).is_ok());
+        assert!(host.check_hello(&Hello { entry_bytes_max: u32::MAX, frame_bytes_max: u32::MAX, ..right }).is_ok());
         let refused = |hello: Hello| host.check_hello(&hello).expect_err("it is not meant").to_string();
         let wrong = [
             Hello { cluster: 2, ..right },
             Hello { node: NodeId(9), ..right },
             Hello { to_node: NodeId(3), ..right },
             Hello { to_core: CoreId(1), ..right },
-            Hello { entry_bytes_max: u32::MAX, ..right },
-            Hello { frame_bytes_max: u32::MAX, ..right },
             Hello { format: 0, ..right },
         ];
         let mut reasons: Vec<String> = wrong.map(refused).into();

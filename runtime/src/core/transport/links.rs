@@ -214,7 +214,11 @@ impl Links {
         }
         let bytes = BatchWriter::bytes_of(message);
         let open = out.writer.open_bytes(&out.buffer);
-        if out.buffer.len() + open + bytes > self.send_buffer_bytes_max {
+        let waiting = out.buffer.len() + open;
+        // An entry from a node with higher limits may be larger than the whole buffer. One such is let through.
+        if waiting + bytes > self.send_buffer_bytes_max
+            && (bytes <= self.send_buffer_bytes_max || waiting > self.send_buffer_bytes_max)
+        {
             return false;
         }
         if open > 0 && open + bytes > self.frame_bytes_max {
