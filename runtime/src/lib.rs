@@ -13,6 +13,7 @@ pub mod mail;
 pub mod mailbox;
 mod outcome;
 mod pace;
+mod repeats;
 pub mod subscription;
 mod threads;
 pub mod trace;

@@ -9,6 +9,7 @@ use super::tracer::Tracer;
 use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Unavailable};
 use crate::pace::Smoothed;
+use crate::repeats::Repeats;
 use raftyard_raft::{Instant, Settings};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ pub(super) struct Context {
     /// Smoothed time from taking a proposal to answering it.
     pub(super) answer_time: Smoothed,
     pub(super) counters: Counters,
+    /// Why connections were closed lately.
+    pub(super) complaints: Repeats,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
     pub(super) imports: Imports,
@@ -61,6 +64,7 @@ impl Context {
             behind: false,
             answer_time: Smoothed::default(),
             counters: Counters::default(),
+            complaints: Repeats::default(),
             outputs: VecDeque::new(),
             imports: Imports::default(),
             tracer: None,

@@ -17,7 +17,7 @@ use crate::event::Event;
 use crate::group::{CoreStatus, Joining};
 use crate::mail::{Answer, Mail, Unavailable};
 use crate::wire::{
-    BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
+    BatchReader, Frame, FrameError, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use raftyard_raft::{Body, Configuration, Instant, Message, NodeId, Sender};
@@ -418,11 +418,27 @@ impl Core {
 
     pub(super) fn close(&mut self, now: Instant, link: LinkId, error: LinkError) {
         let refused = matches!(error, LinkError::RefusedBy { .. } | LinkError::Refused { .. });
-        if refused {
-            self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(error.to_string())));
-        } else {
-            tracing::warn!(%link, %error, "connection closed");
+        let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
+        if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {
+            // The peer may not understand the reason, but the frame's first bytes show what is spoken here.
+            self.host.reply(link, FrameKind::Refusal, |body| Refusal::Format.write(body));
         }
+        let complaint = match self.host.links.dialled_peer(link) {
+            _ if refused => error.to_string(),
+            Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
+            None => format!("a connection is closed: {error}"),
+        };
+        if !self.host.cx.complaints.is_new(now, &complaint) {
+            tracing::debug!(%link, "{complaint}");
+        } else if refused {
+            self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(complaint)));
+        } else {
+            tracing::warn!("{complaint}");
+        }
+        self.disconnect(now, link, refused);
+    }
+
+    fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
         self.snapshots.handle_transfers_down(link);
         self.host.end_session_over(link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {

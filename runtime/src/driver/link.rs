@@ -5,6 +5,7 @@ use super::ring::ConnectionIndex;
 use super::state::Driver;
 use super::{clock, socket};
 use crate::core::port::{CoreId, Input, LinkId};
+use crate::repeats::Repeats;
 use raftyard_raft::{Instant, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ pub(super) struct Links {
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
+    complaints: Repeats,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,13 +92,20 @@ impl Driver {
                 Ok(Some(socket)) => self.take_accepted(socket),
                 Ok(None) => return self.ring.poll_listener(),
                 Err(error) => {
-                    tracing::warn!(core = self.id.0, "accepting a connection failed: {error}");
+                    self.complain(&format!("accepting a connection failed: {error}"));
                     self.accept_again = Some(clock::now().after(ACCEPT_PAUSE));
                     return Ok(());
                 }
             }
         }
         Ok(())
+    }
+
+    /// Logs a warning, unless it was logged lately.
+    pub(super) fn complain(&mut self, complaint: &str) {
+        if self.links.complaints.is_new(clock::now(), complaint) {
+            tracing::warn!(core = self.id.0, "{complaint}");
+        }
     }
 
     fn take_accepted(&mut self, socket: OwnedFd) {

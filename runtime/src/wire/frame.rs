@@ -72,8 +72,13 @@ pub enum FrameError {
     /// The bytes are not from a Raftyard peer.
     #[error("the bytes don't start with a frame's magic number: not a Raftyard peer")]
     Magic,
+    /// The bytes are a TLS record.
+    #[error("the other end speaks TLS, and this end doesn't: give this node certificates, and let it use them")]
+    Tls,
     /// The peer has another wire version.
-    #[error("wire version {found}, this node speaks {WIRE_VERSION}: run the same release on both")]
+    #[error(
+        "the other end speaks wire version {found}, this node {WIRE_VERSION} to {WIRE_VERSION_NEWEST}: upgrade one release at a time"
+    )]
     Version {
         /// The version found.
         found: u8,
@@ -162,7 +167,8 @@ impl<'a> Frame<'a> {
 fn check_start(bytes: &[u8]) -> Result<(), FrameError> {
     let seen = bytes.len().min(MAGIC.len());
     if bytes[..seen] != MAGIC[..seen] {
-        return Err(FrameError::Magic);
+        // An alert or a handshake (RFC 8446, section 5.1).
+        return Err(if matches!(bytes, [21 | 22, 3, ..]) { FrameError::Tls } else { FrameError::Magic });
     }
     match bytes.get(4) {
         Some(&found) if found != WIRE_VERSION => Err(FrameError::Version { found }),
