@@ -351,6 +351,15 @@ impl Node {
         self.notify_cores(|| Mail::Drain { draining });
     }
 
+    /// Disconnects another node, and never dials it or lets it in again: for one that was removed from the cluster for good.
+    /// What this node remembers of its data directory is dropped. Groups that still name it count it as down.
+    ///
+    /// This can't be undone. It returns at once, and is durable with each core's next write. A crash may come before that,
+    /// so call it again after each start. A repeated call does nothing, nor does one with this node's own id.
+    pub fn retire_node(&self, node: NodeId) {
+        self.notify_cores(|| Mail::Retire { node });
+    }
+
     fn notify_cores(&self, mail: impl Fn() -> Mail) {
         for mailbox in self.mailboxes() {
             // A core that is gone has nothing left to change.

@@ -214,6 +214,10 @@ pub enum Bug {
     DrainingNeverLeads = 162,
     /// Leaderships are handed to a core that has said that it is draining.
     HandedToDraining = 163,
+    /// The connections that a node has when it is retired stay open.
+    RetiredStaysConnected = 164,
+    /// A restart forgets that a node was retired.
+    RetirementForgotten = 165,
 }
 } // bugs!
 

@@ -301,6 +301,11 @@ pub enum Mail {
         /// Whether the node is draining from now on.
         draining: bool,
     },
+    /// Disconnect another node, and never dial it or let it in again.
+    Retire {
+        /// The node.
+        node: NodeId,
+    },
     /// Run a task on the core's own thread.
     Spawn(Task),
     /// What came of a [job](crate::core::port::Output::Job) of this core.

@@ -42,6 +42,7 @@ impl Mail {
             | Mail::Missed { .. }
             | Mail::Met { .. }
             | Mail::Named { .. }
+            | Mail::Retire { .. }
             | Mail::Drain { .. }
             | Mail::LimitSnapshots { .. }
             | Mail::Shutdown { .. } => None,
@@ -91,6 +92,7 @@ impl Mail {
             | Mail::Missed { .. }
             | Mail::Met { .. }
             | Mail::Named { .. }
+            | Mail::Retire { .. }
             | Mail::Drain { .. }
             | Mail::LimitSnapshots { .. } => return None,
         })

@@ -102,9 +102,9 @@ impl PeerStart {
     }
 
     /// Whether the first of two such records is about a later start than the second. Of two stores the first that was
-    /// met always counts.
+    /// met counts, until the node is retired.
     pub(crate) const fn is_later(node: NodeId, one: StoreId, other: StoreId) -> bool {
-        node.0 & OF_START != 0 && one.0 > other.0
+        (node.0 & OF_START != 0 || one.0 == StoreId::RETIRED.0) && one.0 > other.0
     }
 
     /// The start that such a record is about; `None`: it is about a directory.

@@ -20,6 +20,7 @@ use crate::wire::{
     BatchReader, Frame, FrameError, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
+use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Configuration, Instant, Message, NodeId, Sender};
 use std::time::Duration;
 
@@ -89,6 +90,7 @@ impl Core {
             Mail::Named { node } => {
                 self.host.meet(node);
             }
+            Mail::Retire { node } => self.retire(now, node),
             Mail::Drain { draining } => {
                 self.leadership.draining.requested = draining;
                 self.leadership.update_draining(&mut self.host);
@@ -436,6 +438,21 @@ impl Core {
             tracing::warn!("{complaint}");
         }
         self.disconnect(now, link, refused);
+    }
+
+    fn retire(&mut self, now: Instant, node: NodeId) {
+        if node == self.host.cx.config.node
+            || !self.host.links.retired.insert(node)
+            || planted(Bug::RetiredStaysConnected)
+        {
+            return;
+        }
+        for link in self.host.links.with(node) {
+            self.disconnect(now, link, false);
+        }
+        // The sessions end while it is still known which groups each core of the node has.
+        self.host.end_sessions_with(node);
+        self.host.links.forget(node, &mut self.host.cx.outputs);
     }
 
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {

@@ -33,6 +33,7 @@ impl Core {
         self.host.note_progress();
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
             self.host.record_losses();
+            self.host.links.retired.record(&mut self.host.log.wal);
             self.lifecycle.record_restarts(&mut self.host);
             self.lifecycle.record_removals(&mut self.host);
             self.lifecycle.create_in_bulk(&mut self.host);

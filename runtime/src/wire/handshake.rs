@@ -98,6 +98,9 @@ pub enum Refusal {
     /// The dialling node is not among the peers of the accepting one.
     #[error("the node that dialled is not among the peers of the other: add it there")]
     Stranger,
+    /// The dialling node was removed from the cluster for good.
+    #[error("the node that dialled was removed from the cluster for good: stop it, or add it empty under a new id")]
+    Retired,
     /// The data directory is not the one that was first seen under that node id.
     #[error(
         "it knows this node by another data directory: the directory was emptied or replaced. Put the old directory \
@@ -248,8 +251,9 @@ impl Refusal {
             Refusal::Cluster(cluster) => (2, cluster),
             Refusal::Node(node) => (3, node.0),
             Refusal::Core(core) => (4, u64::from(core)),
+            // Version 5 ignores the values of reasons 5 and 6.
             Refusal::Stranger => (5, 0),
-            // Version 5 knows a single reason for both.
+            Refusal::Retired => (5, 1),
             Refusal::Store => (6, 0),
             Refusal::Outdated(met) => (6, met),
             Refusal::EntryLimit(bytes) => (7, u64::from(bytes)),
@@ -272,6 +276,7 @@ impl Refusal {
             2 => Ok(Refusal::Cluster(value)),
             3 => Ok(Refusal::Node(NodeId(value))),
             4 => Ok(Refusal::Core(value as u16)),
+            5 if value > 0 => Ok(Refusal::Retired),
             5 => Ok(Refusal::Stranger),
             6 if value > 0 => Ok(Refusal::Outdated(value)),
             6 => Ok(Refusal::Store),
@@ -369,6 +374,7 @@ mod tests {
             Refusal::Node(NodeId(2)),
             Refusal::Store,
             Refusal::Outdated(7),
+            Refusal::Retired,
             Refusal::EntryLimit(5),
         ] {
             let mut bytes = Vec::new();

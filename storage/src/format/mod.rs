@@ -49,6 +49,12 @@ impl fmt::Display for BatchSeq {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId(pub u128);
 
+impl StoreId {
+    /// Recorded in the place of a peer's store when that node is retired. Older releases take it for another directory, so
+    /// they refuse that node too.
+    pub const RETIRED: StoreId = StoreId(u128::MAX);
+}
+
 impl fmt::Display for StoreId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)

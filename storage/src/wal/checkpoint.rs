@@ -9,9 +9,11 @@
 use super::Wal;
 use super::index::{Away, Index, Slot};
 use crate::format::BatchSeq;
+use crate::format::StoreId;
 use crate::format::checkpoint::{Item, Part};
 use crate::format::record::{RECORD_OVERHEAD_BYTES_MAX, encode_checkpoint};
 use crate::format::segment::BatchPlace;
+use crate::starts::PeerStart;
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 
@@ -232,8 +234,11 @@ impl Wal {
 
     fn last_items(&self, begin: BatchPlace, items: &mut Vec<u8>) {
         Item::Promise { wait: self.index.promise }.write(items);
+        let is_retired = |node| self.index.peers.get(&node) == Some(&StoreId::RETIRED);
         for (&node, &store) in &self.index.peers {
-            Item::Peer { node, store }.write(items);
+            if !PeerStart::recorded(node, store).is_some_and(|(node, _)| is_retired(node)) {
+                Item::Peer { node, store }.write(items);
+            }
         }
         Item::End { begin, previous: self.checkpoints.complete[0] }.write(items);
     }

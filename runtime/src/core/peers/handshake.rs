@@ -42,6 +42,9 @@ impl Host {
         if hello.to_core != config.core {
             return Err(Refusal::Core(config.core.0));
         }
+        if self.links.retired.contains(hello.node) {
+            return Err(Refusal::Retired);
+        }
         if !self.can_reach(hello.node) {
             return Err(Refusal::Stranger);
         }

@@ -1,6 +1,7 @@
 //! The other nodes: their identities and starts, and which of their cores hosts a group.
 
 pub(super) mod handshake;
+pub(super) mod retired;
 pub(super) mod routing;
 pub(super) mod starts;
 
@@ -34,7 +35,8 @@ pub(in crate::core) struct Peer {
 impl Host {
     /// Whether a node is among the peers, or could be.
     pub(in crate::core) fn can_reach(&self, node: NodeId) -> bool {
-        let can_meet = self.cx.phase == Phase::Running && node != self.cx.config.node;
+        let can_meet =
+            self.cx.phase == Phase::Running && node != self.cx.config.node && !self.links.retired.contains(node);
         self.links.peers.contains_key(&node)
             || can_meet && (self.cx.config.peers.contains(&node) || self.cx.config.directory.has(node))
     }

@@ -12,6 +12,7 @@ mod wanted;
 
 use crate::core::config::CoreConfig;
 use crate::core::peers::Peer;
+use crate::core::peers::retired::Retired;
 use crate::core::port::{CoreId, LinkId, Output};
 use crate::wire::{
     BatchReader, BatchWriter, Decoder, FrameKind, HEADER_BYTES, HeartbeatPart, Hello, Introduction, Purpose,
@@ -99,6 +100,7 @@ pub(in crate::core) struct Links {
     /// What the log has recorded of nodes that are not among the peers.
     remembered: BTreeMap<NodeId, Peer>,
     pub(in crate::core) wanted: Wanted,
+    pub(in crate::core) retired: Retired,
     /// When the core last looked for nodes to forget, and which were absent then.
     pub(in crate::core) swept: (Instant, BTreeSet<NodeId>),
     out: Vec<OutLink>,
@@ -128,7 +130,10 @@ impl Links {
                 None => remembered.entry(*node).or_default().store = Some((*store, BatchSeq(0))),
             }
         }
-        let peers = config.peers.iter().map(|node| (*node, remembered.remove(node).unwrap_or_default())).collect();
+        let retired = Retired::new(known);
+        remembered.retain(|node, _| !retired.contains(*node));
+        let peers = config.peers.iter().filter(|node| !retired.contains(**node));
+        let peers = peers.map(|node| (*node, remembered.remove(node).unwrap_or_default())).collect();
         let hello = Hello {
             format: format_descriptor(),
             cluster: config.cluster,
@@ -148,6 +153,7 @@ impl Links {
             peers,
             remembered,
             wanted: Wanted::default(),
+            retired,
             swept: Default::default(),
             out: Vec::new(),
             out_by_place: FxHashMap::default(),

@@ -1,7 +1,7 @@
 //! Connections that are not dialled again.
 
 use super::{Accepted, Dialled, Links, OutLink};
-use crate::core::port::Output;
+use crate::core::port::{LinkId, Output};
 use crate::wire::Purpose;
 use raftyard_raft::NodeId;
 use std::collections::{BTreeSet, VecDeque};
@@ -32,10 +32,21 @@ impl Links {
         absent
     }
 
-    /// Ceases to dial an absent node. Its directory and its last start stay known, so no other can come under its id.
+    /// The connections with a node, in both directions.
+    pub(in crate::core) fn with(&self, node: NodeId) -> Vec<LinkId> {
+        let dialled = self.out.iter().filter(|out| out.node == node && self.out_by_link.contains_key(&out.link));
+        let accepted = self.accepted.iter().filter(|(_, accepted)| {
+            matches!(accepted.state, Accepted::Recording { from } | Accepted::Up { from } if from.node == node)
+        });
+        dialled.map(|out| out.link).chain(accepted.map(|(link, _)| *link)).collect()
+    }
+
+    /// Ceases to dial an absent node. Unless it is retired, its directory and its last start stay known, so no other can come
+    /// under its id.
     pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {
         self.wanted.remove(node);
         self.remembered.extend(self.peers.remove_entry(&node));
+        self.remembered.retain(|node, _| !self.retired.contains(*node));
         self.moved.retain(|(of, _), _| *of != node);
         self.retain_dialled(|out| out.node != node, outputs);
     }

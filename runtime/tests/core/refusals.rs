@@ -1,0 +1,76 @@
+//! Peers that are not let in: they are told why, and the operator is told once.
+
+use crate::rig::{Rig, config};
+use crate::snapshots::frame;
+use raftyard_raft::NodeId;
+use raftyard_runtime::CoreConfig;
+use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use raftyard_runtime::mail::Mail;
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Purpose, Refusal, format_descriptor};
+use raftyard_storage::wal::StoreId;
+use std::time::Duration;
+
+const PEER: NodeId = NodeId(2);
+
+fn hello(store: u128) -> Vec<u8> {
+    let hello = Hello {
+        format: format_descriptor(),
+        cluster: 1,
+        node: PEER,
+        core: CoreId(0),
+        cores: 1,
+        store: StoreId(store),
+        boot: 1,
+        to_node: NodeId(1),
+        to_core: CoreId(0),
+        entry_bytes_max: 4096,
+        frame_bytes_max: 1 << 20,
+        promise_nanos: 0,
+        purpose: Purpose::Messages,
+    };
+    frame(FrameKind::Hello, &[], |body| hello.write(body))
+}
+
+fn connect(rig: &mut Rig, hello: &[u8]) -> Result<LinkId, Refusal> {
+    let link = rig.accept();
+    rig.bytes(link, hello);
+    let answer = rig.sent.pop().expect("it is answered");
+    let (frame, _) = Frame::parse(&answer, answer.len()).expect("a frame").expect("a whole one");
+    if frame.kind == FrameKind::Welcome { Ok(link) } else { Err(Refusal::read(frame.body).expect("a reason")) }
+}
+
+#[test]
+fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
+    let mut rig = Rig::new(CoreConfig { peers: vec![PEER], ..config() });
+    let link = connect(&mut rig, &hello(5)).expect("it is a peer");
+    rig.input(Input::Mail(Mail::Retire { node: PEER }));
+    rig.settle();
+    assert!(rig.closed.contains(&link));
+    rig.takes_dials = true;
+    for clean in [false, true, false] {
+        assert_eq!([5, 6].map(|store| connect(&mut rig, &hello(store))), [Err(Refusal::Retired); 2]);
+        rig.pass(Duration::from_secs(6));
+        assert_eq!(rig.dialled, []);
+        if clean {
+            rig.shut_down();
+        }
+        rig.restart();
+    }
+}
+
+#[test]
+fn a_stranger_is_told_every_time_and_logged_once() {
+    let mut rig = Rig::new(CoreConfig { peers: Vec::new(), ..config() });
+    for _ in 0..5 {
+        assert_eq!(connect(&mut rig, &hello(5)), Err(Refusal::Stranger));
+        rig.pass(Duration::from_secs(1));
+    }
+    assert_eq!(rig.notices.len(), 1);
+}
+
+#[test]
+fn a_peer_of_another_wire_version_is_answered() {
+    let mut hello = hello(5);
+    hello[4] = 99;
+    assert_eq!(connect(&mut Rig::new(config()), &hello), Err(Refusal::Format));
+}
