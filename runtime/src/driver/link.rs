@@ -1,6 +1,7 @@
 //! The connections of a core: accepting, dialling, sending, closing. A link's id is valid from the moment that the
 //! connection is dialled or accepted until its `LinkDown`.
 
+use super::addresses::Addresses;
 use super::ring::ConnectionIndex;
 use super::state::Driver;
 use super::{clock, socket};
@@ -23,6 +24,7 @@ pub(super) struct Links {
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
+    addresses: Addresses,
     complaints: Repeats,
 }
 
@@ -55,6 +57,7 @@ impl Links {
     /// A connection has ended, or could not be established. Returns the link that the core must be notified of; `None`
     /// if the core has closed it.
     pub(super) fn ended(&mut self, place: ConnectionIndex) -> Option<LinkId> {
+        self.addresses.handle_ended(clock::now(), place);
         let link = self.by_place.remove(&place)?;
         self.dialling.retain(|(_, dialled)| *dialled != link);
         match self.links.remove(&link)? {
@@ -122,18 +125,17 @@ impl Driver {
 
     /// Dials a core of another node.
     pub(super) fn dial(&mut self, link: LinkId, node: NodeId, core: CoreId) {
-        let address = self.resolver.address(node, core).ok_or_else(|| io::Error::from(io::ErrorKind::NotFound));
-        match address.and_then(socket::connect).and_then(|socket| self.ring.connect(socket)) {
-            Ok(place) => {
-                self.links.add(link, Link::Dialling(place), place);
-                self.links.dialling.push_back((clock::now().after(self.connect_timeout), link));
-            }
-            Err(error) => {
-                tracing::debug!(core = self.id.0, %link, %node, "dialling failed: {error}");
-                self.links.links.insert(link, Link::Failed);
-                self.links.failed.push(link);
-            }
-        }
+        let (now, addresses) = (clock::now(), self.resolver.addresses(node, core));
+        let connect = |address| {
+            let begun = socket::connect(address).and_then(|socket| self.ring.connect(socket));
+            begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "dialling failed: {error}")).ok()
+        };
+        let Some(place) = self.links.addresses.dial(now, (node, core), addresses, connect) else {
+            self.links.links.insert(link, Link::Failed);
+            return self.links.failed.push(link);
+        };
+        self.links.add(link, Link::Dialling(place), place);
+        self.links.dialling.push_back((now.after(self.connect_timeout), link));
     }
 
     /// Gives up the links that take too long to dial. Their end is reported like that of others.

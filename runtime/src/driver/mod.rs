@@ -4,6 +4,7 @@
 //! The driver owns the ring that the core sleeps on, its sockets and its log's device, all on the core's own thread. The
 //! node creates and ends it.
 
+mod addresses;
 mod bell;
 pub mod clock;
 #[cfg(feature = "executor")]
@@ -42,6 +43,12 @@ use std::time::Duration;
 pub trait Resolver: Send + Sync {
     /// The address at which a core of another node listens, if known. Called on a core, so it must not block.
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr>;
+
+    /// All addresses at which that core may listen, such as those of a name, always in the same order. When a connection
+    /// fails, the next address is tried. By default there is only [`address`](Resolver::address).
+    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
+        self.address(node, core).into_iter().collect()
+    }
 }
 
 /// A map with the address of each node's first core. Each further core listens one port higher.

@@ -37,15 +37,15 @@ struct Known(RwLock<BTreeMap<NodeId, Entry>>);
 struct Entry {
     place: Place,
     /// Where the name in it was found last.
-    ip: Option<IpAddr>,
+    ips: Vec<IpAddr>,
     /// Whether somebody has to connect there, so that the name should be looked up again.
     wanted: AtomicBool,
 }
 
 impl Entry {
     fn new(place: Place) -> Entry {
-        let ip = place.address.host().trim_matches(['[', ']']).parse().ok();
-        Entry { place, ip, wanted: AtomicBool::new(true) }
+        let ips = place.address.host().trim_matches(['[', ']']).parse().into_iter().collect();
+        Entry { place, ips, wanted: AtomicBool::new(true) }
     }
 }
 
@@ -97,12 +97,16 @@ impl Directory {
 
 impl Resolver for Directory {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
+        self.addresses(node, core).first().copied()
+    }
+
+    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
         let known = self.known.0.read().unwrap_or_else(PoisonError::into_inner);
-        let entry = known.get(&node)?;
+        let Some(entry) = known.get(&node) else { return Vec::new() };
         entry.wanted.store(true, Ordering::Relaxed);
         let has_core = entry.place.cores.is_none_or(|cores| core.0 < cores);
-        let port = entry.place.address.port().checked_add(core.0).filter(|_| has_core)?;
-        Some(SocketAddr::new(entry.ip?, port))
+        let port = entry.place.address.port().checked_add(core.0).filter(|_| has_core);
+        entry.ips.iter().filter_map(|ip| Some(SocketAddr::new(*ip, port?))).collect()
     }
 }
 
@@ -139,13 +143,15 @@ impl Known {
             wanted.map(|(node, entry)| (*node, entry.place.address.clone())).collect()
         };
         for (node, address) in wanted {
-            let found = address.to_string().to_socket_addrs().map(|mut found| found.next());
+            let found = address.to_string().to_socket_addrs().map(|found| found.map(|at| at.ip()).collect::<Vec<_>>());
             let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
             let Some(entry) = known.get_mut(&node).filter(|entry| entry.place.address == address) else { continue };
             match found {
-                Ok(Some(found)) => entry.ip = Some(found.ip()),
-                // It keeps the last one, and is asked for again with the next connection.
-                Ok(None) => tracing::debug!(%node, %address, "the name has no address"),
+                // Name servers rotate their answers, and cores go through the addresses in order.
+                Ok(found) if found.len() == entry.ips.len() && found.iter().all(|ip| entry.ips.contains(ip)) => {}
+                Ok(found) if !found.is_empty() => entry.ips = found,
+                // It keeps the last ones, and is asked for again with the next connection.
+                Ok(_) => tracing::debug!(%node, %address, "the name has no address"),
                 Err(error) => tracing::debug!(%node, %address, "the name was not found: {error}"),
             }
         }
