@@ -40,12 +40,14 @@ struct Entry {
     ips: Vec<IpAddr>,
     /// Whether somebody has to connect there, so that the name should be looked up again.
     wanted: AtomicBool,
+    /// Whether it is from [`Directory::set_others`].
+    is_other: bool,
 }
 
 impl Entry {
     fn new(place: Place) -> Entry {
         let ips = place.address.host().trim_matches(['[', ']']).parse().into_iter().collect();
-        Entry { place, ips, wanted: AtomicBool::new(true) }
+        Entry { place, ips, wanted: AtomicBool::new(true), is_other: false }
     }
 }
 
@@ -88,6 +90,16 @@ impl Directory {
         Ok(Directory { known, _stop: stop })
     }
 
+    /// Sets the places of further nodes, such as those that were added to a running cluster. They replace all that the last
+    /// call gave. A place from the list or from the beacon wins over one given here.
+    pub fn set_others(&self, places: BTreeMap<NodeId, Place>) {
+        let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|node, entry| !entry.is_other || places.get(node) == Some(&entry.place));
+        for (node, place) in places {
+            known.entry(node).or_insert_with(|| Entry { is_other: true, ..Entry::new(place) });
+        }
+    }
+
     /// Where a node is, as it is written, if known.
     #[must_use]
     pub fn place(&self, node: NodeId) -> Option<Place> {
@@ -128,7 +140,7 @@ impl Known {
     fn replace(&self, places: BTreeMap<NodeId, Place>) {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for (node, place) in places {
-            if known.get(&node).is_none_or(|entry| entry.place != place) {
+            if known.get(&node).is_none_or(|entry| entry.is_other || entry.place != place) {
                 tracing::info!(%node, %place, "found");
                 known.insert(node, Entry::new(place));
             }
@@ -161,6 +173,17 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn other_places_are_replaced_as_a_whole_and_the_list_wins() {
+        let at = |node, port| (NodeId(node), format!("127.0.0.1:{port}").parse::<Place>().expect("a place"));
+        let directory = Directory::fixed([at(1, 10)].into()).expect("a thread");
+        let ports = || [1, 2, 3].map(|node| directory.address(NodeId(node), CoreId(0)).map(|found| found.port()));
+        directory.set_others([at(1, 11), at(2, 20), at(3, 30)].into());
+        assert_eq!(ports(), [Some(10), Some(20), Some(30)]);
+        directory.set_others([at(3, 31)].into());
+        assert_eq!(ports(), [Some(10), None, Some(31)]);
+    }
 
     #[test]
     fn cores_are_found_one_port_after_the_other_and_names_are_looked_up() {
