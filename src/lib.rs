@@ -54,6 +54,8 @@ pub use raftyard_raft::{
 #[cfg(feature = "executor")]
 pub use raftyard_runtime::block_on;
 pub use raftyard_runtime::core::port::CoreId;
+#[cfg(feature = "tls")]
+pub use raftyard_runtime::driver::tls::{CertificateError, NodeTls, TlsMode};
 pub use raftyard_runtime::driver::{CoreLost, Resolver, StartError, floor};
 pub use raftyard_runtime::engine::{ApplyThreads, Engine, EngineFactory, EngineSink};
 pub use raftyard_runtime::event::Event;

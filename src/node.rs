@@ -160,6 +160,7 @@ impl Node {
     ) -> Result<Node, OpenError> {
         config.validate()?;
         options.validate()?;
+        options.check_tls(&config)?;
         ending::wait_for_dropped();
         // This is checked before the limit for locked memory. Too many cores exceed that limit too, and their number is
         // what the user must change.
@@ -520,7 +521,7 @@ fn open_cores(
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,
         };
-        match driver::start_with_trace(core_start, options.trace.clone()) {
+        match driver::start_with(core_start, options.driver()) {
             Ok(core) => starting.push(core),
             Err(error) => {
                 failed = Some(error);

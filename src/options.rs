@@ -1,9 +1,10 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::check_ranges;
-use crate::{ConfigError, NodeConfig, Resolver, Trace};
+use crate::{ConfigError, NodeConfig, Resolver, StartError, Trace};
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
+use raftyard_runtime::driver::CoreOptions;
 use std::fmt;
 use std::sync::Arc;
 
@@ -29,6 +30,10 @@ pub struct NodeOptions {
     pub snapshot_transfers_max: usize,
     /// Receives timestamps along the way of proposals. None by default.
     pub trace: Option<Trace>,
+    /// Certificates for TLS with the other nodes. By default they talk in plain text, and whoever reaches their ports is
+    /// believed. With a certificate for another node the start fails with [`StartError::Bind`].
+    #[cfg(feature = "tls")]
+    pub tls: Option<crate::NodeTls>,
 }
 
 impl Default for NodeOptions {
@@ -42,6 +47,8 @@ impl Default for NodeOptions {
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
             trace: None,
+            #[cfg(feature = "tls")]
+            tls: None,
         }
     }
 }
@@ -62,6 +69,34 @@ impl NodeOptions {
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
         ])
+    }
+
+    /// Checks that the certificate is for this node, and warns if other machines can connect without one.
+    pub(crate) fn check_tls(&self, config: &NodeConfig) -> Result<(), StartError> {
+        let address = config.listen;
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &self.tls {
+            let bound = tls.bind(config.cluster, config.node);
+            bound.map_err(|error| StartError::Bind { address, error: std::io::Error::other(error) })?;
+            if tls.mode() == crate::TlsMode::Require {
+                return Ok(());
+            }
+        }
+        if !address.ip().to_canonical().is_loopback() {
+            tracing::warn!(
+                "nodes may connect to {address} without TLS: whoever reaches it can read and change all data; see docs/security.md"
+            );
+        }
+        Ok(())
+    }
+
+    /// What the driver of each core is given.
+    pub(crate) fn driver(&self) -> CoreOptions {
+        let mut options = CoreOptions::default();
+        options.trace.clone_from(&self.trace);
+        #[cfg(feature = "tls")]
+        options.tls.clone_from(&self.tls);
+        options
     }
 
     /// What all cores of a node have in common beside their [`NodeConfig`].

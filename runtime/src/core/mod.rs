@@ -37,6 +37,8 @@ mod turn;
 pub use config::{CoreConfig, Directory};
 pub use counters::Counters;
 pub use lifecycle::departure::CoreMessage;
+#[cfg(feature = "tls")]
+pub(crate) use peers::handshake::HANDSHAKE_BYTES_MAX;
 pub use placement::{core_of, preferred_leaders};
 pub use snapshot::permits::Permits;
 pub use snapshot::restoring::MachineError;

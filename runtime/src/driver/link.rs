@@ -86,14 +86,17 @@ impl Links {
 
 /// The pause after a failed accept. Errors such as too many open files would repeat at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Connections accepted in one turn, so that a flood of them delays nothing else for long.
+const ACCEPTED_MAX: usize = 32;
 
 impl Driver {
-    /// Accepts all waiting connections, and then waits for the next one.
+    /// Accepts waiting connections, and then waits for the next one.
     pub(super) fn accept(&mut self) -> io::Result<()> {
-        while let Some(listener) = &self.listener {
+        for _ in 0..ACCEPTED_MAX {
+            let Some(listener) = &self.listener else { break };
             match socket::accept(listener) {
                 Ok(Some(socket)) => self.take_accepted(socket),
-                Ok(None) => return self.ring.poll_listener(),
+                Ok(None) => break,
                 Err(error) => {
                     self.complain(&format!("accepting a connection failed: {error}"));
                     self.accept_again = Some(clock::now().after(ACCEPT_PAUSE));
@@ -101,7 +104,7 @@ impl Driver {
                 }
             }
         }
-        Ok(())
+        self.ring.poll_listener()
     }
 
     /// Logs a warning, unless it was logged lately.
@@ -112,11 +115,17 @@ impl Driver {
     }
 
     fn take_accepted(&mut self, socket: OwnedFd) {
+        #[cfg(feature = "tls")]
+        let from = socket::peer_ip(&socket);
         match self.ring.open(socket) {
             Ok(place) => {
                 self.links.accepted += 1;
                 let link = LinkId::accepted(self.links.accepted);
                 self.links.add(link, Link::Connected { place, closing: false }, place);
+                #[cfg(feature = "tls")]
+                if let Some(tls) = &mut self.tls {
+                    return tls.handle_accepted(place, from);
+                }
                 self.core.handle(clock::now(), Input::LinkUp(link));
             }
             Err(error) => tracing::warn!(core = self.id.0, "a connection can't be used: {error}"),
@@ -136,6 +145,10 @@ impl Driver {
         };
         self.links.add(link, Link::Dialling(place), place);
         self.links.dialling.push_back((now.after(self.connect_timeout), link));
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &mut self.tls {
+            tls.handle_dialled(place, node);
+        }
     }
 
     /// Gives up the links that take too long to dial. Their end is reported like that of others.
@@ -150,11 +163,13 @@ impl Driver {
     /// Sends a buffer. Returns it if it was sent at once. Otherwise the core gets it back when it is sent, or never if
     /// the connection ends first.
     pub(super) fn send(&mut self, link: LinkId, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
-        match self.links.links.get(&link) {
-            Some(Link::Connected { place, .. }) => self.ring.send(*place, buffer),
-            // The link ended while the core was filling the buffer. The core has been notified, or will be in this turn.
-            _ => Ok(None),
+        // The link may have ended while the core was filling the buffer. The core has been notified, or will be in this turn.
+        let Some(&Link::Connected { place, .. }) = self.links.links.get(&link) else { return Ok(None) };
+        #[cfg(feature = "tls")]
+        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
+            return tls.send(&mut self.ring, place, buffer);
         }
+        self.ring.send(place, buffer)
     }
 
     /// Closes a link after the present send.
@@ -169,14 +184,32 @@ impl Driver {
         }
     }
 
-    /// A send has completed. Returns the link that the core must be notified of; `None` if the core has closed it.
-    pub(super) fn sent(&mut self, place: ConnectionIndex) -> Option<LinkId> {
-        let link = self.links.link(place)?;
-        let closing = matches!(self.links.links.get(&link), Some(Link::Connected { closing: true, .. }));
-        if closing {
+    /// A send has completed. The core gets its buffer back, unless it has closed the link.
+    pub(super) fn handle_sent(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<()> {
+        let Some(link) = self.links.link(place) else { return Ok(()) };
+        let buffer = Some(buffer);
+        #[cfg(feature = "tls")]
+        let buffer = match self.tls.as_mut().filter(|tls| tls.has(place)) {
+            Some(tls) => tls.resume(&mut self.ring, place)?,
+            None => buffer,
+        };
+        if matches!(self.links.links.get(&link), Some(Link::Connected { closing: true, .. })) {
             self.close(link);
+        } else if let Some(buffer) = buffer {
+            self.core.handle(clock::now(), Input::Sent { link, buffer });
         }
-        (!closing).then_some(link)
+        Ok(())
+    }
+
+    /// A connection has ended, or could not be established.
+    pub(super) fn handle_ended(&mut self, place: ConnectionIndex) {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &mut self.tls {
+            tls.forget(place);
+        }
+        if let Some(link) = self.links.ended(place) {
+            self.core.handle(clock::now(), Input::LinkDown(link));
+        }
     }
 }
 

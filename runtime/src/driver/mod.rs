@@ -21,6 +21,8 @@ mod state;
 #[cfg(feature = "executor")]
 mod tasks;
 mod thread;
+#[cfg(feature = "tls")]
+pub mod tls;
 mod turn;
 
 use crate::core::port::CoreId;
@@ -89,6 +91,17 @@ pub struct CoreStart {
     pub connect_timeout: Duration,
     /// A random number that seeds election time-outs and the log's salts.
     pub seed: u64,
+}
+
+/// What a core can do without.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct CoreOptions {
+    /// Receives timestamps of proposals.
+    pub trace: Option<Trace>,
+    /// The certificates for connections with other nodes.
+    #[cfg(feature = "tls")]
+    pub tls: Option<tls::NodeTls>,
 }
 
 /// A core that is opening its log.
@@ -238,20 +251,20 @@ impl StartError {
 /// # Errors
 /// The thread can't be started. [`opened`] reports all other errors.
 pub fn start(start: CoreStart) -> Result<CoreStarting, StartError> {
-    start_with_trace(start, None)
+    start_with(start, CoreOptions::default())
 }
 
-/// Like [`start`], for a core that writes timestamps of proposals to `trace`.
+/// Like [`start`], with options.
 ///
 /// # Errors
 /// As for [`start`].
-pub fn start_with_trace(start: CoreStart, trace: Option<Trace>) -> Result<CoreStarting, StartError> {
+pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting, StartError> {
     let (reporter, report) = mpsc::sync_channel(2);
     let (go, gone) = mpsc::sync_channel(1);
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
     let thread = std::thread::Builder::new()
         .name(name)
-        .spawn(move || thread::run(start, trace, &reporter, &gone))
+        .spawn(move || thread::run(start, options, &reporter, &gone))
         .map_err(StartError::Thread)?;
     Ok(CoreStarting { report, go, mailbox: None, thread })
 }

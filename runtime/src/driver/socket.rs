@@ -61,6 +61,13 @@ pub(super) fn accept(listener: &OwnedFd) -> io::Result<Option<OwnedFd>> {
     }
 }
 
+/// Where a connection comes from; unspecified if it has ended already.
+#[cfg(feature = "tls")]
+pub(super) fn peer_ip(socket: &OwnedFd) -> std::net::IpAddr {
+    let peer = socket2::SockRef::from(socket).peer_addr().ok().and_then(|peer| peer.as_socket());
+    peer.map_or(std::net::Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical())
+}
+
 /// Begins to connect to `address`. When the socket can be written to, [`connected`] tells the result.
 pub(super) fn connect(address: SocketAddr) -> io::Result<OwnedFd> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;

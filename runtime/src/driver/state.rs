@@ -33,6 +33,9 @@ pub(super) struct Driver {
     pub(super) cores: Arc<Cores>,
     /// The connections that are established or being dialled.
     pub(super) links: Links,
+    /// Their encryption.
+    #[cfg(feature = "tls")]
+    pub(super) tls: Option<Box<super::tls::Tls>>,
     /// The listening socket; none when the core is ending.
     pub(super) listener: Option<OwnedFd>,
     /// Finds the addresses of peers.

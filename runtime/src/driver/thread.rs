@@ -7,14 +7,15 @@ use super::ring::Ring;
 use super::state::Driver;
 #[cfg(feature = "executor")]
 use super::tasks;
-use super::{CoreLost, CoreStart, Go, Ready, Stage, StartError, clock, socket};
+#[cfg(feature = "tls")]
+use super::tls::Tls;
+use super::{CoreLost, CoreOptions, CoreStart, Go, Ready, Stage, StartError, clock, socket};
 use crate::core::{Core, core_of};
 use crate::cores::Cores;
 use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mail::Answer;
 use crate::mailbox::Mailbox;
-use crate::trace::Trace;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
@@ -45,12 +46,14 @@ impl Drop for Lifeline {
 /// is serving, and waits for instructions from `go` in between. If the core can't start, it reports the reason instead.
 pub(super) fn run(
     start: CoreStart,
-    trace: Option<Trace>,
+    options: CoreOptions,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
     go: &mpsc::Receiver<Go>,
 ) -> Result<(), CoreLost> {
     let machines = Arc::clone(&start.machines);
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
+    #[cfg(feature = "tls")]
+    let tls = options.tls.map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
     // The caller may have given up the start. Then reports fail, here and below, and the thread ends.
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
@@ -79,9 +82,11 @@ pub(super) fn run(
     }
     // The node has written its manifest, which records the loss.
     opened.core.note_damage();
-    if let Some(trace) = trace {
+    if let Some(trace) = options.trace {
         opened.core.trace_with(trace, clock::now);
     }
+    #[cfg(feature = "tls")]
+    let opened = Opened { tls, ..opened };
     serve(opened, cores, report)
 }
 
@@ -93,6 +98,8 @@ struct Opened {
     mailbox: Arc<Mailbox>,
     ring: Ring,
     start: Parts,
+    #[cfg(feature = "tls")]
+    tls: Option<Box<Tls>>,
 }
 
 /// The parts of [`CoreStart`] that are needed after opening.
@@ -167,7 +174,16 @@ impl Read {
             #[cfg(feature = "executor")]
             engines,
         };
-        Ok(Opened { core, disk, socket, mailbox, ring, start })
+        Ok(Opened {
+            core,
+            disk,
+            socket,
+            mailbox,
+            ring,
+            start,
+            #[cfg(feature = "tls")]
+            tls: None,
+        })
     }
 }
 
@@ -176,7 +192,7 @@ fn serve(
     cores: Arc<Cores>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
 ) -> Result<(), CoreLost> {
-    let Opened { core, disk, socket, mailbox, mut ring, start } = opened;
+    let Opened { core, disk, socket, mailbox, mut ring, start, .. } = opened;
     let listening = socket.local_addr().and_then(|address| {
         let address = address.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
         let listener = socket::listen(socket)?;
@@ -198,6 +214,8 @@ fn serve(
         mailbox: Arc::clone(&mailbox),
         cores,
         links: Links::default(),
+        #[cfg(feature = "tls")]
+        tls: opened.tls,
         listener: Some(listener),
         resolver: start.resolver,
         machines: start.machines,

@@ -202,6 +202,10 @@ impl Driver {
                 Event::Received(place, bytes) => {
                     if let Some(link) = links.link(place) {
                         behind |= bytes.len() == RECEIVE_BYTES;
+                        #[cfg(feature = "tls")]
+                        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
+                            return tls.handle_bytes(place, link, bytes, |input| core.handle(now(), input));
+                        }
                         core.handle(now(), Input::Bytes { link, bytes });
                     }
                 }
@@ -217,14 +221,15 @@ impl Driver {
             }
             sleep = Duration::ZERO;
         }
+        self.tend_connections(later, accepts)
+    }
+
+    /// Does what needs the ring, after its events are taken.
+    fn tend_connections(&mut self, later: Vec<After>, accepts: bool) -> io::Result<()> {
         for event in later {
-            let (link, input) = match event {
-                After::Sent(place, buffer) => (self.sent(place), Some(buffer)),
-                After::Ended(place) => (self.links.ended(place), None),
-            };
-            if let Some(link) = link {
-                let input = input.map_or(Input::LinkDown(link), |buffer| Input::Sent { link, buffer });
-                self.core.handle(clock::now(), input);
+            match event {
+                After::Sent(place, buffer) => self.handle_sent(place, buffer)?,
+                After::Ended(place) => self.handle_ended(place),
             }
         }
         while let Some(link) = self.links.failed() {
@@ -233,11 +238,15 @@ impl Driver {
         if self.links.is_dialling() {
             self.end_dialling(clock::now());
         }
-        // This comes last, because a new connection may reuse the place of one that has just ended, whose link must be
+        // This comes after the ends, because a new connection may reuse the place of one that has just ended, whose link must be
         // removed first.
         if accepts || self.accept_again.is_some_and(|at| at <= clock::now()) {
             self.accept_again = None;
             self.accept()?;
+        }
+        #[cfg(feature = "tls")]
+        if let Some(tls) = &mut self.tls {
+            tls.flush(&mut self.ring)?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
 use crate::cli::stdout;
+use raftyard::{CertificateError, NodeId, NodeTls};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -53,6 +54,8 @@ pub(crate) enum CertsError {
     Foreign(PathBuf),
     #[error("can't make a certificate: {0}")]
     Make(#[from] rcgen::Error),
+    #[error(transparent)]
+    Unusable(#[from] CertificateError),
     #[error("can't write to standard output: {0}")]
     Output(io::Error),
 }
@@ -66,7 +69,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<(), CertsError> {
     }
     let authority = Authority::open(&args.dir)?;
     for node in nodes {
-        let (name, directory) = (name(args.cluster, node), directory(node));
+        let (name, directory) = (NodeTls::name(args.cluster, node.map(NodeId)), directory(node));
         let (certificate, key) = authority.sign(&name, &args.hosts, args.days)?;
         create(&directory, AUTHORITY_FILE, &authority.certificate)?;
         create(&directory, CERTIFICATE_FILE, &certificate)?;
@@ -77,9 +80,9 @@ pub(crate) fn run(args: &CertsArgs) -> Result<(), CertsError> {
     Ok(())
 }
 
-/// The name of a node in its certificate, or of all nodes.
-fn name(cluster: u64, node: Option<u64>) -> String {
-    format!("{}.cluster-{cluster}.raftyard", node.map_or("*".into(), |node| format!("node-{node}")))
+/// A certificate for all nodes of a cluster in this process, from an authority that is not kept.
+pub(crate) fn ephemeral(cluster: u64) -> Result<NodeTls, CertsError> {
+    Authority::new()?.for_all_nodes(cluster)
 }
 
 fn host(text: &str) -> io::Result<String> {
@@ -111,7 +114,14 @@ impl Authority {
         let foreign = || CertsError::Foreign(directory.to_owned());
         let key = KeyPair::from_pem(&read(directory.join(AUTHORITY_KEY_FILE))?).map_err(|_| foreign())?;
         let authority = Authority { certificate: read(directory.join(AUTHORITY_FILE))?, key };
+        // Only a trial shows whether what the key signs is valid under that certificate.
+        authority.for_all_nodes(0).map_err(|_| foreign())?;
         Ok(authority)
+    }
+
+    fn for_all_nodes(&self, cluster: u64) -> Result<NodeTls, CertsError> {
+        let (certificate, key) = self.sign(&NodeTls::name(cluster, None), &[], AUTHORITY_DAYS)?;
+        Ok(NodeTls::new(self.certificate.as_bytes(), certificate.as_bytes(), key.as_bytes())?)
     }
 
     fn params() -> Result<CertificateParams, rcgen::Error> {

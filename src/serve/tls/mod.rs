@@ -2,6 +2,7 @@
 
 pub(crate) mod certs;
 
+use raftyard::{CertificateError, NodeId, NodeTls, TlsMode};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -24,12 +25,19 @@ pub(crate) enum TlsError {
     Read { path: PathBuf, error: pem::Error },
     #[error("{path:?} can't be used for TLS: {error}")]
     Invalid { path: PathBuf, error: rustls::Error },
+    #[error("tls_dir = {directory:?}: {error}")]
+    Unusable { directory: PathBuf, error: CertificateError },
+    #[error(
+        "tls_dir = {directory:?}: the certificate is not for this node; make one: raftyard certs --cluster {cluster} --nodes {node}"
+    )]
+    OtherNode { directory: PathBuf, cluster: u64, node: NodeId },
 }
 
 /// A node's certificates. Clones share them, also after a reload.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     directory: PathBuf,
+    peers: NodeTls,
     configs: Arc<RwLock<Configs>>,
 }
 
@@ -41,13 +49,22 @@ struct Configs {
 
 impl Tls {
     pub(crate) fn load(directory: &Path) -> Result<Tls, TlsError> {
+        let peers = with_files(directory, NodeTls::new)?;
         let configs = Arc::new(RwLock::new(Configs::read(directory)?));
-        Ok(Tls { directory: directory.to_owned(), configs })
+        Ok(Tls { directory: directory.to_owned(), peers, configs })
+    }
+
+    /// For the connections between cores. From now on a reload takes only a certificate for this node, also after an error.
+    pub(crate) fn for_node(&self, cluster: u64, node: NodeId, mode: TlsMode) -> Result<NodeTls, TlsError> {
+        let other_node = |_| TlsError::OtherNode { directory: self.directory.clone(), cluster, node };
+        self.peers.bind(cluster, node).map_err(other_node)?;
+        Ok(self.peers.clone().with_mode(mode))
     }
 
     /// Reads the files again, for new connections. After an error the old certificates stay in use.
     pub(crate) fn reload(&self) -> Result<(), TlsError> {
         let configs = Configs::read(&self.directory)?;
+        with_files(&self.directory, |authorities, certificate, key| self.peers.replace(authorities, certificate, key))?;
         *self.configs.write().unwrap_or_else(PoisonError::into_inner) = configs;
         Ok(())
     }
@@ -77,6 +94,29 @@ impl Configs {
     }
 }
 
+/// Passes on the authorities, the certificate and the key in a directory.
+fn with_files<T>(
+    directory: &Path,
+    take: impl FnOnce(&[u8], &[u8], &[u8]) -> Result<T, CertificateError>,
+) -> Result<T, TlsError> {
+    let [authorities, certificate, key] = [AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
+        let path = directory.join(name);
+        std::fs::read(&path).map_err(|error| TlsError::Read { path, error: pem::Error::Io(error) })
+    });
+    take(&authorities?, &certificate?, &key?)
+        .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })
+}
+
+/// Reads the setting `tls_peers`. The error says what is allowed.
+pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
+    match text {
+        "allow" => Ok(TlsMode::Allow),
+        "prefer" => Ok(TlsMode::Prefer),
+        "require" => Ok(TlsMode::Require),
+        _ => Err("allow, prefer or require".to_owned()),
+    }
+}
+
 /// For a client that has only the authority's certificate. `path` is that file, or a directory with it.
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
     let path = if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() };
@@ -102,6 +142,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsErr
         .map_err(|error| TlsError::Read { path: path.to_owned(), error })
 }
 
+#[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -10,7 +10,7 @@ use raftyard_storage::starts::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
 /// Bytes of the largest handshake frame.
-pub(in crate::core) const HANDSHAKE_BYTES_MAX: usize = 256;
+pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 
 /// Bytes of the largest frame from a peer that was let in. It holds the largest entry that any node can be configured for:
 /// a log may have entries from another node, or from a time when the limit was higher, and every member needs them.

@@ -1,0 +1,242 @@
+//! A node's certificates, and what they prove: a certificate is for the node whose [name](NodeTls::name) it has.
+
+use raftyard_raft::NodeId;
+use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use xxhash_rust::xxh3::xxh3_128;
+
+/// How far a node uses TLS with its peers. Neighbouring modes work together, and so do `Allow` and a node without
+/// certificates: to turn TLS on in a running cluster, take all nodes through the modes in this order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TlsMode {
+    /// It dials in plain text, and accepts both.
+    Allow,
+    /// It dials with TLS, and accepts both.
+    Prefer,
+    /// It dials with TLS, and accepts nothing else. Only this keeps strangers out.
+    #[default]
+    Require,
+}
+
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// Why certificates can't be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum CertificateError {
+    /// The authorities are not certificates in PEM.
+    #[error("the authority's certificate can't be used: {0}")]
+    Authority(Cause),
+    /// The certificate is not in PEM, has expired, or was signed by none of the authorities.
+    #[error("peers would refuse the certificate: {0}")]
+    Certificate(Cause),
+    /// The key is not in PEM, or is not the certificate's.
+    #[error("the key can't be used: {0}")]
+    Key(Cause),
+    /// The certificate is for another node or cluster.
+    #[error("the certificate lacks this node's name, {}", NodeTls::name(*cluster, Some(*node)))]
+    OtherNode {
+        /// This node's cluster.
+        cluster: u64,
+        /// This node.
+        node: NodeId,
+    },
+}
+
+/// The certificates for TLS 1.3 between nodes. Both ends of a connection prove their cluster and node id. Clones share the
+/// certificates, so keep one to [`replace`](NodeTls::replace) them while the node runs.
+#[derive(Clone)]
+pub struct NodeTls {
+    mode: TlsMode,
+    shared: Arc<Mutex<Shared>>,
+}
+
+struct Shared {
+    configs: Configs,
+    owner: Option<(u64, NodeId)>,
+}
+
+impl NodeTls {
+    /// Takes the trusted authorities, this node's certificate followed by intermediate ones, and its key, each in PEM. The
+    /// certificate must be valid for both server and client authentication. Any two nodes need an authority in common.
+    ///
+    /// # Errors
+    /// Which of the three can't be used.
+    pub fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<NodeTls, CertificateError> {
+        let shared = Shared { configs: Configs::new(authorities, certificate, key)?, owner: None };
+        Ok(NodeTls { mode: TlsMode::Require, shared: Arc::new(Mutex::new(shared)) })
+    }
+
+    /// The DNS name that a node's certificate must have, such as `node-3.cluster-1.raftyard`. Without a node it is the
+    /// wildcard for all nodes of the cluster. The name is never looked up.
+    #[must_use]
+    pub fn name(cluster: u64, node: Option<NodeId>) -> String {
+        format!("{}.cluster-{cluster}.raftyard", node.map_or("*".into(), |node| format!("node-{node}")))
+    }
+
+    /// The same certificates in another mode than [`TlsMode::Require`].
+    #[must_use]
+    pub fn with_mode(self, mode: TlsMode) -> NodeTls {
+        NodeTls { mode, ..self }
+    }
+
+    /// How far TLS is used.
+    #[must_use]
+    pub const fn mode(&self) -> TlsMode {
+        self.mode
+    }
+
+    /// Says which node this certificate and all later ones must be for. Opening a node does that.
+    ///
+    /// # Errors
+    /// The present one is not for that node.
+    pub fn bind(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
+        let mut shared = self.lock();
+        shared.owner = Some((cluster, node));
+        shared.configs.check_owner(cluster, node)
+    }
+
+    /// Uses other certificates for new connections. Established connections stay.
+    ///
+    /// # Errors
+    /// As for [`new`](NodeTls::new), or the certificate is for another node. The old ones stay in use then.
+    pub fn replace(&self, authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<(), CertificateError> {
+        let configs = Configs::new(authorities, certificate, key)?;
+        let mut shared = self.lock();
+        if let Some((cluster, node)) = shared.owner {
+            configs.check_owner(cluster, node)?;
+        }
+        shared.configs = configs;
+        Ok(())
+    }
+
+    pub(super) fn dial(&self, cluster: u64, node: NodeId) -> Result<Connection, rustls::Error> {
+        let config = Arc::clone(&self.lock().configs.client);
+        ClientConnection::new(config, server_name(cluster, node)).map(Connection::Client)
+    }
+
+    pub(super) fn accept(&self) -> Result<Connection, rustls::Error> {
+        let config = Arc::clone(&self.lock().configs.server);
+        ServerConnection::new(config).map(Connection::Server)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for NodeTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeTls").field("mode", &self.mode).finish_non_exhaustive()
+    }
+}
+
+/// Whether a certificate has a node's name. This does not check who signed it.
+pub(super) fn is_for(certificate: &CertificateDer<'_>, cluster: u64, node: NodeId) -> bool {
+    webpki::EndEntityCert::try_from(certificate)
+        .is_ok_and(|parsed| parsed.verify_is_valid_for_subject_name(&server_name(cluster, node)).is_ok())
+}
+
+fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
+    ServerName::try_from(NodeTls::name(cluster, Some(node))).expect("short labels of letters, digits and dashes")
+}
+
+struct Configs {
+    certificate: CertificateDer<'static>,
+    client: Arc<ClientConfig>,
+    server: Arc<ServerConfig>,
+}
+
+impl Configs {
+    fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<Configs, CertificateError> {
+        let provider = provider();
+        let roots = read_roots(authorities).map_err(CertificateError::Authority)?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+        let verifier = verifier.build().map_err(|error| CertificateError::Authority(error.into()))?;
+        let chain = read_certificates(certificate).map_err(CertificateError::Certificate)?;
+        let certificate = chain[0].clone();
+        let verified = verifier.verify_client_cert(&certificate, &chain[1..], UnixTime::now());
+        verified.map_err(|error| CertificateError::Certificate(error.into()))?;
+        let key = read_key(chain, key, &provider).map_err(CertificateError::Key)?;
+        let tokens = roots.roots.iter().map(|root| xxh3_128(&root.subject_public_key_info));
+        let tokens: Vec<Vec<u8>> = tokens.map(|token| format!("raftyard/{token:032x}").into()).collect();
+
+        let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&TLS13])
+            .expect("ring has TLS 1.3")
+            .with_root_certificates(roots)
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&key))));
+        client.alpn_protocols.clone_from(&tokens);
+        // The name would travel in plain text.
+        client.enable_sni = false;
+        // A resumed session would outlive the certificate that it began with.
+        client.resumption = Resumption::disabled();
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&TLS13])
+            .expect("ring has TLS 1.3")
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(OnlyForPeers { key, tokens }));
+        server.send_tls13_tickets = 0;
+        Ok(Configs { certificate, client: Arc::new(client), server: Arc::new(server) })
+    }
+
+    fn check_owner(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
+        if is_for(&self.certificate, cluster, node) {
+            Ok(())
+        } else {
+            Err(CertificateError::OtherNode { cluster, node })
+        }
+    }
+}
+
+/// A TLS server signs and shows its certificate before it sees the client's. This one does so only for a client that offers
+/// the hash of a trusted authority's key as a protocol (ALPN). That keeps out scanners; it authenticates nobody.
+#[derive(Debug)]
+struct OnlyForPeers {
+    key: Arc<CertifiedKey>,
+    tokens: Vec<Vec<u8>>,
+}
+
+impl ResolvesServerCert for OnlyForPeers {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        hello.alpn()?.any(|offered| self.tokens.iter().any(|token| token == offered)).then(|| Arc::clone(&self.key))
+    }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
+    let mut provider = ring::default_provider();
+    // The fastest one comes first.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+/// At least one.
+fn read_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Cause> {
+    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+    if found.is_empty() { Err("there is no certificate in PEM".into()) } else { Ok(found) }
+}
+
+fn read_roots(pem: &[u8]) -> Result<Arc<RootCertStore>, Cause> {
+    let mut roots = RootCertStore::empty();
+    read_certificates(pem)?.into_iter().try_for_each(|certificate| roots.add(certificate))?;
+    Ok(Arc::new(roots))
+}
+
+fn read_key(
+    chain: Vec<CertificateDer<'static>>,
+    pem: &[u8],
+    provider: &CryptoProvider,
+) -> Result<Arc<CertifiedKey>, Cause> {
+    // The parser's error may quote a line of the key.
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "there is no private key in PEM")?;
+    Ok(Arc::new(CertifiedKey::from_der(chain, key, provider)?))
+}

@@ -1,0 +1,124 @@
+//! One TLS connection, without I/O. It must never pass on a byte of an accepted connection before the peer's certificate is
+//! known to be for the node that its Hello names.
+
+use super::certificates::is_for;
+use crate::core::HANDSHAKE_BYTES_MAX;
+use crate::wire::{Frame, FrameError, Hello};
+use raftyard_raft::NodeId;
+use rustls::{AlertDescription, Connection, InvalidMessage};
+use std::io::{self, BufRead, Write};
+
+/// Bytes that are encrypted at a time. The next ones follow when the socket has taken these.
+const PIECE_BYTES_MAX: usize = 256 << 10;
+
+/// Why a connection is closed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SessionError {
+    #[error("the other end doesn't speak TLS: give it certificates, and let it use them")]
+    PlainText,
+    #[error("the two ends trust no authority in common")]
+    OtherAuthority,
+    #[error("it claims to be node {node} of cluster {cluster}, and its certificate is not for that node")]
+    OtherNode { cluster: u64, node: NodeId },
+    #[error(transparent)]
+    Tls(rustls::Error),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl From<rustls::Error> for SessionError {
+    fn from(error: rustls::Error) -> SessionError {
+        match error {
+            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => SessionError::PlainText,
+            // The two ends of a handshake in which the server withholds its certificate.
+            rustls::Error::AlertReceived(AlertDescription::AccessDenied) => SessionError::OtherAuthority,
+            rustls::Error::General(why) if why.contains("no server certificate") => SessionError::OtherAuthority,
+            // Without the present time, which would make each complaint a new one.
+            rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. }) => {
+                SessionError::Tls(rustls::CertificateError::Expired.into())
+            }
+            error => SessionError::Tls(error),
+        }
+    }
+}
+
+pub(super) struct Session {
+    connection: Connection,
+    /// What an accepted connection has sent of its Hello, until that is checked.
+    hello: Option<Vec<u8>>,
+    /// The core's buffer, and how much of it is encrypted.
+    sending: Option<(Vec<u8>, usize)>,
+}
+
+impl Session {
+    pub(super) fn new(mut connection: Connection) -> Session {
+        // `PIECE_BYTES_MAX` is the limit.
+        connection.set_buffer_limit(None);
+        Session { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
+    }
+
+    /// Whether the handshake has come far enough to cost a key exchange and a signature.
+    pub(super) fn has_exchanged_keys(&self) -> bool {
+        self.connection.negotiated_key_exchange_group().is_some()
+    }
+
+    pub(super) fn wants_write(&self) -> bool {
+        self.connection.wants_write()
+    }
+
+    /// Takes bytes from the socket, and appends to `plain` what the core may see.
+    pub(super) fn decrypt(&mut self, mut bytes: &[u8], cluster: u64, plain: &mut Vec<u8>) -> Result<(), SessionError> {
+        while !bytes.is_empty() && self.connection.read_tls(&mut bytes)? > 0 {
+            self.connection.process_new_packets()?;
+            let mut reader = self.connection.reader();
+            while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
+                let len = chunk.len();
+                self.hello.as_mut().unwrap_or(plain).extend_from_slice(chunk);
+                reader.consume(len);
+            }
+        }
+        let Some(hello) = &self.hello else { return Ok(()) };
+        match Frame::parse(hello, HANDSHAKE_BYTES_MAX) {
+            Ok(None) => return Ok(()),
+            Ok(Some((frame, _))) => self.check_peer(cluster, Hello::read(frame.body)?.node)?,
+            // The core finds the same, answers with its own version, and closes the connection.
+            Err(FrameError::Version { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        plain.extend(self.hello.take().unwrap_or_default());
+        Ok(())
+    }
+
+    fn check_peer(&self, cluster: u64, node: NodeId) -> Result<(), SessionError> {
+        match self.connection.peer_certificates() {
+            Some([certificate, ..]) if is_for(certificate, cluster, node) => Ok(()),
+            _ => Err(SessionError::OtherNode { cluster, node }),
+        }
+    }
+
+    /// Takes a buffer of the core. Nothing of it leaves before the peer's certificate is verified.
+    pub(super) fn send(&mut self, buffer: Vec<u8>) {
+        let before = self.sending.replace((buffer, 0));
+        assert!(before.is_none(), "at most one buffer a connection is under way");
+    }
+
+    /// Appends the next bytes for the socket, if there are any.
+    pub(super) fn encrypt(&mut self, out: &mut Vec<u8>) -> io::Result<()> {
+        if let Some((buffer, done)) = &mut self.sending {
+            let end = buffer.len().min(*done + PIECE_BYTES_MAX);
+            self.connection.writer().write_all(&buffer[*done..end])?;
+            *done = end;
+        }
+        while self.connection.wants_write() {
+            self.connection.write_tls(out)?;
+        }
+        Ok(())
+    }
+
+    /// The core's buffer, once all of it is encrypted.
+    pub(super) fn poll_sent(&mut self) -> Option<Vec<u8>> {
+        self.sending.take_if(|(buffer, done)| *done == buffer.len()).map(|(buffer, _)| buffer)
+    }
+}

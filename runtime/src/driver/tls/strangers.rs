@@ -1,0 +1,79 @@
+//! Limits what accepted connections can cost before they have shown a valid certificate.
+
+use raftyard_raft::Instant;
+use std::collections::VecDeque;
+use std::net::IpAddr;
+use std::time::Duration;
+
+/// Handshakes under way. Beyond this the oldest is closed, so that idle connections can't keep a peer out.
+const WAITING_MAX: usize = 128;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Key exchanges that an address may waste within `WASTED_FOR`. Its further connections are closed at once.
+const WASTED_MAX: usize = 16;
+const WASTED_FOR: Duration = Duration::from_secs(1);
+/// Wasted key exchanges that are remembered, over all addresses.
+const REMEMBERED_MAX: usize = 1024;
+
+/// Both lists have their oldest first.
+pub(super) struct Strangers<C> {
+    waiting: VecDeque<(Instant, C)>,
+    wasted: VecDeque<(Instant, IpAddr)>,
+}
+
+impl<C: PartialEq> Strangers<C> {
+    pub(super) const fn new() -> Strangers<C> {
+        Strangers { waiting: VecDeque::new(), wasted: VecDeque::new() }
+    }
+
+    /// Whether a new connection may begin its handshake.
+    pub(super) fn admit(&mut self, now: Instant, connection: C, from: IpAddr) -> bool {
+        while self.wasted.pop_front_if(|(at, _)| now.since(*at) >= WASTED_FOR).is_some() {}
+        let admits = self.wasted.iter().filter(|(_, by)| *by == from).count() < WASTED_MAX;
+        if admits {
+            self.waiting.push_back((now.after(HANDSHAKE_TIMEOUT), connection));
+        }
+        admits
+    }
+
+    /// A connection was let in, or has ended.
+    pub(super) fn remove(&mut self, connection: &C) {
+        self.waiting.retain(|(_, waiting)| waiting != connection);
+    }
+
+    pub(super) fn note_wasted(&mut self, now: Instant, from: IpAddr) {
+        if self.wasted.len() == REMEMBERED_MAX {
+            self.wasted.pop_front();
+        }
+        self.wasted.push_back((now, from));
+    }
+
+    /// The next connection to close.
+    pub(super) fn poll_expired(&mut self, now: impl FnOnce() -> Instant) -> Option<C> {
+        let crowded = self.waiting.len() > WAITING_MAX;
+        self.waiting.pop_front_if(|(until, _)| crowded || *until <= now()).map(|(_, connection)| connection)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Instant = Instant(1);
+
+    #[test]
+    fn the_oldest_connection_makes_room_and_the_others_time_out() {
+        let mut strangers = Strangers::new();
+        assert!((0..=WAITING_MAX).all(|connection| strangers.admit(NOW, connection, [127, 0, 0, 1].into())));
+        assert_eq!([(); 2].map(|()| strangers.poll_expired(|| NOW)), [Some(0), None]);
+        strangers.remove(&1);
+        assert_eq!(strangers.poll_expired(|| NOW.after(HANDSHAKE_TIMEOUT)), Some(2));
+    }
+
+    #[test]
+    fn only_the_address_that_wastes_key_exchanges_waits() {
+        let (mut strangers, [bad, good]) = (Strangers::new(), [1, 2].map(|host| IpAddr::from([127, 0, 0, host])));
+        (0..WASTED_MAX).for_each(|_| strangers.note_wasted(NOW, bad));
+        assert!(!strangers.admit(NOW, 1, bad) && strangers.admit(NOW, 2, good));
+        assert!(strangers.admit(NOW.after(WASTED_FOR), 3, bad));
+    }
+}
