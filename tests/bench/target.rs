@@ -1,0 +1,67 @@
+//! `--target`: running nodes, and mocks of nodes that misbehave.
+
+use crate::{number, report_of, run, scratch};
+use std::collections::HashMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+type Keys = Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>>;
+
+/// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
+fn mock_nodes(loses_writes: bool) -> (String, Keys) {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let ports = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").port());
+    let keys = Keys::default();
+    for (listener, keys) in listeners.into_iter().zip([None, Some(keys.clone())]) {
+        std::thread::spawn(move || {
+            for socket in listener.incoming().map_while(Result::ok) {
+                let keys = keys.clone();
+                std::thread::spawn(move || mock_connection(socket, ports, keys, loses_writes));
+            }
+        });
+    }
+    (format!("127.0.0.1:{}", ports[0]), keys)
+}
+
+fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, loses_writes: bool) -> Option<()> {
+    let length = |socket: &mut BufReader<TcpStream>| socket.lines().next()?.ok()?[1..].parse::<usize>().ok();
+    let bulk = |bytes: &[u8]| [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
+    let nodes = ports.map(|port| format!("*2\r\n+127.0.0.1\r\n:{port}\r\n")).concat();
+    let mut socket = BufReader::new(socket);
+    loop {
+        let mut words = vec![Vec::new(); length(&mut socket)?];
+        for word in &mut words {
+            word.resize(length(&mut socket)?, 0);
+            socket.read_exact(word).and_then(|()| socket.read_exact(&mut [0; 2])).ok()?;
+        }
+        let reply = match (&words[0][..], keys.as_ref().and_then(|keys| keys.lock().ok())) {
+            (b"INFO", _) => bulk(b"raftyard_version:0\r\ngroups:5\r\n"),
+            (b"CLUSTER", _) => format!("*1\r\n*4\r\n:0\r\n:16383\r\n{nodes}").into(),
+            (_, None) => format!("-MOVED 0 127.0.0.1:{}\r\n", ports[1]).into(),
+            (b"GET", Some(keys)) => keys.get(&words[1]).map_or(b"$-1\r\n".into(), |value| bulk(value)),
+            (b"DEL", Some(mut keys)) => format!(":{}\r\n", u8::from(keys.remove(&words[1]).is_some())).into(),
+            (_, Some(mut keys)) => {
+                keys.extend((!loses_writes).then(|| (words[1].clone(), words[2].clone())));
+                b"+OK\r\n".into()
+            }
+        };
+        socket.get_mut().write_all(&reply).ok()?;
+    }
+}
+
+#[test]
+fn running_nodes_are_found_followed_and_left_without_keys() {
+    let (address, keys) = mock_nodes(false);
+    let report = report_of(scratch().path(), &format!("--target {address} --reads 50 --concurrency 4"));
+    assert_eq!(["/config/nodes", "/config/groups"].map(|path| number(&report, path)), [2.0, 5.0]);
+    assert!(number(&report, "/errors/not_leader") <= 5.0 * 4.0);
+    assert!(report["verified"]["replicas_equal"].is_null(), "it can't know that");
+    assert!(keys.lock().expect("not poisoned").is_empty());
+}
+
+#[test]
+fn running_nodes_that_lose_writes_are_not_verified() {
+    let output = run(scratch().path(), &["--target", &mock_nodes(true).0, "--duration", "400ms", "--warmup", "0s"]);
+    assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stderr));
+}
