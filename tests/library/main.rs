@@ -7,4 +7,5 @@ mod partitions;
 mod stale_export;
 mod text;
 mod transfers;
+mod waiting;
 mod witnesses;

@@ -1,11 +1,11 @@
 //! A state machine that is also an engine, and the ways to write to it and read it.
 
+pub(crate) use crate::waiting::eventually;
 use raftyard::{
     Base, Bytes, Commands, Engine, EngineSink, GroupId, Node, ReadMode, Responses, SnapshotSink, SnapshotSource,
     StateMachine,
 };
 use std::io;
-use std::time::{Duration, Instant};
 
 /// All its commands, one behind the other.
 #[derive(Clone, Default)]
@@ -81,17 +81,6 @@ impl EngineSink for Text {
 
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn Engine>> {
         Ok(self)
-    }
-}
-
-pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(began.elapsed() < Duration::from_secs(30), "no {what} in time");
-        std::thread::sleep(Duration::from_millis(5));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Nodes of one process, and a group whose machines count.
 
+pub(crate) use crate::waiting::eventually;
 use raftyard::{
     Base, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReadError,
     ReadMode, ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
@@ -8,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
@@ -160,17 +161,6 @@ pub(crate) fn member(id: u64) -> Member {
 }
 
 /// Asks again until there is an answer, for half a minute.
-pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(began.elapsed() < Duration::from_secs(30), "no {what} in time");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 fn count(response: &raftyard::Bytes, query: &[u8]) -> u64 {
     let (echo, count) = response.split_at(query.len());
     assert_eq!(echo, query);

@@ -12,6 +12,8 @@ mod lost;
 mod stale;
 mod storage;
 mod transfers;
+#[path = "../library/waiting.rs"]
+mod waiting;
 
 use cluster::{Cluster, GROUP, eventually, member, read};
 use raftyard::{
