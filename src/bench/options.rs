@@ -4,7 +4,10 @@ use super::floor::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::str::FromStr;
 use std::time::Duration;
 
 /// Bytes at the start of every value that name the operation.
@@ -18,7 +21,7 @@ const RUNS_MAX: usize = 9;
 
 /// `raftyard bench`: a run, or a report of earlier ones.
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, mut_args = allow_negative_numbers)]
 pub(crate) struct BenchCommand {
     #[command(subcommand)]
     pub(super) tool: Option<Tool>,
@@ -43,7 +46,7 @@ pub(super) struct ReportArgs {
     pub(super) html: Option<PathBuf>,
 
     /// By how much the floors of two runs may differ for them to be compared
-    #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT)]
+    #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT, value_parser = whole(0..=u32::MAX))]
     pub(super) floor_tolerance: u32,
 }
 
@@ -52,28 +55,28 @@ pub(super) struct ReportArgs {
 #[serde(default)]
 pub(crate) struct BenchArgs {
     /// Nodes of the cluster, all in this process; every group has a replica on each
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = whole::<u16>(1..=NODES_MAX as u16))]
     pub(super) nodes: u16,
 
     /// Cores (threads with a log of their own) a node has
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole::<u16>(1..=64))]
     pub(super) cores_per_node: u16,
 
     /// Raft groups
-    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = whole::<u32>(1..=1_000_000))]
     pub(super) groups: u32,
 
     /// Bytes of every value; the first 8 name the operation
     #[arg(long, value_name = "BYTES", default_value_t = 128,
-          value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..=8 << 20))]
+          value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes: u32,
 
     /// Draw the size of each value uniformly from --value-bytes up to this
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(VALUE_BYTES_MIN as i64..=8 << 20))]
+    #[arg(long, value_name = "BYTES", value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes_max: Option<u32>,
 
     /// Share of the operations that are linearizable reads
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = whole::<u32>(0..=100))]
     #[serde(rename = "reads_percent")]
     pub(super) reads: u32,
 
@@ -91,18 +94,18 @@ pub(crate) struct BenchArgs {
     pub(super) zipf_exponent: Option<f64>,
 
     /// Operations under way at any time; in an open loop the most, and 4096 unless given
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536),
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = whole::<u32>(1..=65_536),
           default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
 
     /// Open loop: operations a second, whatever the cluster does; latency counts from the intended start
     #[arg(long, value_name = "N", group = "open_loop",
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
+          value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
     /// Open loop: find the knee, by a search or among these rates, then measure at half of its rate
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
+          value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
 
     /// How the operations of an open loop are spaced
@@ -130,6 +133,7 @@ pub(crate) struct BenchArgs {
 
     /// Measure the stages of every write, or of one in N; 0 is off, and --html alone takes 16
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
+          value_parser = whole(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
@@ -141,7 +145,7 @@ pub(crate) struct BenchArgs {
 
     /// Pipelined connections to each node of the target
     #[arg(long, value_name = "N", default_value_t = 4, requires = "target",
-          value_parser = clap::value_parser!(u16).range(1..=256))]
+          value_parser = whole::<u16>(1..=256))]
     pub(super) connections: u16,
 
     /// Directory for the nodes' data: made, and removed at the end; refused if it exists and isn't empty
@@ -172,7 +176,7 @@ pub(crate) struct BenchArgs {
     pub(super) label: Option<String>,
 
     /// Seed of the groups and bytes that the load chooses
-    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole(0..=u64::MAX))]
     pub(super) seed: u64,
 }
 
@@ -250,6 +254,21 @@ impl BenchArgs {
     /// Replicas of all groups together.
     pub(super) fn replicas(&self) -> u64 {
         u64::from(self.groups) * u64::from(self.nodes)
+    }
+}
+
+/// So that `--rate -5` is refused as a value of its flag, and not as an unknown flag.
+fn allow_negative_numbers(flag: clap::Arg) -> clap::Arg {
+    let takes_values = flag.get_action().takes_values();
+    flag.allow_negative_numbers(takes_values)
+}
+
+fn whole<N: FromStr + PartialOrd + Display + Clone>(
+    range: RangeInclusive<N>,
+) -> impl Fn(&str) -> Result<N, String> + Clone {
+    move |text| {
+        let number = text.parse().ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| format!("must be a whole number from {} to {}", range.start(), range.end()))
     }
 }
 

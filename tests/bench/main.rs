@@ -185,3 +185,20 @@ fn a_sweep_ends_at_half_the_knee_and_reports_are_compared_on_like_floors_only() 
         assert_eq!((output.status.code(), output.stderr.lines().count()), (Some(code), 1), "{flags:?}");
     }
 }
+
+/// The one line with which these flags are refused.
+fn refusal(flags: &str, code: i32) -> String {
+    let flags = format!("--duration 400ms --warmup 0s {flags}");
+    let output = run(scratch().path(), &flags.split(' ').collect::<Vec<_>>());
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!((output.status.code(), stderr.lines().count()), (Some(code), 1), "{flags}: {stderr}");
+    stderr
+}
+
+#[test]
+fn a_bad_number_is_told_what_is_allowed() {
+    for flags in ["--rate x", "--rate -5", "--rate 0", "--sweep 10,1k", "--stages all", "--seed 1.5", "--reads 5%"] {
+        let line = refusal(flags, 2);
+        assert!(line.contains("must be a whole number from"), "{line}");
+    }
+}
