@@ -55,6 +55,9 @@ pub(crate) enum BenchError {
     /// The range of sizes is empty.
     #[error("--value-bytes-max {max} is below --value-bytes {min}; raise the one or lower the other")]
     ValueRange { min: u32, max: u32 },
+    /// Flags contradict each other.
+    #[error("{0}")]
+    Contradiction(&'static str),
     /// The page would replace a JSON report.
     #[error("--html {}: would overwrite the JSON report; name another file", .0.display())]
     SameFile(PathBuf),
@@ -139,6 +142,9 @@ fn compare(args: &ReportArgs) -> Result<(), BenchError> {
 fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     if let Some(max) = args.value_bytes_max.filter(|max| *max < args.value_bytes) {
         return Err(BenchError::ValueRange { min: args.value_bytes, max });
+    }
+    if let Some(contradiction) = args.contradiction() {
+        return Err(BenchError::Contradiction(contradiction));
     }
     files::prepare(&args)?;
     let topology = (!args.target.is_empty()).then(|| Topology::discover(&args.target)).transpose()?;

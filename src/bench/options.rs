@@ -241,6 +241,17 @@ impl Default for BenchArgs {
 }
 
 impl BenchArgs {
+    /// Why the run would not be what its flags say.
+    pub(super) fn contradiction(&self) -> Option<&'static str> {
+        if self.zipf_exponent.is_some() && self.popularity == Popularity::Uniform {
+            Some("--zipf-exponent has no effect with --popularity uniform; leave one of them out")
+        } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
+            Some("--read-mode follower needs a follower; raise --nodes")
+        } else {
+            None
+        }
+    }
+
     /// The exponent of a zipfian load; by default YCSB's.
     pub(super) fn skew(&self) -> Option<f64> {
         (self.popularity == Popularity::Zipfian).then(|| self.zipf_exponent.unwrap_or(0.99))

@@ -202,3 +202,9 @@ fn a_bad_number_is_told_what_is_allowed() {
         assert!(line.contains("must be a whole number from"), "{line}");
     }
 }
+
+#[test]
+fn flags_that_would_be_ignored_are_refused() {
+    assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
+    assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
+}
