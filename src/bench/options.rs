@@ -151,6 +151,7 @@ pub(crate) struct BenchArgs {
     /// Directory for the nodes' data: made, and removed at the end; refused if it exists and isn't empty
     /// [default: a new one in the current directory]
     #[arg(long, value_name = "DIR")]
+    #[serde(serialize_with = "lossy")]
     pub(super) data_dir: Option<PathBuf>,
 
     /// Whether an acknowledged operation is on the disks
@@ -159,6 +160,7 @@ pub(crate) struct BenchArgs {
 
     /// Write the report to this file as JSON, too
     #[arg(long, value_name = "FILE")]
+    #[serde(serialize_with = "lossy")]
     pub(super) json: Option<PathBuf>,
 
     /// Write one self-contained page with charts to this file
@@ -309,6 +311,11 @@ fn duration(text: &str) -> Result<Duration, String> {
         Some(millis) if millis <= 86_400_000 => Ok(Duration::from_millis(millis)),
         _ => Err("must be a number, and at most a day".to_owned()),
     }
+}
+
+/// A path that is not UTF-8 must not cost the report of a finished run.
+fn lossy<S: serde::Serializer>(path: &Option<PathBuf>, serializer: S) -> Result<S::Ok, S::Error> {
+    path.as_ref().map(|path| path.to_string_lossy()).serialize(serializer)
 }
 
 mod seconds {

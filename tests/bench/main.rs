@@ -3,7 +3,9 @@
 mod target;
 
 use serde_json::Value;
+use std::ffi::OsStr;
 use std::io::BufRead;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -207,4 +209,12 @@ fn a_bad_number_is_told_what_is_allowed() {
 fn flags_that_would_be_ignored_are_refused() {
     assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
     assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
+}
+
+#[test]
+fn a_file_name_need_not_be_utf8() {
+    let scratch = scratch();
+    let output =
+        bench(scratch.path(), &SHORT).args(["--nodes", "1", "--json"]).arg(OsStr::from_bytes(b"\xff")).output();
+    assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
 }
