@@ -100,23 +100,29 @@ impl Latency {
         })
     }
 
-    /// The text of a `.hgrm` file. Values are milliseconds, as the plotter assumes.
+    /// The text of a `.hgrm` file. Values are milliseconds, as the plotter assumes. It draws several files at the
+    /// percentiles of the first, row by row, so every file needs a row for every tick.
     pub(super) fn hgrm(&self) -> String {
         let mut text =
             format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
-        let mut line = |micros: f64, rank: u64, total: u64| {
-            let quantile = rank as f64 / self.count as f64;
-            let inverse = if rank < self.count { format!(" {:14.2}", 1.0 / (1.0 - quantile)) } else { String::new() };
-            text += &format!("{:12.6} {quantile:.12} {total:10}{inverse}\n", micros / 1e3);
-        };
+        let mut quantiles = ticks().peekable();
         for (micros, total) in self.cumulative() {
-            // The percentile of the bucket's last sample stays below 1, where the plotter can draw it.
-            line(micros, total - 1, total);
+            // The last bucket holds every further tick, so they end where less than half a sample is left.
+            let reached = (total as f64).min(self.count as f64 - 0.5) / self.count as f64;
+            while let Some(quantile) = quantiles.next_if(|quantile| *quantile <= reached) {
+                text += &format!("{:12.6} {quantile:.12} {total:10} {:14.2}\n", micros / 1e3, 1.0 / (1.0 - quantile));
+            }
         }
-        line(self.max, self.count, self.count);
+        text += &format!("{:12.6} {:.12} {:10}\n", self.max / 1e3, 1.0, self.count);
         text += &format!("#[Mean    = {:12.6}, StdDeviation   = {:12.6}]\n", self.mean / 1e3, self.stddev / 1e3);
         text + &format!("#[Max     = {:12.6}, Total count    = {:12}]\n", self.max / 1e3, self.count)
     }
+}
+
+/// The quantiles at which HdrHistogram reports: 0, 0.1, .. 0.5, 0.55, .. 0.75, 0.775, ..
+fn ticks() -> impl Iterator<Item = f64> {
+    let steps = (0..).map(|tick: u32| 0.5_f64.powi((tick / TICKS_PER_HALF_DISTANCE + 1) as i32));
+    steps.scan(0.0, |next, half| Some(std::mem::replace(next, *next + half / f64::from(TICKS_PER_HALF_DISTANCE))))
 }
 
 #[cfg(test)]

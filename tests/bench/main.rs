@@ -218,3 +218,15 @@ fn a_file_name_need_not_be_utf8() {
         bench(scratch.path(), &SHORT).args(["--nodes", "1", "--json"]).arg(OsStr::from_bytes(b"\xff")).output();
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
 }
+
+/// HdrHistogram's plotter takes the percentiles of all files from the first, by the number of the row.
+#[test]
+fn all_histograms_have_their_percentiles_in_the_same_rows() {
+    let scratch = scratch();
+    report_of(scratch.path(), "--groups 1 --nodes 1 --rate 500 --stages --hgrm h");
+    for path in entries(&scratch.path().join("h")) {
+        let text = std::fs::read_to_string(&path).expect("written");
+        let column = text.lines().skip(2).filter_map(|line| line.split_whitespace().nth(3));
+        assert!(column.take(7).eq(["1.00", "1.11", "1.25", "1.43", "1.67", "2.00", "2.22"]), "{path:?}:\n{text}");
+    }
+}
