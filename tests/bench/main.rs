@@ -230,3 +230,12 @@ fn all_histograms_have_their_percentiles_in_the_same_rows() {
         assert!(column.take(7).eq(["1.00", "1.11", "1.25", "1.43", "1.67", "2.00", "2.22"]), "{path:?}:\n{text}");
     }
 }
+
+#[test]
+fn a_run_that_fails_leaves_no_histogram_of_an_earlier_one() {
+    let scratch = scratch();
+    let old = scratch.path().join("stage-apply.hgrm");
+    std::fs::write(&old, "old").expect("written");
+    assert_eq!(run(scratch.path(), &["--hgrm", ".", "--data-dir", "."]).status.code(), Some(1));
+    assert!(!old.exists());
+}

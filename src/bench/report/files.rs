@@ -17,6 +17,7 @@ const JSON_BYTES_MAX: u64 = 32 << 20;
 pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
     if let Some(directory) = &args.hgrm {
         std::fs::create_dir_all(directory).map_err(failed("--hgrm", directory))?;
+        write_histograms(directory, None)?;
         write("--hgrm", &directory.join("latency.hgrm"), "")?;
     }
     if let Some(path) = &args.json {
@@ -49,7 +50,7 @@ pub(in crate::bench) fn write_all(report: &Report) -> Result<(), BenchError> {
     if let Some(path) = &args.html {
         write_page(path, Comparison { runs: std::slice::from_ref(report), tolerance_percent: TOLERANCE_PERCENT })?;
     }
-    args.hgrm.as_ref().map_or(Ok(()), |directory| write_histograms(directory, report))
+    args.hgrm.as_ref().map_or(Ok(()), |directory| write_histograms(directory, Some(report)))
 }
 
 pub(in crate::bench) fn write_page(path: &Path, comparison: Comparison<'_>) -> Result<(), BenchError> {
@@ -67,10 +68,12 @@ pub(in crate::bench) fn read(path: &Path) -> Result<Report, BenchError> {
     Ok(report)
 }
 
-fn write_histograms(directory: &Path, report: &Report) -> Result<(), BenchError> {
-    let (writes, reads) = (report.write_latency_us.as_ref(), report.read_latency_us.as_ref());
-    let totals = [("latency", Some(&report.latency_us)), ("latency-writes", writes), ("latency-reads", reads)];
-    let stage = |name| Some(&report.stages.as_ref()?.get(name)?.latency);
+/// Without a report it only removes those of an earlier run.
+fn write_histograms(directory: &Path, report: Option<&Report>) -> Result<(), BenchError> {
+    let (writes, reads) =
+        report.map(|it| (it.write_latency_us.as_ref(), it.read_latency_us.as_ref())).unwrap_or_default();
+    let totals = [("latency", report.map(|it| &it.latency_us)), ("latency-writes", writes), ("latency-reads", reads)];
+    let stage = |name| Some(&report?.stages.as_ref()?.get(name)?.latency);
     let stages = STAGES.map(|name| (format!("stage-{name}"), stage(name)));
     for (name, latency) in totals.map(|(name, latency)| (name.to_owned(), latency)).into_iter().chain(stages) {
         let path = directory.join(name + ".hgrm");
