@@ -14,7 +14,7 @@ use crate::bench::verify::{Operation, OperationId, Outcome};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::progress::Progress;
 use raftyard::{GroupId, LogIndex, Trace};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 /// How long an operation waits before it is sent again where there was no room, or no leader.
@@ -83,6 +83,15 @@ struct Stretch<'a> {
     cutoff: u64,
 }
 
+impl Stretch<'_> {
+    fn note_unfinished(&mut self, due: u64, now: u64) {
+        match self.schedule {
+            Some(_) => self.window.note_unfinished(due, now),
+            None => self.window.note_omitted(due, now),
+        }
+    }
+}
+
 impl<B: Backend> Client<B> {
     /// A client that first asks `leaders[group]`. With the `trace` of the cluster it measures stages.
     pub(in crate::bench) fn new(args: &BenchArgs, backend: B, leaders: Vec<u16>, trace: Option<Trace>) -> Client<B> {
@@ -130,7 +139,15 @@ impl<B: Backend> Client<B> {
             let sleep = if self.take_answers(&mut stretch) { 0 } else { self.sleep_nanos(&stretch, now) };
             self.backend.wait(Duration::from_nanos(sleep));
         }
-        let now = self.backend.now_nanos();
+        self.count_remaining(&mut stretch, interrupt);
+    }
+
+    /// Counts what was never answered, and what was never sent. The slots of the former stay taken: they may be answered yet.
+    fn count_remaining(&self, stretch: &mut Stretch<'_>, interrupt: &Interrupt) {
+        let (now, free) = (self.backend.now_nanos(), BTreeSet::from_iter(&self.free));
+        for slot in (0..self.under_way.len()).filter(|slot| !free.contains(slot)) {
+            stretch.note_unfinished(self.under_way[slot].due, now);
+        }
         while let Some(due) = stretch.schedule.as_mut().and_then(|schedule| schedule.pop_due(now))
             && !interrupt.is_set()
         {
@@ -224,6 +241,9 @@ impl<B: Backend> Client<B> {
         stretch.window.note_acknowledged(due, now);
         // An open loop counts what was due in the window, however late it is answered.
         let counts = stretch.window.contains(if stretch.schedule.is_some() { due } else { now });
+        if !counts && stretch.schedule.is_none() {
+            stretch.window.note_omitted(due, now);
+        }
         let Measurement { writes, reads, stages, .. } = &mut *stretch.window.measurement;
         if counts {
             if write.is_some() { writes } else { reads }.record(now - due);
@@ -235,9 +255,7 @@ impl<B: Backend> Client<B> {
     }
 
     fn give_up(&mut self, stretch: &mut Stretch<'_>, slot: usize, outcome: Outcome, now: u64) {
-        if stretch.schedule.is_some() {
-            stretch.window.note_unfinished(self.under_way[slot].due, now);
-        }
+        stretch.note_unfinished(self.under_way[slot].due, now);
         self.settle(slot, outcome);
     }
 

@@ -13,6 +13,8 @@ pub(in crate::bench) struct Measurement {
     pub(in crate::bench) reads: Recorder,
     /// Open loop: operations that were due and never acknowledged, with the time until they were given up.
     pub(in crate::bench) unfinished: Recorder,
+    /// Closed loop: the longest wait of an operation that was under way in a window, and not acknowledged in it.
+    pub(in crate::bench) omitted_nanos_max: u64,
     pub(in crate::bench) stages: Option<StageRecorders>,
     pub(in crate::bench) intervals: Vec<Interval>,
     pub(in crate::bench) usage: Usage,
@@ -116,6 +118,12 @@ impl<'a> Window<'a> {
         self.advance(now);
         if self.contains(now) {
             self.measurement.intervals[self.current].latencies.record(now - due);
+        }
+    }
+
+    pub(super) fn note_omitted(&mut self, due: u64, now: u64) {
+        if now >= self.span.start {
+            self.measurement.omitted_nanos_max = self.measurement.omitted_nanos_max.max(now - due);
         }
     }
 

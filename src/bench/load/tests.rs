@@ -125,3 +125,9 @@ fn an_unknown_outcome_is_never_proposed_again() {
     assert!(history.writes.iter().all(|write| write.outcome == Outcome::Unknown));
     assert_eq!((history.errors["unknown"], measurement.unfinished.count(), measurement.acknowledged()), (110, 100, 0));
 }
+
+#[test]
+fn what_is_never_answered_is_unfinished_too() {
+    let (measurement, _) = run(Some(100), |_, _, value| (DONE, if id(&value) == 50 { 60_000_000 } else { 100 }));
+    assert_eq!((measurement.writes.count(), measurement.unfinished.count()), (40, 60));
+}

@@ -63,6 +63,8 @@ pub(super) struct Report {
     traced: Option<Traced>,
     #[serde(default)]
     timeline: Vec<Point>,
+    /// Closed loop: the longest wait of an operation that failed, or outlasted the window. It is in no percentile.
+    omitted_max_us: Option<f64>,
 }
 
 /// Whether the cluster kept its word; none for what was not checked.
@@ -124,6 +126,7 @@ impl Report {
             }),
             write_latency_us: mixed.then(|| load.writes.summary()),
             read_latency_us: mixed.then(|| load.reads.summary()),
+            omitted_max_us: rate.is_none().then_some(load.omitted_nanos_max as f64 / 1e3),
             timeline: timeline(&load.intervals),
             config,
             latency_us,
@@ -196,6 +199,18 @@ mod tests {
         assert_eq!((report.throughput_ops_per_s, report.cpu_us_per_op), (2000.0, Some(20.0)));
         assert_eq!(report.p50_over_floor.map(f64::round), Some(20.0));
         assert_eq!(report.p99_over_contended_floor.map(f64::round), Some(4.0));
+    }
+
+    #[test]
+    fn a_stall_that_outlasts_a_closed_loop_is_not_hidden() {
+        let mut served = 0;
+        let (load, history) = load::tests::run(None, |_, _, _| {
+            served += 1;
+            (Answer::Done(LogIndex(1)), if served == 500 { 2_000_000 } else { 1000 })
+        });
+        let report =
+            Report::new(sample().config, Measured { load, ..Measured::default() }, &history, Verified::default());
+        assert!(report.warnings().concat().contains("waited 2,007 ms"), "{:?}", report.warnings());
     }
 
     /// `scripts/median.sh` counts them.

@@ -143,12 +143,20 @@ impl Report {
         let (drift, steal) = (self.floor.drift_percent(), self.steal_percent.unwrap_or(0.0));
         let unfinished = self.open_loop.map_or(0, |open| open.unfinished);
         let incomplete = self.traced.as_ref().map_or(0, |traced| traced.incomplete);
+        let omitted = self.omitted_max_us.unwrap_or(0.0);
         let warnings: [(bool, &str); _] = [
             (broken || verified.stale_reads > Some(0), "NOT VERIFIED: the cluster broke a promise"),
             (args.durability == DurabilityArg::None, "writes were not synced, though those of the floor were"),
             (self.environment.get("build").is_some_and(|it| it == "debug"), "a debug build; measure with --release"),
             (!args.target.is_empty(), "floor, steal, CPU and environment are those of the client's machine"),
             (unfinished > 0, &format!("{} operations unfinished: latencies are lower bounds", thousands(unfinished))),
+            (
+                omitted > self.latency_us.max,
+                &format!(
+                    "not in the percentiles: an operation that failed or ended late waited {} ms",
+                    figure(omitted / 1e3)
+                ),
+            ),
             (incomplete > 0, &format!("{} sampled writes are missing from the stages", thousands(incomplete))),
             (drift > TOLERANCE_PERCENT.into(), &format!("the floor moved by {drift:.0} % during the run")),
             (
