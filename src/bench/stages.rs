@@ -167,6 +167,11 @@ impl StageRecorders {
         StageRecorders { stages, total, leader_write, classes, incomplete: 0 }
     }
 
+    /// Whether no write was sampled.
+    pub(super) fn is_empty(&self) -> bool {
+        self.total.count() + self.incomplete == 0
+    }
+
     fn record(&mut self, stages: StageNanos, total: u64, leader_write: u64) {
         self.total.record(total);
         self.leader_write.record(leader_write);

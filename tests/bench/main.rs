@@ -239,3 +239,14 @@ fn a_run_that_fails_leaves_no_histogram_of_an_earlier_one() {
     assert_eq!(run(scratch.path(), &["--hgrm", ".", "--data-dir", "."]).status.code(), Some(1));
     assert!(!old.exists());
 }
+
+#[test]
+fn what_was_not_measured_does_not_pass_for_zero() {
+    let scratch = scratch();
+    let mut report = report_of(scratch.path(), "--groups 1 --nodes 1 --rate 100 --stages 4000000000");
+    assert!(report["stages"].is_null());
+    report["acknowledged"] = 0.into();
+    std::fs::write(scratch.path().join("b.json"), report.to_string()).expect("written");
+    let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "b.json"]).stdout).expect("text");
+    assert!(!table.contains("B / A") && table.contains("B had no operation"), "{table}");
+}

@@ -44,6 +44,13 @@ impl Comparison<'_> {
     /// Why a run is not compared with the first. Only sums of uncontended medians are steady enough to decide that: a
     /// round trip alone moves by half from one second to the next, which is a few percent of a write's latency.
     pub(super) fn refusal(self, index: usize) -> Option<String> {
+        if let Some(empty) = [0, index].into_iter().find(|run| index > 0 && self.runs[*run].acknowledged == 0) {
+            return Some(format!(
+                "{} is not compared with A: {} had no operation acknowledged.",
+                letter(index),
+                letter(empty)
+            ));
+        }
         let [first, other] = [0, index].map(|index| &self.runs[index].floor.pooled);
         let ways = [("", Some(first.own), Some(other.own)), ("raw ", first.raw, other.raw)];
         ways.into_iter().find_map(|(way, first, other)| {

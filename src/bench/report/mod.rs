@@ -104,7 +104,7 @@ impl Report {
         let per_op = |cpu: Duration| ratio(cpu.as_secs_f64() * 1e6, acknowledged as f64).unwrap_or(0.0);
         let mixed = load.reads.count() > 0 && load.writes.count() > 0;
         let (stages, traced) =
-            load.stages.as_ref().filter(|_| load.writes.count() > 0).map(StageRecorders::summary).unzip();
+            load.stages.as_ref().filter(|stages| !stages.is_empty()).map(StageRecorders::summary).unzip();
         let mut report = Report {
             raftyard_version: env!("CARGO_PKG_VERSION").to_owned(),
             throughput_ops_per_s: load.throughput(),

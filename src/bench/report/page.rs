@@ -71,7 +71,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     let (together, apart): (Vec<_>, Vec<_>) = runs.iter().partition(|(index, _)| comparison.refusal(*index).is_none());
     page += &section("Results", &(card("Summary", &table(&comparison.figure_rows())) + &charts(&together)));
     for run in apart {
-        page += &section(&format!("{}, on another floor", letter(run.0)), &charts(&[run]));
+        page += &section(&format!("{}, not compared", letter(run.0)), &charts(&[run]));
     }
     let each = |body: fn(&Report) -> String| {
         runs.iter().map(|&(index, run)| card(&name(index, run), &body(run))).collect::<String>()
