@@ -42,6 +42,7 @@ impl Config {
                 (None, Some(_)) => format!("open loop at half the knee ({arrivals})"),
                 (None, None) => format!("concurrency {}", args.concurrency),
             }),
+            (args.rate.is_some() || args.sweep.is_some()).then(|| format!("at most {} at a time", args.concurrency)),
             (args.stages > 0).then(|| format!("stages of 1 in {}", args.stages)),
             Some(format!("{} s, seed {}", args.duration.as_secs_f64(), args.seed)),
         ];
