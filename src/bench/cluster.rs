@@ -10,7 +10,7 @@ use raftyard::{
     Configuration, CoreLost, CreateGroupError, Durability, GroupConfig, GroupHandle, GroupId, GroupStatus, Member,
     Node, NodeConfig, NodeId, NodeOptions, OpenError, ReplicaId, Trace,
 };
-use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -127,36 +127,35 @@ impl Cluster {
     }
 
     /// Creates every group on every node. The preferred leaders, spread evenly, come last: they campaign at once, and
-    /// then everybody who can vote is there.
+    /// then everybody who can vote is there. A few groups at a time, or the other replicas would time out and campaign first.
     pub(super) fn create_groups(&self, progress: &mut Progress, interrupt: &Interrupt) -> Result<(), ClusterError> {
-        let nodes = self.nodes.len();
-        progress.phase("creating groups", self.groups as u64 * nodes as u64);
-        let mut under_way = VecDeque::new();
-        let mut done = 0;
-        let order = (0..nodes).rev().flat_map(|distance| (0..self.groups).map(move |group| (group, distance)));
-        for (group, distance) in order {
+        progress.phase("creating groups", self.groups.into());
+        for first in (0..self.groups).step_by(UNDER_WAY_MAX) {
             if interrupt.is_set() {
                 return Err(ClusterError::Interrupted);
             }
-            let node = (usize::from(self.preferred(group)) + distance) % nodes;
-            if under_way.len() == UNDER_WAY_MAX {
-                self.finish_creation(under_way.pop_front())?;
-                done += 1;
-            }
-            under_way.push_back((group, node, self.nodes[node].create_group(self.config_of(group))));
+            let end = self.groups.min(first + UNDER_WAY_MAX as u32);
+            self.create_replicas(first..end, false)?;
+            self.create_replicas(first..end, true)?;
             let now = Instant::now();
             if progress.is_due(now) {
-                progress.draw(now, done, format!("{done}"));
+                progress.draw(now, end.into(), format!("{end}"));
             }
-        }
-        while !under_way.is_empty() {
-            self.finish_creation(under_way.pop_front())?;
         }
         Ok(())
     }
 
-    fn finish_creation(&self, creation: Option<(u32, usize, raftyard::CreateGroup)>) -> Result<(), ClusterError> {
-        let Some((group, node, creation)) = creation else { return Ok(()) };
+    /// Creates the preferred leaders of these groups, or all their other replicas.
+    fn create_replicas(&self, groups: Range<u32>, leaders: bool) -> Result<(), ClusterError> {
+        let replicas = groups.flat_map(|group| (0..self.nodes.len()).map(move |node| (group, node)));
+        let under_way = replicas
+            .filter(|&(group, node)| (usize::from(self.preferred(group)) == node) == leaders)
+            .map(|(group, node)| (group, node, self.nodes[node].create_group(self.config_of(group))))
+            .collect::<Vec<_>>();
+        under_way.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
+    }
+
+    fn finish_creation(&self, group: u32, node: usize, creation: raftyard::CreateGroup) -> Result<(), ClusterError> {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
             std::thread::sleep(LOOK_AGAIN);
