@@ -109,7 +109,7 @@ impl Cluster {
                 pin,
                 leases: args.read_mode == ReadModeArg::Lease || NodeConfig::default().leases,
                 durability: match args.durability {
-                    DurabilityArg::Sync => Durability::Sync,
+                    DurabilityArg::Sync | DurabilityArg::Unknown => Durability::Sync,
                     DurabilityArg::None => Durability::None,
                 },
                 ..NodeConfig::default()

@@ -150,6 +150,7 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     let topology = (!args.target.is_empty()).then(|| Topology::discover(&args.target)).transpose()?;
     if let Some(topology) = &topology {
         (args.nodes, args.groups) = (topology.nodes.len() as u16, topology.leaders.len() as u32);
+        args.durability = topology.durability;
     }
     let interrupt = Interrupt::listen().map_err(BenchError::Signals)?;
     let data = DataDir::make(args.data_dir.as_deref())?;

@@ -215,13 +215,17 @@ pub(crate) enum ReadModeArg {
 }
 
 /// `--durability`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DurabilityArg {
     /// Every write is synced before it is acknowledged
     Sync,
     /// Writes are not synced: a power failure loses acknowledged operations
     None,
+    /// Running nodes don't tell
+    #[value(skip)]
+    #[default]
+    Unknown,
 }
 
 impl DurabilityArg {
@@ -229,6 +233,7 @@ impl DurabilityArg {
     pub(super) fn described(self) -> &'static str {
         match self {
             DurabilityArg::Sync => "sync (acknowledged means on the disks of a majority)",
+            DurabilityArg::Unknown => "unknown (the nodes don't tell)",
             DurabilityArg::None => "NONE (a power failure loses acknowledged operations)",
         }
     }

@@ -8,8 +8,15 @@ use std::sync::{Arc, Mutex};
 
 type Keys = Arc<Mutex<HashMap<Vec<u8>, Vec<u8>>>>;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Quirk {
+    None,
+    LosesWrites,
+    DoesNotSync,
+}
+
 /// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
-fn mock_nodes(loses_writes: bool) -> (String, Keys) {
+fn mock_nodes(quirk: Quirk) -> (String, Keys) {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let ports = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").port());
     let keys = Keys::default();
@@ -17,14 +24,14 @@ fn mock_nodes(loses_writes: bool) -> (String, Keys) {
         std::thread::spawn(move || {
             for socket in listener.incoming().map_while(Result::ok) {
                 let keys = keys.clone();
-                std::thread::spawn(move || mock_connection(socket, ports, keys, loses_writes));
+                std::thread::spawn(move || mock_connection(socket, ports, keys, quirk));
             }
         });
     }
     (format!("127.0.0.1:{}", ports[0]), keys)
 }
 
-fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, loses_writes: bool) -> Option<()> {
+fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, quirk: Quirk) -> Option<()> {
     let length = |socket: &mut BufReader<TcpStream>| socket.lines().next()?.ok()?[1..].parse::<usize>().ok();
     let bulk = |bytes: &[u8]| [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
     let nodes = ports.map(|port| format!("*2\r\n+127.0.0.1\r\n:{port}\r\n")).concat();
@@ -38,11 +45,13 @@ fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, loses
         let reply = match (&words[0][..], keys.as_ref().and_then(|keys| keys.lock().ok())) {
             (b"INFO", _) => bulk(b"raftyard_version:0\r\ngroups:5\r\n"),
             (b"CLUSTER", _) => format!("*1\r\n*4\r\n:0\r\n:16383\r\n{nodes}").into(),
+            (b"CONFIG", _) if quirk == Quirk::DoesNotSync => b"*2\r\n+appendfsync\r\n+no\r\n".into(),
+            (b"CONFIG", _) => b"-ERR unknown command\r\n".into(),
             (_, None) => format!("-MOVED 0 127.0.0.1:{}\r\n", ports[1]).into(),
             (b"GET", Some(keys)) => keys.get(&words[1]).map_or(b"$-1\r\n".into(), |value| bulk(value)),
             (b"DEL", Some(mut keys)) => format!(":{}\r\n", u8::from(keys.remove(&words[1]).is_some())).into(),
             (_, Some(mut keys)) => {
-                keys.extend((!loses_writes).then(|| (words[1].clone(), words[2].clone())));
+                keys.extend((quirk != Quirk::LosesWrites).then(|| (words[1].clone(), words[2].clone())));
                 b"+OK\r\n".into()
             }
         };
@@ -52,7 +61,7 @@ fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, loses
 
 #[test]
 fn running_nodes_are_found_followed_and_left_without_keys() {
-    let (address, keys) = mock_nodes(false);
+    let (address, keys) = mock_nodes(Quirk::None);
     let report = report_of(scratch().path(), &format!("--target {address} --reads 50 --concurrency 4"));
     assert_eq!(["/config/nodes", "/config/groups"].map(|path| number(&report, path)), [2.0, 5.0]);
     assert!(number(&report, "/errors/not_leader") <= 5.0 * 4.0);
@@ -62,6 +71,17 @@ fn running_nodes_are_found_followed_and_left_without_keys() {
 
 #[test]
 fn running_nodes_that_lose_writes_are_not_verified() {
-    let output = run(scratch().path(), &["--target", &mock_nodes(true).0, "--duration", "400ms", "--warmup", "0s"]);
+    let output = run(
+        scratch().path(),
+        &["--target", &mock_nodes(Quirk::LosesWrites).0, "--duration", "400ms", "--warmup", "0s"],
+    );
     assert_eq!(output.status.code(), Some(3), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn running_nodes_are_not_called_durable_unless_they_say_so() {
+    for (quirk, durability) in [(Quirk::DoesNotSync, "none"), (Quirk::None, "unknown")] {
+        let report = report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(quirk).0));
+        assert_eq!(report["config"]["durability"], durability);
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::TargetError;
 use super::resp::{self, Reply};
+use crate::bench::options::DurabilityArg;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -12,13 +13,15 @@ const NODES_MAX: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster of `raftyard serve`.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::bench) struct Topology {
     /// Each node as `MOVED` names it, and the addresses of that name.
     pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
     /// By group, as an index into `nodes`.
     pub(in crate::bench) leaders: Vec<u16>,
     pub(in crate::bench) version: String,
+    /// Of the node that was asked.
+    pub(in crate::bench) durability: DurabilityArg,
 }
 
 impl Topology {
@@ -99,13 +102,22 @@ fn ask(seed: &str) -> io::Result<Topology> {
         let info = String::from_utf8_lossy(info);
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(foreign);
         let groups = field("groups:")?.parse().ok().filter(|it| (1..=HASH_SLOTS).contains(it)).ok_or_else(foreign)?;
-        Ok(Topology { nodes: Vec::new(), leaders: vec![0; groups], version: field("raftyard_version:")?.to_owned() })
+        Ok(Topology {
+            leaders: vec![0; groups],
+            version: field("raftyard_version:")?.to_owned(),
+            ..Topology::default()
+        })
     })?;
     call(&mut socket, &[b"CLUSTER", b"SLOTS"], |reply| match reply {
         Reply::Array(ranges) => ranges.iter().try_for_each(|range| topology.add_range(range)),
         _ => Err(foreign()),
     })?;
-    Ok(topology)
+    let durability = call(&mut socket, &[b"CONFIG", b"GET", b"appendfsync"], |reply| match reply {
+        Reply::Array(pair) if pair.last() == Some(&Reply::Text(b"always")) => Ok(DurabilityArg::Sync),
+        Reply::Array(pair) if pair.last() == Some(&Reply::Text(b"no")) => Ok(DurabilityArg::None),
+        _ => Err(foreign()),
+    });
+    Ok(Topology { durability: durability.unwrap_or(DurabilityArg::Unknown), ..topology })
 }
 
 fn call<T>(socket: &mut TcpStream, command: &[&[u8]], take: impl FnOnce(Reply<'_>) -> io::Result<T>) -> io::Result<T> {
@@ -137,7 +149,7 @@ mod tests {
 
     #[test]
     fn every_group_gets_a_key_even_with_one_hash_slot_each() {
-        let keys = Topology { nodes: Vec::new(), leaders: vec![0; HASH_SLOTS], version: String::new() }.keys("k");
+        let keys = Topology { leaders: vec![0; HASH_SLOTS], ..Topology::default() }.keys("k");
         // What `CLUSTER KEYSLOT` says of 0 and 1.
         assert_eq!([&keys[13907], &keys[9842]], ["k{0}", "k{1}"]);
         assert!(keys.iter().all(|key| !key.is_empty()));
