@@ -65,7 +65,7 @@ pub(crate) enum BenchError {
     #[error("{}: {source}; name a file that a finished `raftyard bench --json` wrote", path.display())]
     Input { path: PathBuf, source: std::io::Error },
     /// Reads missed writes.
-    #[error("NOT VERIFIED: {0} reads missed a write that was acknowledged before them")]
+    #[error("NOT VERIFIED: {0} reads missed a write that was acknowledged before them, or gave what nobody wrote")]
     StaleReads(u64),
     /// Signals can't be listened to.
     #[error("signals: {0}")]

@@ -1,6 +1,6 @@
 //! `--target`: running nodes, and mocks of nodes that misbehave.
 
-use crate::{number, report_of, run, scratch};
+use crate::{number, refusal, report_of, run, scratch};
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -13,6 +13,7 @@ enum Quirk {
     None,
     LosesWrites,
     DoesNotSync,
+    CutsValues,
 }
 
 /// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
@@ -51,6 +52,9 @@ fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, quirk
             (b"GET", Some(keys)) => keys.get(&words[1]).map_or(b"$-1\r\n".into(), |value| bulk(value)),
             (b"DEL", Some(mut keys)) => format!(":{}\r\n", u8::from(keys.remove(&words[1]).is_some())).into(),
             (_, Some(mut keys)) => {
+                if quirk == Quirk::CutsValues {
+                    words[2].pop();
+                }
                 keys.extend((quirk != Quirk::LosesWrites).then(|| (words[1].clone(), words[2].clone())));
                 b"+OK\r\n".into()
             }
@@ -84,4 +88,9 @@ fn running_nodes_are_not_called_durable_unless_they_say_so() {
         let report = report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(quirk).0));
         assert_eq!(report["config"]["durability"], durability);
     }
+}
+
+#[test]
+fn running_nodes_that_damage_values_are_not_verified() {
+    refusal(&format!("--target {} --rate 100", mock_nodes(Quirk::CutsValues).0), 3);
 }

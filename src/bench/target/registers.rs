@@ -3,10 +3,12 @@
 //! A value is stale if its write was acknowledged before another write began, and that one before the read began. Writes
 //! that overlap may take effect in either order.
 
+use crc32c::crc32c;
+
 /// What is known of all writes. Their ids count up in the order in which they begin.
 pub(super) struct Registers {
-    /// By id: the group, and the first id that began after its acknowledgement.
-    writes: Vec<(u32, u64)>,
+    /// By id: the group, the checksum of the value, and the first id that began after its acknowledgement.
+    writes: Vec<(u32, u32, u64)>,
     /// By group: the highest id that was acknowledged.
     newest: Vec<Option<u64>>,
     pub(super) stale_reads: u64,
@@ -21,13 +23,13 @@ impl Registers {
     pub(super) fn begin_write(&mut self, group: u32, value: &[u8]) -> u64 {
         let id = id_of(value).expect("every value begins with its id");
         if id == self.writes.len() as u64 {
-            self.writes.push((group, u64::MAX));
+            self.writes.push((group, crc32c(value), u64::MAX));
         }
         id
     }
 
     pub(super) fn acknowledge(&mut self, id: u64) {
-        self.writes[id as usize].1 = self.writes.len() as u64;
+        self.writes[id as usize].2 = self.writes.len() as u64;
         let newest = &mut self.newest[self.writes[id as usize].0 as usize];
         *newest = Some(id).max(*newest);
     }
@@ -40,7 +42,7 @@ impl Registers {
     pub(super) fn check_read(&mut self, group: u32, newest: Option<u64>, value: Option<&[u8]>) {
         let fresh = value.map_or(newest.is_none(), |value| {
             let write = id_of(value).and_then(|id| self.writes.get(id as usize));
-            write.is_some_and(|&(of, next)| of == group && newest < Some(next))
+            write.is_some_and(|&(of, checksum, next)| of == group && checksum == crc32c(value) && newest < Some(next))
         });
         self.stale_reads += u64::from(!fresh);
     }
