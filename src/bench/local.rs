@@ -52,6 +52,10 @@ impl Local<'_> {
 }
 
 impl Backend for Local<'_> {
+    fn nodes(&self) -> u16 {
+        self.nodes
+    }
+
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
         if let Some(check) = &mut self.check {
             check.begin(slot, group as usize);

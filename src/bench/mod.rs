@@ -149,7 +149,8 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     files::prepare(&args)?;
     let topology = (!args.target.is_empty()).then(|| Topology::discover(&args.target)).transpose()?;
     if let Some(topology) = &topology {
-        (args.nodes, args.groups) = (topology.nodes.len() as u16, topology.leaders.len() as u32);
+        args.nodes = topology.processes.unwrap_or(topology.nodes.len() as u16);
+        args.groups = topology.leaders.len() as u32;
         args.durability = topology.durability;
     }
     let interrupt = Interrupt::listen().map_err(BenchError::Signals)?;

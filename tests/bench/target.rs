@@ -14,6 +14,8 @@ enum Quirk {
     LosesWrites,
     DoesNotSync,
     CutsValues,
+    /// The second node joins after the question for the slots.
+    Grows,
 }
 
 /// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
@@ -35,7 +37,8 @@ fn mock_nodes(quirk: Quirk) -> (String, Keys) {
 fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, quirk: Quirk) -> Option<()> {
     let length = |socket: &mut BufReader<TcpStream>| socket.lines().next()?.ok()?[1..].parse::<usize>().ok();
     let bulk = |bytes: &[u8]| [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat();
-    let nodes = ports.map(|port| format!("*2\r\n+127.0.0.1\r\n:{port}\r\n")).concat();
+    let known = if quirk == Quirk::Grows { [ports[0]; 2] } else { ports };
+    let nodes = known.map(|port| format!("*2\r\n+127.0.0.1\r\n:{port}\r\n")).concat();
     let mut socket = BufReader::new(socket);
     loop {
         let mut words = vec![Vec::new(); length(&mut socket)?];
@@ -93,4 +96,9 @@ fn running_nodes_are_not_called_durable_unless_they_say_so() {
 #[test]
 fn running_nodes_that_damage_values_are_not_verified() {
     refusal(&format!("--target {} --rate 100", mock_nodes(Quirk::CutsValues).0), 3);
+}
+
+#[test]
+fn a_node_that_joins_during_the_run_is_followed() {
+    report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(Quirk::Grows).0));
 }

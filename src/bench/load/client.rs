@@ -38,7 +38,6 @@ pub(in crate::bench) struct Client<B> {
     /// Seeds the schedules.
     random: Random,
     timelines: Option<Timelines>,
-    nodes: u16,
     /// The node believed to lead each group.
     leaders: Vec<u16>,
     /// By slot; meaningless for those that are `free`.
@@ -104,7 +103,6 @@ impl<B: Backend> Client<B> {
             arrivals: args.arrivals,
             random: Random::new(!args.seed),
             timelines: trace.map(|trace| Timelines::new(trace, args.nodes)),
-            nodes: args.nodes,
             leaders,
             under_way: vec![UnderWay::default(); slots],
             free: (0..slots).rev().collect(),
@@ -272,11 +270,11 @@ impl<B: Backend> Client<B> {
         let UnderWay { group, asked, .. } = self.under_way[slot];
         let leader = &mut self.leaders[group as usize];
         match retry {
-            Retry::Leader(node) if node < self.nodes && node != asked => {
+            Retry::Leader(node) if node < self.backend.nodes() && node != asked => {
                 *leader = node;
                 return self.attempt(slot);
             }
-            Retry::Leader(_) | Retry::NextNode if *leader == asked => *leader = (asked + 1) % self.nodes,
+            Retry::Leader(_) | Retry::NextNode if *leader == asked => *leader = (asked + 1) % self.backend.nodes(),
             _ => {}
         }
         self.waiting.push_back((now + BACK_OFF_NANOS, slot));

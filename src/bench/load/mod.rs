@@ -16,6 +16,9 @@ use std::time::Duration;
 
 /// A cluster as the client sees it. Nodes and groups count from 0; a slot has one request under way at most.
 pub(super) trait Backend {
+    /// How many nodes there are to ask. It never falls.
+    fn nodes(&self) -> u16;
+
     /// Begins a write of `value`, or a read without one.
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>);
 

@@ -17,6 +17,10 @@ struct Queue<F> {
 }
 
 impl<F: FnMut(u16, u32, Vec<u8>) -> (Answer, u64)> Backend for Queue<F> {
+    fn nodes(&self) -> u16 {
+        3
+    }
+
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
         let (answer, micros) = (self.serve)(node, group, value.unwrap_or_default());
         let free = self.answers.back().map_or(self.now, |last| last.0);

@@ -36,13 +36,14 @@ pub(crate) enum TargetError {
 }
 
 /// The connections to all nodes.
-pub(super) struct Target<'a> {
-    topology: &'a Topology,
+pub(super) struct Target {
+    topology: Topology,
     prefix: String,
     /// By group.
     keys: Vec<String>,
     /// By node, equally many for each.
     connections: Vec<Connection<(usize, Request)>>,
+    connections_per_node: usize,
     registers: Registers,
     answers: VecDeque<(usize, Answer)>,
     chunk: Vec<u8>,
@@ -55,15 +56,15 @@ enum Request {
     Delete,
 }
 
-impl Target<'_> {
-    pub(super) fn new(topology: &Topology, connections_per_node: u16) -> Target<'_> {
+impl Target {
+    pub(super) fn new(topology: &Topology, connections_per_node: u16) -> Target {
         let prefix = format!("raftyard-bench:{:x}:", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
-        let connections = topology.nodes.len() * usize::from(connections_per_node);
         Target {
-            topology,
+            topology: topology.clone(),
             keys: topology.keys(&prefix),
             prefix,
-            connections: (0..connections).map(|_| Connection::new()).collect(),
+            connections: Vec::new(),
+            connections_per_node: connections_per_node.into(),
             registers: Registers::new(topology.leaders.len()),
             answers: VecDeque::new(),
             chunk: vec![0; CHUNK_BYTES],
@@ -106,7 +107,8 @@ impl Target<'_> {
     }
 
     fn send(&mut self, slot: usize, node: u16, group: u32, request: Request, value: &[u8]) {
-        let per_node = self.connections.len() / self.topology.nodes.len();
+        let per_node = self.connections_per_node;
+        self.connections.resize_with(self.topology.nodes.len() * per_node, Connection::new);
         let connection = &mut self.connections[usize::from(node) * per_node + slot % per_node];
         if !connection.open(&self.topology.nodes[usize::from(node)].1) {
             return self.answers.push_back((slot, Answer::Refused("unreachable", Retry::NextNode)));
@@ -123,7 +125,11 @@ impl Target<'_> {
     }
 }
 
-impl Backend for Target<'_> {
+impl Backend for Target {
+    fn nodes(&self) -> u16 {
+        self.topology.nodes.len() as u16
+    }
+
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
         let request = match &value {
             Some(value) => Request::Set { id: self.registers.begin_write(group, value) },
@@ -150,7 +156,7 @@ impl Backend for Target<'_> {
     }
 }
 
-fn answer(request: Request, reply: Option<Reply<'_>>, topology: &Topology, registers: &mut Registers) -> Answer {
+fn answer(request: Request, reply: Option<Reply<'_>>, topology: &mut Topology, registers: &mut Registers) -> Answer {
     match (request, reply) {
         (Request::Set { id }, Some(Reply::Text(b"OK"))) => registers.acknowledge(id),
         (Request::Get { group, newest }, Some(Reply::Text(value))) => registers.check_read(group, newest, Some(value)),
@@ -164,12 +170,12 @@ fn answer(request: Request, reply: Option<Reply<'_>>, topology: &Topology, regis
     Answer::Done(LogIndex(0))
 }
 
-fn refusal(error: &str, topology: &Topology) -> Answer {
+fn refusal(error: &str, topology: &mut Topology) -> Answer {
     let mut words = error.split(' ');
     match words.next() {
         Some("MOVED") => {
-            let leader = words.nth(1).and_then(|to| topology.nodes.iter().position(|(name, _)| name == to));
-            Answer::Refused("not_leader", leader.map_or(Retry::NextNode, |leader| Retry::Leader(leader as u16)))
+            let leader = words.nth(1).and_then(|to| topology.find_or_add(to).ok());
+            Answer::Refused("not_leader", leader.map_or(Retry::NextNode, Retry::Leader))
         }
         Some("TRYAGAIN") => Answer::Refused("try_again", Retry::Later),
         Some("CLUSTERDOWN") => Answer::Refused("cluster_down", Retry::NextNode),

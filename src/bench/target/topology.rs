@@ -9,7 +9,8 @@ use std::time::Duration;
 
 /// The hash slots of the Redis Cluster protocol.
 const HASH_SLOTS: usize = 16384;
-const NODES_MAX: usize = 64;
+/// A core with a port of its own counts as a node.
+const NODES_MAX: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster of `raftyard serve`.
@@ -17,6 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(in crate::bench) struct Topology {
     /// Each node as `MOVED` names it, and the addresses of that name.
     pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
+    /// How many processes these are, if the cluster tells.
+    pub(in crate::bench) processes: Option<u16>,
     /// By group, as an index into `nodes`.
     pub(in crate::bench) leaders: Vec<u16>,
     pub(in crate::bench) version: String,
@@ -71,8 +74,12 @@ impl Topology {
     fn add_node(&mut self, node: &Reply<'_>) -> io::Result<u16> {
         let Reply::Array(node) = node else { return Err(foreign()) };
         let [Reply::Text(host), Reply::Integer(port), ..] = node[..] else { return Err(foreign()) };
-        let name = format!("{}:{port}", String::from_utf8_lossy(host));
-        if let Some(known) = self.nodes.iter().position(|(known, _)| *known == name) {
+        self.find_or_add(&format!("{}:{port}", String::from_utf8_lossy(host)))
+    }
+
+    /// The index of the node at `HOST:PORT`, which may have joined since the run began.
+    pub(super) fn find_or_add(&mut self, name: &str) -> io::Result<u16> {
+        if let Some(known) = self.nodes.iter().position(|(known, _)| known == name) {
             return Ok(known as u16);
         }
         if self.nodes.len() == NODES_MAX {
@@ -80,7 +87,7 @@ impl Topology {
         }
         let unresolved = |error| io::Error::other(format!("it names the node {name:?}: {error}"));
         let addresses = name.to_socket_addrs().map_err(unresolved)?.collect();
-        self.nodes.push((name, addresses));
+        self.nodes.push((name.to_owned(), addresses));
         Ok(self.nodes.len() as u16 - 1)
     }
 }
