@@ -32,7 +32,7 @@ pub(crate) use options::BenchCommand;
 use options::{BenchArgs, ReportArgs, Tool};
 use raftyard::floor::FloorError;
 use report::{Comparison, Config, Report, files, table};
-use run::Run;
+use run::{Ended, Run};
 use std::io::Write;
 use std::path::PathBuf;
 use target::{TargetError, Topology};
@@ -166,13 +166,13 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     };
     progress.clear();
     drop(data);
-    let (report, verdict) = measured?;
+    let Ended { report, verdict, failure } = measured?;
     BenchError::check(&interrupt)?;
     // The files first: they are whole even where nobody takes the table.
     let written = files::write_all(&report);
     let said = say(&table::of_run(&report)).map_err(BenchError::Stdout);
     // A broken promise is the worse news.
-    judge(&report, &verdict).and(written).and(said)
+    judge(&report, &verdict).and(failure.map_or(Ok(()), |failure| Err(failure.into()))).and(written).and(said)
 }
 
 fn judge(report: &Report, verdict: &verify::Verdict) -> Result<(), BenchError> {

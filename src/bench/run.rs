@@ -10,7 +10,7 @@ use super::load::{Backend, Client, Measurement, Plan};
 use super::local::Local;
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
-use super::target::{Target, Topology};
+use super::target::{Target, TargetError, Topology};
 use super::usage;
 use super::verify::{self, Verdict};
 use crate::cli::interrupt::Interrupt;
@@ -44,9 +44,17 @@ pub(super) struct Measured {
     pub(super) rss_bytes: u64,
 }
 
+/// A run that has something to report.
+pub(super) struct Ended {
+    pub(super) report: Report,
+    pub(super) verdict: Verdict,
+    /// Running nodes did not last to the end.
+    pub(super) failure: Option<TargetError>,
+}
+
 impl Run<'_> {
     /// Runs against a new cluster in this process.
-    pub(super) fn in_process(mut self) -> Result<(Report, Verdict), BenchError> {
+    pub(super) fn in_process(mut self) -> Result<Ended, BenchError> {
         let args = &self.config.args;
         let ledger = Ledger::new(args.nodes, args.groups);
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
@@ -72,21 +80,26 @@ impl Run<'_> {
         };
         let mut report = Report::new(self.config.clone(), measured, &history, verified);
         report.rss_bytes_per_replica = Some(growth as f64 / args.replicas() as f64);
-        Ok((report, verdict))
+        Ok(Ended { report, verdict, failure: None })
     }
 
     /// Runs against running nodes, whose replicas can't be looked into.
-    pub(super) fn on_target(mut self, topology: &Topology) -> Result<(Report, Verdict), BenchError> {
+    pub(super) fn on_target(mut self, topology: &Topology) -> Result<Ended, BenchError> {
         let args = &self.config.args;
         let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
         let measured = self.measure(&mut client);
         self.progress.phase("verifying", 1);
         // Also after an interruption, because this deletes the keys.
-        let stale_reads = client.backend.finish();
-        let mut measured = measured?;
+        let finished = client.backend.finish();
+        let mut measured = match measured {
+            Ok(measured) => measured,
+            Err(error) => return Err(finished.err().map_or(error, BenchError::from)),
+        };
         measured.environment.insert("target_version".to_owned(), topology.version.clone());
-        let verified = Verified { stale_reads: Some(stale_reads?), ..Verified::default() };
-        Ok((Report::new(self.config.clone(), measured, &client.history, verified), Verdict::default()))
+        let verified = Verified { stale_reads: Some(client.backend.stale_reads()), ..Verified::default() };
+        let mut report = Report::new(self.config.clone(), measured, &client.history, verified);
+        report.notes.extend(finished.as_ref().err().map(ToString::to_string));
+        Ok(Ended { report, verdict: Verdict::default(), failure: finished.err() })
     }
 
     fn measure(&mut self, client: &mut Client<impl Backend>) -> Result<Measured, BenchError> {

@@ -16,6 +16,7 @@ enum Quirk {
     CutsValues,
     /// The second node joins after the question for the slots.
     Grows,
+    RefusesReads,
 }
 
 /// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
@@ -52,6 +53,7 @@ fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, quirk
             (b"CONFIG", _) if quirk == Quirk::DoesNotSync => b"*2\r\n+appendfsync\r\n+no\r\n".into(),
             (b"CONFIG", _) => b"-ERR unknown command\r\n".into(),
             (_, None) => format!("-MOVED 0 127.0.0.1:{}\r\n", ports[1]).into(),
+            (b"GET", _) if quirk == Quirk::RefusesReads => b"-CLUSTERDOWN no leader\r\n".into(),
             (b"GET", Some(keys)) => keys.get(&words[1]).map_or(b"$-1\r\n".into(), |value| bulk(value)),
             (b"DEL", Some(mut keys)) => format!(":{}\r\n", u8::from(keys.remove(&words[1]).is_some())).into(),
             (_, Some(mut keys)) => {
@@ -101,4 +103,14 @@ fn running_nodes_that_damage_values_are_not_verified() {
 #[test]
 fn a_node_that_joins_during_the_run_is_followed() {
     report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(Quirk::Grows).0));
+}
+
+#[test]
+fn groups_that_fail_at_the_end_cost_neither_the_report_nor_the_cleanup() {
+    let (address, keys) = mock_nodes(Quirk::RefusesReads);
+    let output =
+        run(scratch().path(), &["--target", &address, "--rate", "100", "--duration", "400ms", "--warmup", "0s"]);
+    let table = String::from_utf8_lossy(&output.stdout);
+    assert!(table.contains("operations/s") && table.contains("5 groups stopped answering"), "{table}");
+    assert_eq!((output.status.code(), keys.lock().expect("not poisoned").len()), (Some(1), 0));
 }

@@ -65,6 +65,9 @@ pub(super) struct Report {
     timeline: Vec<Point>,
     /// Closed loop: the longest wait of an operation that failed, or outlasted the window. It is in no percentile.
     omitted_max_us: Option<f64>,
+    /// What went wrong with running nodes.
+    #[serde(default)]
+    pub(super) notes: Vec<String>,
 }
 
 /// Whether the cluster kept its word; none for what was not checked.
@@ -127,6 +130,7 @@ impl Report {
             write_latency_us: mixed.then(|| load.writes.summary()),
             read_latency_us: mixed.then(|| load.reads.summary()),
             omitted_max_us: rate.is_none().then_some(load.omitted_nanos_max as f64 / 1e3),
+            notes: Vec::new(),
             timeline: timeline(&load.intervals),
             config,
             latency_us,

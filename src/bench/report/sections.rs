@@ -166,6 +166,11 @@ impl Report {
             (sweep.is_some_and(|it| !it.saturated), "no knee: the highest rate was sustained; sweep higher"),
             (sweep.is_some_and(|it| it.knee_ops_per_s.is_none()), "no knee: no rate was sustained; sweep lower"),
         ];
-        warnings.into_iter().filter(|(holds, _)| *holds).map(|(_, warning)| warning.to_owned()).collect()
+        warnings
+            .into_iter()
+            .filter(|(holds, _)| *holds)
+            .map(|(_, warning)| warning.to_owned())
+            .chain(self.notes.clone())
+            .collect()
     }
 }

@@ -31,7 +31,9 @@ pub(crate) enum TargetError {
     Ask { seed: String, source: std::io::Error },
     #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
     NoLeaders,
-    #[error("--target: {groups} groups stopped answering, and keys {prefix}* are left; check the nodes and run again")]
+    #[error(
+        "--target: {groups} groups stopped answering, and keys {prefix}* may be left; check the nodes and run again"
+    )]
     Unavailable { groups: usize, prefix: String },
 }
 
@@ -71,12 +73,16 @@ impl Target {
         }
     }
 
-    /// Reads every key once more and deletes it. Returns how many reads of the whole run were stale.
-    pub(super) fn finish(&mut self) -> Result<u64, TargetError> {
+    /// Reads every key once more and deletes it, in all groups that answer.
+    pub(super) fn finish(&mut self) -> Result<(), TargetError> {
         self.take_all_answers();
-        self.for_all_groups(|target, node, group| target.submit(group as usize, node, group, None))?;
-        self.for_all_groups(|target, node, group| target.send(group as usize, node, group, Request::Delete, &[]))?;
-        Ok(self.registers.stale_reads)
+        let read = self.for_all_groups(|target, node, group| target.submit(group as usize, node, group, None));
+        self.for_all_groups(|target, node, group| target.send(group as usize, node, group, Request::Delete, &[]))
+            .and(read)
+    }
+
+    pub(super) fn stale_reads(&self) -> u64 {
+        self.registers.stale_reads
     }
 
     /// Repeats a request, whose slot is its group, on one node after the other until it is done in every group.
