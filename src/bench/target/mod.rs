@@ -49,6 +49,8 @@ pub(super) struct Target {
     registers: Registers,
     answers: VecDeque<(usize, Answer)>,
     chunk: Vec<u8>,
+    /// The last error that a node gave, other than a redirection.
+    pub(super) last_error: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -70,6 +72,7 @@ impl Target {
             registers: Registers::new(topology.leaders.len()),
             answers: VecDeque::new(),
             chunk: vec![0; CHUNK_BYTES],
+            last_error: None,
         }
     }
 
@@ -149,13 +152,18 @@ impl Backend for Target {
     }
 
     fn wait(&mut self, at_most: Duration) {
-        let Target { topology, connections, registers, answers, chunk, .. } = self;
+        let Target { topology, connections, registers, answers, chunk, last_error, .. } = self;
         let mut sockets = connections.iter_mut().filter_map(Connection::flush).collect::<Vec<_>>();
         // After a signal no socket is ready, and the caller comes again.
         let _ = poll(&mut sockets, Timespec::try_from(at_most).ok().as_ref());
         let ready = sockets.iter().map(|socket| !socket.revents().is_empty()).collect::<Vec<_>>();
         for (connection, ready) in connections.iter_mut().filter(|connection| !connection.is_idle()).zip(ready) {
             connection.receive(ready, chunk, |(slot, request), reply| {
+                if let Some(Reply::Error(error)) = reply
+                    && !error.starts_with("MOVED")
+                {
+                    error.clone_into(last_error.get_or_insert_default());
+                }
                 answers.push_back((slot, answer(request, reply, topology, registers)));
             });
         }
