@@ -68,11 +68,11 @@ pub(super) fn sync_name(path: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// Checks a file from its beginning to its end.
-pub(super) fn check(path: &Path) -> Result<(), BackupError> {
+/// Checks a file from its beginning to its end, and returns its checksum.
+pub(super) fn check(path: &Path) -> Result<u32, BackupError> {
     let mut pieces = Pieces::open(path)?;
     while pieces.next()?.is_some() {}
-    Ok(())
+    Ok(pieces.checksum)
 }
 
 /// The pieces of an exported file.
@@ -80,12 +80,15 @@ pub(super) struct Pieces<'a> {
     path: &'a Path,
     file: Summed<BufReader<File>>,
     pub(super) position: LogPosition,
+    /// Of the whole file, once its end was read.
+    pub(super) checksum: u32,
 }
 
 impl Pieces<'_> {
     pub(super) fn open(path: &Path) -> Result<Pieces<'_>, BackupError> {
         let file = File::open(path).map_err(failed(path))?;
-        let mut pieces = Pieces { path, file: Summed::new(BufReader::new(file)), position: LogPosition::default() };
+        let mut pieces =
+            Pieces { path, file: Summed::new(BufReader::new(file)), position: LogPosition::default(), checksum: 0 };
         let head: [u8; HEAD_BYTES] = pieces.take()?;
         let (magic, numbers) = head.split_at(MAGIC.len());
         let number = |at: usize| u64::from_le_bytes(numbers[at..at + 8].try_into().expect("8 bytes"));
@@ -107,8 +110,8 @@ impl Pieces<'_> {
             self.read(&mut piece)?;
             return Ok(Some(piece.into()));
         }
-        let expected = self.file.sum;
-        if u32::from_le_bytes(self.take()?) == expected { Ok(None) } else { Err(self.damaged()) }
+        self.checksum = self.file.sum;
+        if u32::from_le_bytes(self.take()?) == self.checksum { Ok(None) } else { Err(self.damaged()) }
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {

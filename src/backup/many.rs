@@ -47,7 +47,7 @@ impl Node {
         let (node, cores, directory) = (self.id(), Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
             directory.read_dir().map_err(failed(&directory))?;
-            let import = |config: &GroupConfig| import(node, &cores, config, &file_of(&directory, config.group));
+            let import = |config: &GroupConfig| import(node, &cores, config, &file_of(&directory, config.group), None);
             outcome(configs.iter().map(|config| (config.group, import(config))))
         })
     }

@@ -86,12 +86,33 @@ impl Node {
     /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
     /// head start here.
     ///
-    /// **Files are told apart by their position alone**, which is the same for all of [`export_state`]. Members that are given
-    /// different ones differ unnoticed, and a second one for the same replica is answered as done and changes nothing.
+    /// **Members don't compare their files**: those that are given different ones differ unnoticed, which
+    /// [`import_group_checked`](Node::import_group_checked) prevents. A second file with the position of the first, as all of
+    /// [`export_state`] have, is answered as done and changes nothing.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
-        let (node, cores, path) = (self.id(), Arc::clone(self.all()), path.into());
-        on_a_thread(move || import(node, &cores, &config, &path))
+        self.begin_import(config, path.into(), None)
     }
+
+    /// Like [`import_group`](Node::import_group), but only from the file with this [checksum](export_checksum). Take that once,
+    /// where the file was made, and send it to all members with `config`. Another file is refused before anything is created,
+    /// with a [`BackupError::File`] of the kind [`InvalidData`](io::ErrorKind::InvalidData).
+    pub fn import_group_checked(&self, config: GroupConfig, path: impl Into<PathBuf>, checksum: u32) -> Import {
+        self.begin_import(config, path.into(), Some(checksum))
+    }
+
+    fn begin_import(&self, config: GroupConfig, path: PathBuf, expected: Option<u32>) -> Import {
+        let (node, cores) = (self.id(), Arc::clone(self.all()));
+        on_a_thread(move || import(node, &cores, &config, &path, expected))
+    }
+}
+
+/// The CRC32C of an exported file, for [`Node::import_group_checked`]. It finds mix-ups, not forgeries. Blocks while it reads
+/// the whole file.
+///
+/// # Errors
+/// The file can't be read, or is damaged.
+pub fn export_checksum(path: impl AsRef<Path>) -> Result<u32, BackupError> {
+    file::check(path.as_ref())
 }
 
 /// Writes data that no group has yet to a file, for [`Node::import_group`]: that is how a database that exists becomes a
@@ -133,7 +154,13 @@ fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, Bac
     written.map(|()| position)
 }
 
-fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Result<(), BackupError> {
+fn import(
+    node: NodeId,
+    cores: &Cores,
+    config: &GroupConfig,
+    path: &Path,
+    expected: Option<u32>,
+) -> Result<(), BackupError> {
     let GroupConfig { group, configuration, preferred_leader } = config.clone();
     let replica = configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?.replica;
     let configuration = match preferred_leader {
@@ -141,7 +168,9 @@ fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Res
         None => configuration,
     };
     // Nothing is begun with a file that is no good.
-    file::check(path)?;
+    let checksum = export_checksum(path)?;
+    check_same(path, checksum, expected.unwrap_or(checksum))?;
+    tracing::info!(%node, %group, ?path, checksum, "importing a group");
     let join = || {
         ask(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
         group::join(cores.mailbox_of(group), Joining { group, replica }).wait()
@@ -152,11 +181,19 @@ fn import(node: NodeId, cores: &Cores, config: &GroupConfig, path: &Path) -> Res
         Err(CreateGroupError::Exists(_)) => false,
         Err(error) => return Err(error.into()),
     };
-    match when_free(|| read(group, cores, configuration.clone(), path)) {
+    match when_free(|| read(group, cores, configuration.clone(), path, checksum)) {
         // The other members were sooner, and their leader has sent the state.
         Err(BackupError::Snapshot(SnapshotError::HasState)) if is_new => Ok(()),
         result => result,
     }
+}
+
+fn check_same(path: &Path, found: u32, expected: u32) -> Result<(), BackupError> {
+    if found == expected {
+        return Ok(());
+    }
+    let problem = format!("its checksum is {found}, not {expected}; give all members copies of the same file");
+    Err(file::failed(path)(io::Error::new(io::ErrorKind::InvalidData, problem)))
 }
 
 /// Tries again while the core has as many snapshots under way as it may.
@@ -184,7 +221,13 @@ fn retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>, is_busy: impl Fn(&E) -
     }
 }
 
-fn read(group: GroupId, cores: &Cores, configuration: Configuration, path: &Path) -> Result<(), BackupError> {
+fn read(
+    group: GroupId,
+    cores: &Cores,
+    configuration: Configuration,
+    path: &Path,
+    checksum: u32,
+) -> Result<(), BackupError> {
     static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
     let mut pieces = Pieces::open(path)?;
     let number = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
@@ -198,6 +241,8 @@ fn read(group: GroupId, cores: &Cores, configuration: Configuration, path: &Path
     while let Some(piece) = pieces.next()? {
         step(ImportStep::Piece(piece))?;
     }
+    // A new export may have replaced the file since it was checked.
+    check_same(path, pieces.checksum, checksum)?;
     step(ImportStep::End)?;
     Ok(())
 }
