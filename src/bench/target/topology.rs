@@ -110,6 +110,7 @@ fn ask(seed: &str) -> io::Result<Topology> {
         let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(foreign);
         let groups = field("groups:")?.parse().ok().filter(|it| (1..=HASH_SLOTS).contains(it)).ok_or_else(foreign)?;
         Ok(Topology {
+            processes: field("nodes:").ok().and_then(|it| it.parse().ok()).filter(|it| *it > 0),
             leaders: vec![0; groups],
             version: field("raftyard_version:")?.to_owned(),
             ..Topology::default()
