@@ -26,7 +26,9 @@ mod statuses;
 mod tasks;
 pub mod testing;
 
-pub use backup::{BackupError, BackupGroups, BackupGroupsError, Export, Import, export_state, exported_groups};
+pub use backup::{
+    BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,
+};
 pub use config::{ConfigError, Durability, NodeConfig};
 pub use creation::{CreateGroups, CreateGroupsError};
 pub use deadline::ProposeWithin;
