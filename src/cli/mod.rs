@@ -108,7 +108,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Bench(args) => ended(&log, "bench", bench::run(*args), |error| match error {
             BenchError::Interrupted => EXIT_INTERRUPTED,
             BenchError::Unverified { .. } | BenchError::StaleReads(_) => EXIT_UNVERIFIED,
-            BenchError::ValueRange { .. } | BenchError::SameFile(_) => EXIT_USAGE,
+            BenchError::ValueRange { .. } | BenchError::SameFile(_) | BenchError::Contradiction(_) => EXIT_USAGE,
             _ => EXIT_FAILED,
         }),
         #[cfg(feature = "beacon")]
