@@ -11,11 +11,13 @@
 //!
 //! Logs keep these bytes: a number is never given to another operation.
 
-use super::keys::Time;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use super::keys::{NEVER, Time};
+use bytes::{Buf, BufMut, Bytes};
 
 /// In the place of a time at which a key expires: when it did before.
 pub(in crate::serve) const KEEP: Time = 0;
+/// In the place of the slot of a command without keys.
+pub(in crate::serve) const NO_SLOT: u16 = u16::MAX;
 
 /// What to do. The arguments are in parentheses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,14 @@ pub(in crate::serve) enum Operation {
     Append = 10,
     /// (key, when it expires)
     Expire = 11,
+    /// (name, argument..): a command in a client's words
+    Call = 12,
+    /// (how many keys are watched, key, token, key, token.., an encoded `Call`..)
+    Transaction = 13,
+    /// (key..), answered with their tokens
+    Watch = 14,
+    /// ()
+    Flush = 15,
     /// (key)
     Get = 64,
     /// (key..)
@@ -52,10 +62,16 @@ pub(in crate::serve) enum Operation {
     Length = 67,
     /// (key, milliseconds to count in)
     Remaining = 68,
+    /// (), only as a query
+    Count = 69,
+    /// (cursor, option of `SCAN`..), only as a query
+    Scan = 70,
+    /// () or (how many to list), only as a query
+    SlotKeys = 71,
 }
 
 impl Operation {
-    const ALL: [Operation; 16] = [
+    const ALL: [Operation; 23] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -72,15 +88,23 @@ impl Operation {
         Operation::Exists,
         Operation::Length,
         Operation::Remaining,
+        Operation::Call,
+        Operation::Transaction,
+        Operation::Watch,
+        Operation::Flush,
+        Operation::Count,
+        Operation::Scan,
+        Operation::SlotKeys,
     ];
 
-    /// Whether it goes through the log.
-    pub(in crate::serve) fn writes(self) -> bool {
-        (self as u8) < 64
+    /// Whether nodes of every version can apply it.
+    pub(in crate::serve) fn is_known_to_all(self) -> bool {
+        matches!(self as u8, 1..=11 | 64..=68)
     }
 }
 
 const HEADER_BYTES: usize = 11;
+const NUMBER_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 
 /// Writes a command down.
@@ -90,16 +114,77 @@ pub(in crate::serve) fn encode<'a>(
     now: Time,
     arguments: impl Iterator<Item = &'a [u8]> + Clone,
 ) -> Bytes {
-    let bytes = arguments.clone().map(|argument| LENGTH_BYTES + argument.len()).sum::<usize>();
-    let mut buffer = BytesMut::with_capacity(HEADER_BYTES + bytes);
-    buffer.put_u8(operation as u8);
-    buffer.put_u16_le(slot);
-    buffer.put_u64_le(now);
-    for argument in arguments {
-        buffer.put_u32_le(u32::try_from(argument.len()).expect("a request is smaller"));
-        buffer.put_slice(argument);
+    Draft::new(operation, slot, arguments, None).stamp(now, 0)
+}
+
+/// A command that only tells the time. As a query it does nothing.
+pub(in crate::serve) fn tick(now: Time) -> Bytes {
+    encode(Operation::Exists, 0, now, std::iter::empty())
+}
+
+/// A last argument of eight bytes.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::serve) enum Tail {
+    Number(u64),
+    /// The time so many milliseconds after the command's own.
+    After(i64),
+    /// The time at which the wall clock shows so many milliseconds since 1970.
+    At(i64),
+}
+
+impl Tail {
+    /// `lag`: by how much the group's time is behind the wall clock.
+    pub(super) fn resolve(self, now: Time, lag: i64) -> u64 {
+        let time = match self {
+            Tail::Number(number) => return number,
+            Tail::After(duration) => i128::from(now) + i128::from(duration),
+            Tail::At(date) => i128::from(date) - i128::from(lag),
+        };
+        time.clamp(i128::from(KEEP + 1), i128::from(NEVER - 1)) as Time
     }
-    buffer.freeze()
+}
+
+/// A command that is written down but for its times, so that waiting for its turn does not shorten a key's life.
+#[derive(Debug)]
+pub(in crate::serve) struct Draft {
+    pub(in crate::serve) operation: Operation,
+    pub(in crate::serve) slot: u16,
+    bytes: Vec<u8>,
+    tail: Option<Tail>,
+}
+
+impl Draft {
+    pub(in crate::serve) fn new<'a>(
+        operation: Operation,
+        slot: u16,
+        arguments: impl Iterator<Item = &'a [u8]> + Clone,
+        tail: Option<Tail>,
+    ) -> Draft {
+        let length = arguments.clone().map(|argument| LENGTH_BYTES + argument.len()).sum::<usize>();
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + length + tail.map_or(0, |_| LENGTH_BYTES + NUMBER_BYTES));
+        bytes.put_u8(operation as u8);
+        bytes.put_u16_le(slot);
+        bytes.put_u64_le(0);
+        for argument in arguments {
+            bytes.put_u32_le(u32::try_from(argument.len()).expect("a request is smaller"));
+            bytes.put_slice(argument);
+        }
+        Draft { operation, slot, bytes, tail }
+    }
+
+    pub(in crate::serve) fn bytes(&self) -> usize {
+        self.bytes.capacity()
+    }
+
+    /// Fills in the times. `lag`: by how much the group's time is behind the wall clock.
+    pub(in crate::serve) fn stamp(mut self, now: Time, lag: i64) -> Bytes {
+        self.bytes[HEADER_BYTES - NUMBER_BYTES..HEADER_BYTES].copy_from_slice(&now.to_le_bytes());
+        if let Some(tail) = self.tail {
+            self.bytes.put_u32_le(NUMBER_BYTES as u32);
+            self.bytes.put_u64_le(tail.resolve(now, lag));
+        }
+        self.bytes.into()
+    }
 }
 
 /// A command as it was written down.
@@ -128,17 +213,15 @@ impl<'a> Command<'a> {
     pub(super) fn expect(&mut self) -> &'a [u8] {
         self.next().expect("the front writes all arguments of a command")
     }
-}
 
-impl Command<'_> {
-    /// A time, if there is another argument.
-    pub(super) fn next_time(&mut self) -> Option<Time> {
-        Some(Time::from_le_bytes(self.next()?.try_into().expect("the front writes times with eight bytes")))
+    /// A number, if there is another argument.
+    pub(super) fn next_number(&mut self) -> Option<u64> {
+        Some(u64::from_le_bytes(self.next()?.try_into().expect("the front writes numbers with eight bytes")))
     }
 
-    /// As [`expect`](Command::expect), a time.
-    pub(super) fn expect_time(&mut self) -> Time {
-        self.next_time().expect("the front writes all arguments of a command")
+    /// As [`expect`](Command::expect), a number.
+    pub(super) fn expect_number(&mut self) -> u64 {
+        self.next_number().expect("the front writes all arguments of a command")
     }
 }
 
@@ -169,7 +252,7 @@ mod tests {
                 assert!(Command::decode(&bytes[..cut]).is_none(), "cut at {cut}");
             }
         }
-        assert!(Command::decode(&[12; HEADER_BYTES]).is_none(), "of a later version");
+        assert!(Command::decode(&[63; HEADER_BYTES]).is_none(), "of a later version");
     }
 
     /// Logs on disk have these bytes.

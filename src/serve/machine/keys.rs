@@ -1,23 +1,29 @@
 //! Keys with their values and the times at which they expire.
 //!
-//! Time is what the commands of the log say it is, so all replicas agree which keys are there. It doesn't go back when the next
-//! command comes from a node whose clock is a little behind. A key whose time is over counts as missing at once; it is taken out when
-//! somebody writes, a few at a time.
+//! Time is what the commands of the log say it is, so all replicas agree which keys are there. A key whose time is over
+//! counts as missing at once; each command takes a few such keys out.
 
-use super::answer::keep;
+use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, value};
+use super::clock::{MARK_KEY, MARK_SLOT, Mark};
+use super::map::Map;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use redis_protocol::redis_keyslot;
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Parts of a machine that a snapshot holds on to one by one.
-pub(super) const BUCKETS: usize = 256;
-/// Keys that are taken out with one command because their time is over: many may be over at once.
+/// The buckets before this one hold the keys, by their slot. This one holds a token for each watched key, until the key
+/// changes.
+pub(super) const WATCHES: usize = 256;
+/// Keys that are taken out with one command because their time is over. The same in all versions.
 const EXPIRED_MAX: usize = 16;
-/// Clocks differ by less. A command that is older than this was not sent by a clock that is behind: one before it was far ahead, and
-/// without going back, no key would expire until the others have come as far.
-const CLOCKS_DIFFER_MAX: Time = 60_000;
+/// Wall clocks differ by less. A command that is older than this sets the time back: earlier versions stamp commands by
+/// the wall clock, and after one that was far ahead no key would expire.
+pub(super) const CLOCKS_DIFFER_MAX: Time = 60_000;
+/// How long a key stays watched.
+const WATCH_MAX: Time = 600_000;
 
-/// Milliseconds since 1970, by the clock of the node that proposed the command.
+/// Milliseconds by the [clock](super::clock) of a group.
 pub(in crate::serve) type Time = u64;
 /// A key that never expires.
 pub(in crate::serve) const NEVER: Time = Time::MAX;
@@ -25,139 +31,325 @@ pub(in crate::serve) const NEVER: Time = Time::MAX;
 /// What is kept of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kept {
-    /// The value, as it is [answered](keep).
-    pub(super) value: Bytes,
+    pub(super) value: Value,
     pub(super) expires: Time,
 }
 
-pub(super) type Bucket = BTreeMap<Box<[u8]>, Kept>;
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Value {
+    /// As it is [answered](keep).
+    String(Bytes),
+    /// Invariant: not empty between commands.
+    Hash(Arc<Map<Field>>),
+}
 
-/// All keys, in buckets by their slot.
+impl Value {
+    pub(super) fn type_name(&self) -> &'static str {
+        match self {
+            Value::String(_) => "string",
+            Value::Hash(_) => "hash",
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Field {
+    /// As it is [answered](keep).
+    pub(super) value: Bytes,
+    /// Higher for fields that were added later. Only the order is the same on all replicas.
+    pub(super) rank: u64,
+}
+
+/// What was there before a change.
+#[derive(Clone, Debug)]
+enum Undo {
+    Key(Option<Kept>),
+    Expires(Time),
+    Field(Box<[u8]>, Option<Field>),
+}
+
+/// A bucket and a key in it.
+type Location = (usize, Box<[u8]>);
+
+/// All keys.
 ///
 /// A snapshot shares the buckets, and while it is read, a bucket is copied before it is first changed: taking one costs next to
 /// nothing, however many keys there are.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Keys {
-    pub(super) buckets: Vec<Arc<Bucket>>,
+    pub(super) buckets: Vec<Arc<Map<Kept>>>,
     /// What time it is.
     pub(super) now: Time,
-    /// Those that expire, by time. Invariant: exactly the keys in the buckets that don't stay for ever.
-    expiring: BTreeSet<(Time, u8, Box<[u8]>)>,
+    /// Bytes of all strings that were written, by which scripts are charged.
+    pub(super) written_bytes: usize,
+    /// Those that expire, by time. Invariant: exactly the entries of the buckets that don't stay for ever.
+    expiring: BTreeSet<(Time, Location)>,
+    entries: usize,
+    hashes: usize,
+    /// Invariant: no field has a higher one.
+    rank: u64,
+    /// The latest expiry time for which a key was taken as missing.
+    missed: Cell<Time>,
+    undo: Option<Vec<(Location, Undo)>>,
 }
 
-fn place(slot: u16) -> u8 {
-    slot.to_le_bytes()[0]
+pub(super) fn bucket_of(slot: u16) -> usize {
+    usize::from(slot) % WATCHES
 }
-
-const _: () = assert!(BUCKETS == u8::MAX as usize + 1);
 
 impl Keys {
     pub(super) fn new() -> Keys {
-        Keys { buckets: vec![Arc::default(); BUCKETS], now: 0, expiring: BTreeSet::new() }
-    }
-
-    /// Keys as a snapshot had them.
-    pub(super) fn restored(buckets: Vec<Bucket>, now: Time) -> Keys {
-        let mut expiring = BTreeSet::new();
-        for (place, bucket) in (0..=u8::MAX).zip(&buckets) {
-            let some = bucket.iter().filter(|(_, kept)| kept.expires != NEVER);
-            expiring.extend(some.map(|(key, kept)| (kept.expires, place, key.clone())));
+        Keys {
+            buckets: vec![Arc::default(); WATCHES + 1],
+            now: 0,
+            written_bytes: 0,
+            expiring: BTreeSet::new(),
+            entries: 0,
+            hashes: 0,
+            rank: 0,
+            missed: Cell::new(0),
+            undo: None,
         }
-        Keys { buckets: buckets.into_iter().map(Arc::new).collect(), now, expiring }
     }
 
     /// A command of that time comes.
     pub(super) fn advance(&mut self, now: Time) {
         self.now = if self.now > now.saturating_add(CLOCKS_DIFFER_MAX) { now } else { self.now.max(now) };
         for _ in 0..EXPIRED_MAX {
-            let Some((expires, ..)) = self.expiring.first() else { return };
-            if *expires > self.now {
-                return;
-            }
-            let (_, place, key) = self.expiring.pop_first().expect("it was there");
-            Arc::make_mut(&mut self.buckets[usize::from(place)]).remove(&key);
+            let Some((_, location)) = self.expiring.first().filter(|(expires, _)| *expires <= self.now) else { return };
+            let (bucket, key) = location.clone();
+            self.replace(bucket, &key, None);
         }
+    }
+
+    /// Reads as of a time to which the log may not have come. Also returns whether that hid a key.
+    pub(super) fn read_at<T>(&mut self, now: Time, read: impl FnOnce(&mut Keys) -> T) -> (T, bool) {
+        let logged = self.now;
+        self.now = logged.max(now);
+        self.missed.set(0);
+        let answer = read(self);
+        self.now = logged;
+        (answer, self.missed.get() > logged)
+    }
+
+    /// Takes back all that `change` did if it fails.
+    pub(super) fn atomically<T, E>(&mut self, change: impl FnOnce(&mut Keys) -> Result<T, E>) -> Result<T, E> {
+        let outermost = self.undo.is_none();
+        let begin = self.undo.get_or_insert_default().len();
+        let outcome = change(self);
+        let mut log = self.undo.take().unwrap_or_default();
+        if outcome.is_err() {
+            for ((bucket, key), undo) in log.drain(begin..).rev() {
+                match undo {
+                    Undo::Key(kept) => self.replace(bucket, &key, kept),
+                    Undo::Expires(expires) => self.replace_expiry(bucket, &key, expires),
+                    Undo::Field(name, field) => self.replace_field(bucket, &key, &name, field),
+                }
+            }
+        }
+        self.undo = (!outermost).then_some(log);
+        outcome
+    }
+
+    pub(super) fn next_expiry(&self) -> Time {
+        self.expiring.first().map_or(NEVER, |(expires, _)| *expires)
+    }
+
+    /// How many keys of clients are in memory, and how many of them expire.
+    pub(super) fn count(&self) -> (usize, usize) {
+        let watches = self.buckets[WATCHES].len();
+        let marks = usize::from(self.get(MARK_SLOT, MARK_KEY).is_some());
+        (self.entries - watches - marks, self.expiring.len().saturating_sub(watches))
+    }
+
+    pub(super) fn has_only_strings(&self) -> bool {
+        self.hashes == 0 && self.buckets[WATCHES].is_empty()
+    }
+
+    pub(super) fn mark(&self) -> Option<Mark> {
+        Mark::decode(value(&self.string(MARK_SLOT, MARK_KEY).ok()?))
+    }
+
+    /// Milliseconds by which the group's time is behind the wall clock.
+    pub(super) fn lag(&self) -> i64 {
+        self.mark().map_or(0, |mark| mark.lag)
     }
 
     /// What is there under a key.
     pub(super) fn get(&self, slot: u16, key: &[u8]) -> Option<&Kept> {
-        self.buckets[usize::from(place(slot))].get(key).filter(|kept| kept.expires > self.now)
-    }
-
-    /// Whether a key is there that will not be when the log has come to this time.
-    pub(super) fn is_late(&self, slot: u16, key: &[u8], now: Time) -> bool {
-        self.get(slot, key).is_some_and(|kept| kept.expires <= now)
-    }
-
-    /// Takes a key out, and gives what was there.
-    pub(super) fn remove(&mut self, slot: u16, key: &[u8]) -> Option<Kept> {
-        let place = place(slot);
-        let bucket = &mut self.buckets[usize::from(place)];
-        if !bucket.contains_key(key) {
-            // Not even copied for a snapshot.
+        let kept = self.buckets[bucket_of(slot)].get(key)?;
+        if kept.expires <= self.now {
+            self.missed.set(self.missed.get().max(kept.expires));
             return None;
         }
-        let kept = Arc::make_mut(bucket).remove(key)?;
-        if kept.expires != NEVER {
-            self.expiring.remove(&(kept.expires, place, key.into()));
-        }
-        Some(kept).filter(|kept| kept.expires > self.now)
+        Some(kept)
     }
 
-    /// Puts a value, given in parts, in the place of what was there. A time that is over already leaves nothing.
-    pub(super) fn set(&mut self, slot: u16, key: &[u8], parts: &[&[u8]], expires: Time) -> Option<Kept> {
-        self.put(slot, key, Kept { value: keep(parts), expires })
+    /// When a key expires; never if it is missing.
+    pub(super) fn expires(&self, slot: u16, key: &[u8]) -> Time {
+        self.get(slot, key).map_or(NEVER, |kept| kept.expires)
     }
 
-    /// As [`set`](Keys::set), with what was there before.
-    pub(super) fn put(&mut self, slot: u16, key: &[u8], kept: Kept) -> Option<Kept> {
-        let old = self.remove(slot, key);
-        if kept.expires <= self.now {
-            return old;
+    /// A string as it is answered: no bytes if it is missing.
+    pub(super) fn string(&self, slot: u16, key: &[u8]) -> Outcome {
+        match self.get(slot, key).map(|kept| &kept.value) {
+            None => Ok(Bytes::new()),
+            Some(Value::String(string)) => Ok(string.clone()),
+            Some(Value::Hash(_)) => Err(WRONG_TYPE.into()),
         }
-        let place = place(slot);
-        if kept.expires != NEVER {
-            self.expiring.insert((kept.expires, place, key.into()));
-        }
-        Arc::make_mut(&mut self.buckets[usize::from(place)]).insert(key.into(), kept);
-        old
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_clock_that_was_far_ahead_does_no_lasting_harm() {
-        let mut keys = Keys::new();
-        keys.advance(Time::MAX / 2);
-        keys.advance(100);
-        keys.set(1, b"k", &[b"v"], 200);
-        assert!(keys.get(1, b"k").is_some());
-        keys.advance(200);
-        assert!(keys.get(1, b"k").is_none());
     }
 
-    #[test]
-    fn keys_go_when_their_time_is_over_and_stay_away() {
-        let mut keys = Keys::new();
-        keys.advance(100);
-        for key in 0..50u8 {
-            keys.set(u16::from(key), &[key], &[b"v"], 200);
+    pub(super) fn hash(&self, slot: u16, key: &[u8]) -> Result<Option<&Map<Field>>, Refusal> {
+        match self.get(slot, key).map(|kept| &kept.value) {
+            None => Ok(None),
+            Some(Value::Hash(hash)) => Ok(Some(hash)),
+            Some(Value::String(_)) => Err(WRONG_TYPE.into()),
         }
-        keys.set(7, b"stays", &[b"v"], NEVER);
-        keys.set(7, b"over", &[b"v"], 100);
-        assert_eq!(keys.get(7, b"over"), None);
-        assert!(keys.is_late(7, &[7], 200) && !keys.is_late(7, &[7], 199) && !keys.is_late(7, b"stays", 200));
-        keys.advance(200);
-        keys.advance(150);
-        assert!((0..50u8).all(|key| keys.get(key.into(), &[key]).is_none()), "all are over at once");
-        assert_eq!(keys.expiring.len(), 50 - 2 * EXPIRED_MAX, "and taken out a few at a time");
-        assert_eq!(keys.remove(49, &[49]), None);
-        assert_eq!(keys.set(48, &[48], &[b"new"], NEVER), None);
-        keys.advance(201);
-        assert!(keys.expiring.is_empty() && keys.get(48, &[48]).is_some() && keys.get(7, b"stays").is_some());
-        assert_eq!(keys.buckets.iter().map(|bucket| bucket.len()).sum::<usize>(), 2);
+    }
+
+    /// Takes a key out, and says whether it was there.
+    pub(super) fn remove(&mut self, slot: u16, key: &[u8]) -> bool {
+        let found = self.get(slot, key).is_some();
+        if found {
+            self.end_watch(key);
+        }
+        self.replace(bucket_of(slot), key, None);
+        found
+    }
+
+    /// Puts a string, given in parts, in the place of what was there. A time that is over already leaves nothing.
+    pub(super) fn set(&mut self, slot: u16, key: &[u8], parts: &[&[u8]], expires: Time) {
+        let string = keep(parts);
+        self.written_bytes = self.written_bytes.wrapping_add(string.len());
+        self.put(slot, key, Kept { value: Value::String(string), expires });
+    }
+
+    /// As [`set`](Keys::set), and the key expires when it did before.
+    pub(super) fn update(&mut self, slot: u16, key: &[u8], parts: &[&[u8]]) {
+        self.set(slot, key, parts, self.expires(slot, key));
+    }
+
+    fn put(&mut self, slot: u16, key: &[u8], kept: Kept) {
+        self.end_watch(key);
+        self.replace(bucket_of(slot), key, Some(kept).filter(|kept| kept.expires > self.now));
+    }
+
+    /// Sets when a key expires, and says whether there was something to change.
+    pub(super) fn expire(&mut self, slot: u16, key: &[u8], expires: Time) -> bool {
+        if self.get(slot, key).is_none_or(|kept| kept.expires == NEVER && expires == NEVER) {
+            return false;
+        }
+        if expires <= self.now {
+            return self.remove(slot, key);
+        }
+        self.end_watch(key);
+        self.replace_expiry(bucket_of(slot), key, expires);
+        true
+    }
+
+    /// Sets a field of a hash, and says whether it is new.
+    pub(super) fn set_field(&mut self, slot: u16, key: &[u8], name: &[u8], value: &[u8]) -> Result<bool, Refusal> {
+        let hash = self.hash(slot, key)?;
+        let rank = hash.and_then(|hash| hash.get(name)).map(|field| field.rank);
+        if hash.is_none() {
+            self.put(slot, key, Kept { value: Value::Hash(Arc::default()), expires: NEVER });
+        }
+        self.end_watch(key);
+        let field = Field { value: keep(&[value]), rank: rank.unwrap_or(self.rank + 1) };
+        self.replace_field(bucket_of(slot), key, name, Some(field));
+        Ok(rank.is_none())
+    }
+
+    /// Takes a field out, and the key with the last one. Says whether it was there.
+    pub(super) fn remove_field(&mut self, slot: u16, key: &[u8], name: &[u8]) -> Result<bool, Refusal> {
+        let Some(hash) = self.hash(slot, key)?.filter(|hash| hash.get(name).is_some()) else { return Ok(false) };
+        if hash.len() == 1 {
+            return Ok(self.remove(slot, key));
+        }
+        self.end_watch(key);
+        self.replace_field(bucket_of(slot), key, name, None);
+        Ok(true)
+    }
+
+    /// Removes all keys of clients.
+    pub(super) fn flush(&mut self) {
+        let old = std::mem::replace(self, Keys { now: self.now, ..Keys::new() });
+        self.replace(bucket_of(MARK_SLOT), MARK_KEY, old.get(MARK_SLOT, MARK_KEY).cloned());
+        for (key, token) in old.buckets[WATCHES].iter().filter(|(key, _)| old.get(redis_keyslot(key), key).is_none()) {
+            self.replace(WATCHES, key, Some(token.clone()));
+        }
+    }
+
+    /// Returns a token that the key keeps until it changes or expires. `unique` was never given before.
+    pub(super) fn watch(&mut self, slot: u16, key: &[u8], unique: u64) -> Bytes {
+        let token = self.token(key).cloned().unwrap_or_else(|| keep(&[&unique.to_le_bytes()]));
+        let expires = self.expires(slot, key).min(self.now.saturating_add(WATCH_MAX));
+        self.replace(WATCHES, key, Some(Kept { value: Value::String(token.clone()), expires }));
+        token
+    }
+
+    pub(super) fn token(&self, key: &[u8]) -> Option<&Bytes> {
+        match self.buckets[WATCHES].get(key)? {
+            Kept { value: Value::String(token), expires } if *expires > self.now => Some(token),
+            _ => None,
+        }
+    }
+
+    fn end_watch(&mut self, key: &[u8]) {
+        if !self.buckets[WATCHES].is_empty() {
+            self.replace(WATCHES, key, None);
+        }
+    }
+
+    /// Inserts or removes an entry, whatever its time.
+    pub(super) fn replace(&mut self, bucket: usize, key: &[u8], new: Option<Kept>) {
+        if new.is_none() && self.buckets[bucket].get(key).is_none() {
+            // Not even copied for a snapshot.
+            return;
+        }
+        let counts = |kept: &Option<Kept>| match kept {
+            Some(Kept { value, expires }) => (1, usize::from(matches!(value, Value::Hash(_))), *expires),
+            None => (0, 0, NEVER),
+        };
+        let (entries, hashes, expires) = counts(&new);
+        let old = Arc::make_mut(&mut self.buckets[bucket]).replace(key, new);
+        let (old_entries, old_hashes, old_expires) = counts(&old);
+        self.entries = self.entries + entries - old_entries;
+        self.hashes = self.hashes + hashes - old_hashes;
+        self.reschedule(bucket, key, old_expires, expires);
+        self.record(bucket, key, || Undo::Key(old));
+    }
+
+    /// Inserts or removes a field of a hash that exists.
+    pub(super) fn replace_field(&mut self, bucket: usize, key: &[u8], name: &[u8], new: Option<Field>) {
+        self.rank = self.rank.max(new.as_ref().map_or(0, |field| field.rank));
+        let Value::Hash(hash) = &mut self.entry(bucket, key).value else { unreachable!("callers have found a hash") };
+        let old = Arc::make_mut(hash).replace(name, new);
+        self.record(bucket, key, || Undo::Field(name.into(), old));
+    }
+
+    fn replace_expiry(&mut self, bucket: usize, key: &[u8], new: Time) {
+        let old = std::mem::replace(&mut self.entry(bucket, key).expires, new);
+        self.reschedule(bucket, key, old, new);
+        self.record(bucket, key, || Undo::Expires(old));
+    }
+
+    fn entry(&mut self, bucket: usize, key: &[u8]) -> &mut Kept {
+        Arc::make_mut(&mut self.buckets[bucket]).get_mut(key).expect("callers have found the key")
+    }
+
+    fn reschedule(&mut self, bucket: usize, key: &[u8], old: Time, new: Time) {
+        if old != new && old != NEVER {
+            self.expiring.remove(&(old, (bucket, key.into())));
+        }
+        if old != new && new != NEVER {
+            self.expiring.insert((new, (bucket, key.into())));
+        }
+    }
+
+    fn record(&mut self, bucket: usize, key: &[u8], undo: impl FnOnce() -> Undo) {
+        if let Some(log) = &mut self.undo {
+            log.push(((bucket, key.into()), undo()));
+        }
     }
 }

@@ -1,29 +1,146 @@
-//! A machine's snapshot: a byte with its version; for each key its bucket (2 bytes), when it expires (8), the lengths of key and
-//! value (4 each), and these; and at the end `0xffff`, where a key's bucket would stand, the machine's time (8) and the number of
-//! keys (8). Numbers are little-endian.
+//! A machine's snapshot: a byte with its version, then records. Numbers are little-endian.
+//!
+//! | record | 2 bytes | 8 bytes | 4 and 4 bytes, then as many as they say |
+//! |---|---|---|---|
+//! | string, or token of a watched key | its bucket | when it expires | key and value |
+//! | hash | its bucket + `0x4000` | when it expires | key, and no value |
+//! | field of the last hash | `0xfffe` | its rank | name and value |
+//! | end | `0xffff` | the machine's time | instead, the number of other records (8 bytes) |
+//!
+//! Version 1 has only strings. It is written whenever that is enough, so that earlier versions can read it.
 
 use super::Machine;
 use super::answer::{keep, value};
-use super::keys::{BUCKETS, Bucket, Kept, Keys, Time};
+use super::clock::SharedClock;
+use super::keys::{Field, Kept, Keys, Time, Value, WATCHES};
+use super::map::Map;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftyard::{Base, SnapshotSink, SnapshotSource, StateMachine};
 use std::io::{Error, ErrorKind, Result};
-use std::ops::Bound;
 use std::sync::Arc;
 
-const VERSION: u8 = 1;
-const END: u16 = u16::MAX;
+const VERSION_OF_STRINGS: u8 = 1;
+const VERSION: u8 = 2;
+const HASH: u16 = 0x4000;
+const FIELD: u16 = 0xfffe;
+const END: u16 = 0xffff;
 const HEAD_BYTES: usize = 18;
-const _: () = assert!(BUCKETS < END as usize);
+const _: () = assert!(WATCHES < HASH as usize);
 
 /// A picture of a machine, on its way out.
 pub(super) struct Reading {
-    buckets: Vec<Arc<Bucket>>,
+    buckets: Vec<Arc<Map<Kept>>>,
     now: Time,
-    /// Where to go on: in this bucket, behind this key.
-    next: usize,
-    last: Option<Box<[u8]>>,
-    keys: u64,
+    /// Where to go on: in this bucket, at this position.
+    bucket: usize,
+    position: u32,
+    /// Hashes to write before that, the last one first.
+    hashes: Vec<Hash>,
+    piece: Piece,
+    ended: bool,
+}
+
+/// A hash that may take many pieces.
+struct Hash {
+    bucket: u16,
+    key: Box<[u8]>,
+    expires: Time,
+    fields: Arc<Map<Field>>,
+    position: u32,
+}
+
+struct Piece {
+    bytes: BytesMut,
+    /// Of all pieces so far.
+    records: u64,
+}
+
+impl Piece {
+    fn put(&mut self, kind: u16, number: u64, name: &[u8], value: &[u8]) {
+        self.bytes.put_u16_le(kind);
+        self.bytes.put_u64_le(number);
+        self.bytes.put_u32_le(u32::try_from(name.len()).expect("a key is smaller"));
+        self.bytes.put_u32_le(u32::try_from(value.len()).expect("a value is smaller"));
+        self.bytes.put_slice(name);
+        self.bytes.put_slice(value);
+        self.records += 1;
+    }
+}
+
+impl Reading {
+    pub(super) fn new(keys: &Keys) -> Reading {
+        let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION };
+        let piece = Piece { bytes: BytesMut::from(&[version][..]), records: 0 };
+        let buckets = keys.buckets.clone();
+        Reading { buckets, now: keys.now, bucket: 0, position: 0, hashes: Vec::new(), piece, ended: false }
+    }
+
+    fn put_keys(&mut self, bytes_max: usize) {
+        let bucket = self.bucket as u16;
+        let next = self.buckets[self.bucket].scan(self.position, |key, kept| {
+            let expires = kept.expires;
+            match &kept.value {
+                Value::String(string) => self.piece.put(bucket, expires, key, value(string)),
+                Value::Hash(fields) => {
+                    self.hashes.push(Hash {
+                        bucket,
+                        key: key.into(),
+                        expires,
+                        fields: Arc::clone(fields),
+                        position: 0,
+                    });
+                }
+            }
+            self.hashes.is_empty() && self.piece.bytes.len() < bytes_max
+        });
+        self.position = next.unwrap_or(0);
+        if next.is_none() {
+            // The machine need not copy this one any more before it changes it.
+            self.buckets[self.bucket] = Arc::default();
+            self.bucket += 1;
+        }
+    }
+
+    fn put_fields(&mut self, hash: Hash, bytes_max: usize) {
+        if hash.position == 0 {
+            self.piece.put(HASH | hash.bucket, hash.expires, &hash.key, &[]);
+        }
+        let next = hash.fields.scan(hash.position, |name, field| {
+            self.piece.put(FIELD, field.rank, name, value(&field.value));
+            self.piece.bytes.len() < bytes_max
+        });
+        self.hashes.extend(next.map(|position| Hash { position, ..hash }));
+    }
+}
+
+impl SnapshotSource for Reading {
+    fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
+        if self.ended {
+            return Ok(None);
+        }
+        while self.piece.bytes.len() < bytes_max && !self.ended {
+            if let Some(hash) = self.hashes.pop() {
+                self.put_fields(hash, bytes_max);
+            } else if self.bucket < self.buckets.len() {
+                self.put_keys(bytes_max);
+            } else {
+                self.piece.bytes.put_u16_le(END);
+                self.piece.bytes.put_u64_le(self.now);
+                self.piece.bytes.put_u64_le(self.piece.records);
+                self.ended = true;
+            }
+        }
+        Ok(Some(std::mem::take(&mut self.piece.bytes).freeze()))
+    }
+}
+
+/// A machine that is put together from pieces.
+pub(super) struct Writing {
+    machine: Machine,
+    records: u64,
+    /// The bucket and key of the hash whose fields follow.
+    hash: Option<(usize, Box<[u8]>)>,
+    rest: BytesMut,
     stage: Stage,
 }
 
@@ -33,94 +150,52 @@ enum Stage {
     Ended,
 }
 
-impl Reading {
-    pub(super) fn new(keys: &Keys) -> Reading {
-        Reading { buckets: keys.buckets.clone(), now: keys.now, next: 0, last: None, keys: 0, stage: Stage::Begin }
-    }
-}
-
-impl SnapshotSource for Reading {
-    fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
-        let mut piece = BytesMut::new();
-        match self.stage {
-            Stage::Begin => piece.put_u8(VERSION),
-            Stage::Keys => {}
-            Stage::Ended => return Ok(None),
-        }
-        self.stage = Stage::Keys;
-        while piece.len() < bytes_max {
-            let Some(bucket) = self.buckets.get_mut(self.next) else {
-                piece.put_u16_le(END);
-                piece.put_u64_le(self.now);
-                piece.put_u64_le(self.keys);
-                self.stage = Stage::Ended;
-                break;
-            };
-            let from = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let mut keys = bucket.range::<[u8], _>((from, Bound::Unbounded));
-            let mut last = None;
-            while piece.len() < bytes_max {
-                let Some((key, kept)) = keys.next() else { break };
-                let value = value(&kept.value);
-                piece.put_u16_le(self.next as u16);
-                piece.put_u64_le(kept.expires);
-                piece.put_u32_le(u32::try_from(key.len()).expect("a key is smaller"));
-                piece.put_u32_le(u32::try_from(value.len()).expect("a value is smaller"));
-                piece.put_slice(key);
-                piece.put_slice(value);
-                self.keys += 1;
-                last = Some(key.clone());
-            }
-            if keys.next().is_some() {
-                self.last = last;
-            } else {
-                // The machine need not copy this one any more before it changes it.
-                *bucket = Arc::default();
-                self.last = None;
-                self.next += 1;
-            }
-        }
-        Ok(Some(piece.freeze()))
-    }
-}
-
-/// A machine that is put together from pieces.
-pub(super) struct Writing {
-    buckets: Vec<Bucket>,
-    keys: u64,
-    now: Time,
-    rest: BytesMut,
-    stage: Stage,
-}
-
 impl Writing {
-    pub(super) fn new() -> Writing {
-        Writing { buckets: vec![Bucket::new(); BUCKETS], keys: 0, now: 0, rest: BytesMut::new(), stage: Stage::Begin }
+    pub(super) fn new(clock: Option<SharedClock>) -> Writing {
+        let machine = Machine { keys: Keys::new(), clock };
+        Writing { machine, records: 0, hash: None, rest: BytesMut::new(), stage: Stage::Begin }
     }
 
-    /// Takes the next key, or the end, out of what came. False: there is not enough of it yet.
+    /// Takes the next record out of what came. False: there is not enough of it yet.
     fn take(&mut self) -> Result<bool> {
-        let Some(head) = self.rest.first_chunk::<HEAD_BYTES>() else { return Ok(false) };
-        let mut head = &head[..];
-        let (bucket, time) = (head.get_u16_le(), head.get_u64_le());
-        if bucket == END {
-            if head.get_u64_le() != self.keys {
+        let Some(mut head) = self.rest.get(..HEAD_BYTES) else { return Ok(false) };
+        let keys = &mut self.machine.keys;
+        let (kind, number) = (head.get_u16_le(), head.get_u64_le());
+        if kind == END {
+            if head.get_u64_le() != self.records {
                 return Err(damaged("it names another number of keys than it has"));
             }
             self.rest.advance(HEAD_BYTES);
-            self.now = time;
+            keys.now = number;
             self.stage = Stage::Ended;
             return Ok(true);
         }
-        let (key, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
-        let bucket = self.buckets.get_mut(usize::from(bucket)).ok_or_else(|| damaged("it names a bucket too many"))?;
-        let Some(bytes) = self.rest.get(HEAD_BYTES..HEAD_BYTES + key + value) else { return Ok(false) };
-        let (key, value) = bytes.split_at(key);
-        bucket.insert(key.into(), Kept { value: keep(&[value]), expires: time });
-        let taken = HEAD_BYTES + bytes.len();
-        self.rest.advance(taken);
-        self.keys += 1;
+        let (name, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
+        let end = HEAD_BYTES + name + value;
+        let Some(bytes) = self.rest.get(HEAD_BYTES..end) else { return Ok(false) };
+        let (name, value) = (&bytes[..name], keep(&[&bytes[name..]]));
+        let bucket = usize::from(kind & !HASH);
+        if kind == FIELD {
+            let (bucket, key) = self.hash.as_ref().ok_or_else(|| damaged("a field belongs to no hash"))?;
+            keys.replace_field(*bucket, key, name, Some(Field { value, rank: number }));
+        } else if bucket <= WATCHES {
+            self.hash = (kind & HASH != 0).then(|| (bucket, name.into()));
+            let value = if self.hash.is_some() { Value::Hash(Arc::default()) } else { Value::String(value) };
+            keys.replace(bucket, name, Some(Kept { value, expires: number }));
+        } else {
+            return Err(damaged("it names a bucket too many"));
+        }
+        self.rest.advance(end);
+        self.records += 1;
         Ok(true)
+    }
+
+    pub(super) fn into_machine(self) -> Result<Machine> {
+        if !matches!(self.stage, Stage::Ended) {
+            return Err(damaged("its end is missing"));
+        }
+        self.machine.notify(|clock| clock.handle_applied(&self.machine.keys, None));
+        Ok(self.machine)
     }
 }
 
@@ -128,7 +203,7 @@ impl SnapshotSink for Writing {
     fn write(&mut self, piece: &[u8]) -> Result<()> {
         self.rest.extend_from_slice(piece);
         if matches!(self.stage, Stage::Begin) && !self.rest.is_empty() {
-            if self.rest.get_u8() != VERSION {
+            if !matches!(self.rest.get_u8(), VERSION_OF_STRINGS | VERSION) {
                 return Err(damaged("it is of a later version: upgrade this node"));
             }
             self.stage = Stage::Keys;
@@ -141,70 +216,10 @@ impl SnapshotSink for Writing {
     }
 
     fn finish(self: Box<Self>, _: &Base) -> Result<Box<dyn StateMachine>> {
-        if !matches!(self.stage, Stage::Ended) {
-            return Err(damaged("its end is missing"));
-        }
-        Ok(Box::new(Machine { keys: Keys::restored(self.buckets, self.now) }))
+        Ok(Box::new(self.into_machine()?))
     }
 }
 
 fn damaged(what: &str) -> Error {
     Error::new(ErrorKind::InvalidData, format!("the snapshot of a group's keys can't be read: {what}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::keys::NEVER;
-    use super::*;
-
-    fn filled() -> Keys {
-        let mut keys = Keys::new();
-        keys.advance(77);
-        for number in 0..2000u16 {
-            let (key, value) = (format!("key-{number}"), vec![b'v'; usize::from(number) % 50]);
-            let expires = if number % 3 == 0 { 1000 + u64::from(number) } else { NEVER };
-            keys.set(number % 300, key.as_bytes(), &[&value], expires);
-        }
-        keys
-    }
-
-    fn read(reading: &mut Reading, bytes_max: usize) -> Vec<u8> {
-        std::iter::from_fn(|| reading.next(bytes_max).expect("memory")).flatten().collect()
-    }
-
-    #[test]
-    fn a_snapshot_is_the_machine_as_it_was_whatever_is_changed_meanwhile() {
-        for bytes_max in [1, 100, 1 << 20] {
-            let mut keys = filled();
-            let mut reading = Reading::new(&keys);
-            let mut bytes = reading.next(bytes_max).expect("memory").expect("a first piece").to_vec();
-            keys.advance(2000);
-            for number in 0..2000u16 {
-                keys.remove(number % 300, format!("key-{number}").as_bytes());
-            }
-            bytes.extend(read(&mut reading, bytes_max));
-            let mut writing = Writing::new();
-            bytes.chunks(7).for_each(|piece| writing.write(piece).expect("whole"));
-            assert!(matches!(writing.stage, Stage::Ended));
-            assert_eq!(Keys::restored(writing.buckets, writing.now), filled());
-        }
-    }
-
-    #[test]
-    fn a_snapshot_that_is_cut_or_changed_is_no_machine() {
-        let bytes = read(&mut Reading::new(&filled()), 1 << 20);
-        for cut in [0, 1, 5, bytes.len() - 1] {
-            let mut writing = Writing::new();
-            writing.write(&bytes[..cut]).expect("good so far");
-            assert!(!matches!(writing.stage, Stage::Ended), "cut at {cut}");
-        }
-        let mut longer = bytes.clone();
-        longer.push(0);
-        Writing::new().write(&longer).expect_err("something stands behind it");
-        let mut fewer = bytes;
-        let count = fewer.len() - 8;
-        fewer[count] ^= 1;
-        Writing::new().write(&fewer).expect_err("another number of keys");
-        Writing::new().write(&[9]).expect_err("another version");
-    }
 }

@@ -1,0 +1,210 @@
+//! Decides how to process each request of a connection.
+
+pub(in crate::serve) use super::job::{Access, Failure, Job, Running};
+pub(in crate::serve) use super::store::Store;
+pub(in crate::serve) use crate::serve::machine::calls::table::Topic;
+
+use super::job::Route;
+use super::transaction::{Transaction, Watches};
+use super::{describe, keyspace};
+use crate::serve::machine::Machine;
+use crate::serve::machine::answer::{Refusal, reply};
+use crate::serve::machine::calls::table::{Action, Control, Spec, find};
+use crate::serve::machine::calls::{Words, short_form, wrong_arity};
+use crate::serve::machine::clock::wall;
+use crate::serve::machine::command::{Draft, NO_SLOT, Operation};
+use crate::serve::reply::{OK, Reply};
+use crate::serve::request::Request;
+use raftyard::ReadMode;
+
+/// The words of a request up to this length are listed on the stack.
+const FEW_WORDS: usize = 8;
+/// What Redis shows in the place of a command that it does not know.
+const NO_COMMAND: &str = "NULL";
+
+/// How to process a request.
+pub(in crate::serve) enum Plan {
+    Reply(Reply),
+    /// The connection answers it.
+    Topic(Topic),
+    Job(Job),
+    Failed(Failure),
+}
+
+impl Plan {
+    /// Sends a command to its group. One without keys needs no group, and runs at once.
+    pub(super) fn run(store: &Store, draft: Draft, route: Route, gathers: bool) -> Plan {
+        match draft.slot {
+            NO_SLOT => Plan::Reply(reply(Machine::new().change(&draft.stamp(wall(), 0), 0))),
+            _ => Plan::Job(Job::new(store, draft, route, gathers)),
+        }
+    }
+}
+
+/// What a connection's earlier commands mean for its next ones.
+#[derive(Debug)]
+pub(in crate::serve) struct Client {
+    /// The core whose own port it uses.
+    core: Option<u16>,
+    bytes_max: usize,
+    mode: ReadMode,
+    transaction: Option<Transaction>,
+    watches: Watches,
+    last_command: &'static str,
+    /// It has asked for another database, so its commands are not meant for this one.
+    other_database: bool,
+}
+
+impl Client {
+    /// `bytes_max` bounds a transaction together with its watched keys.
+    pub(in crate::serve) fn new(core: Option<u16>, bytes_max: usize) -> Client {
+        let watches = Watches::default();
+        Client {
+            core,
+            bytes_max,
+            mode: ReadMode::Index,
+            transaction: None,
+            watches,
+            last_command: NO_COMMAND,
+            other_database: false,
+        }
+    }
+
+    /// Plans the connection's next request.
+    pub(in crate::serve) fn plan(&mut self, store: &Store, request: Request<'_>) -> Plan {
+        let plan = if request.len() <= FEW_WORDS {
+            let words: [_; FEW_WORDS] = std::array::from_fn(|index| request.get(index).unwrap_or_default());
+            self.plan_words(store, &words[..request.len()])
+        } else {
+            self.plan_words(store, &request.from(0).collect::<Vec<_>>())
+        };
+        plan.unwrap_or_else(|refusal| {
+            self.refuse(request.name());
+            Plan::Reply(Reply::error(refusal))
+        })
+    }
+
+    /// Notes that a request was refused. A transaction to which it belongs does nothing, whatever the client has sent
+    /// behind it.
+    pub(in crate::serve) fn refuse(&mut self, name: &[u8]) {
+        match (find(name).map(|spec| spec.action), &self.transaction) {
+            (Some(Action::Client(Control::Exec)), Some(_)) => drop(self.end_transaction()),
+            (Some(Action::Client(Control::Multi)), _) | (_, Some(_)) => {
+                self.transaction.get_or_insert_default().abort()
+            }
+            (Some(Action::Client(Control::Watch)), None) => self.watches.fail(),
+            _ => {}
+        }
+    }
+
+    /// The bytes that it holds for a transaction.
+    pub(in crate::serve) fn bytes(&self) -> usize {
+        self.watches.bytes() + self.transaction.as_ref().map_or(0, Transaction::bytes)
+    }
+
+    /// How many commands its transaction has, if one is open.
+    pub(in crate::serve) fn queued(&self) -> Option<usize> {
+        self.transaction.as_ref().map(Transaction::len)
+    }
+
+    /// Whether any replica may answer its reads, not only the leader.
+    pub(in crate::serve) fn reads_anywhere(&self) -> bool {
+        self.mode == ReadMode::Follower
+    }
+
+    pub(in crate::serve) fn last_command(&self) -> &'static str {
+        self.last_command
+    }
+
+    fn plan_words(&mut self, store: &Store, words: Words<'_>) -> Result<Plan, Refusal> {
+        let spec = find(words[0]);
+        self.last_command = spec.map_or(NO_COMMAND, |spec| spec.name);
+        let spec = spec.ok_or_else(|| describe::unknown(words))?;
+        if !spec.takes(words.len()) {
+            return Err(wrong_arity(spec.name));
+        }
+        self.check_database(spec, words)?;
+        let room = self.bytes_max.saturating_sub(self.bytes());
+        match (spec.action, &mut self.transaction) {
+            (Action::Node(Topic::Reset), _) => {
+                *self = Client { last_command: spec.name, ..Client::new(self.core, self.bytes_max) };
+                Ok(Plan::Topic(Topic::Reset))
+            }
+            (Action::Node(topic @ Topic::Quit), _) | (Action::Node(topic), None) => Ok(Plan::Topic(topic)),
+            (Action::Client(control @ (Control::Exec | Control::Discard)), _) | (Action::Client(control), None) => {
+                self.control(store, control, spec, words, room)
+            }
+            (_, Some(transaction)) => transaction.queue(store, spec, words, self.mode, room),
+            (_, None) => self.call(store, spec, words),
+        }
+    }
+
+    fn check_database(&mut self, spec: &Spec, words: Words<'_>) -> Result<(), Refusal> {
+        if spec.name == "select" {
+            self.other_database = words[1] != b"0";
+        } else if self.other_database && (spec.writes || spec.keys_in(words).next().is_some()) {
+            return Err("ERR SELECT was refused, and there is only database 0: send SELECT 0 to use it".into());
+        }
+        Ok(())
+    }
+
+    fn call(&self, store: &Store, spec: &Spec, words: Words<'_>) -> Result<Plan, Refusal> {
+        let slot = spec.slot(words)?;
+        let draft = match short_form(spec, slot, words)? {
+            Some(draft) => draft,
+            None => long_form(store, spec, slot, words)?,
+        };
+        let route = if spec.writes { Route::Write } else { Route::Read(self.mode) };
+        Ok(Plan::run(store, draft, route, spec.gathers))
+    }
+
+    fn control(
+        &mut self,
+        store: &Store,
+        control: Control,
+        spec: &Spec,
+        words: Words<'_>,
+        room: usize,
+    ) -> Result<Plan, Refusal> {
+        match control {
+            Control::Multi => self.transaction = Some(Transaction::default()),
+            Control::Discard => drop(self.end_transaction().ok_or("ERR DISCARD without MULTI")?),
+            Control::Unwatch => self.watches = Watches::default(),
+            Control::ReadsAnywhere(true) => self.mode = ReadMode::Follower,
+            Control::ReadsAnywhere(false) => self.mode = ReadMode::Index,
+            Control::Asking => {}
+            Control::Exec => {
+                let (transaction, watches) = self.end_transaction().ok_or("ERR EXEC without MULTI")?;
+                return transaction.execute(store, &watches, self.mode);
+            }
+            Control::Watch => return self.watches.add(store, spec.slot(words)?, &words[1..], room).map(Plan::Job),
+            Control::Command => return describe::answer(words).map(Plan::Reply),
+            Control::Script => return store.scripts.answer(words).map(Plan::Reply),
+            Control::Size => return Ok(Plan::Job(keyspace::size(self.core))),
+            Control::Keys => return Ok(Plan::Job(keyspace::keys(self.core, words[1]))),
+            Control::Scan => return keyspace::scan(self.core, words).map(Plan::Job),
+            Control::Wait => return keyspace::wait(self.core, words).map(Plan::Job),
+            Control::Flush => {
+                store.require_upgrade(spec.name)?;
+                return keyspace::flush(self.core, words).map(|job| Plan::Job(job.writing()));
+            }
+        }
+        Ok(Plan::Reply(OK))
+    }
+
+    fn end_transaction(&mut self) -> Option<(Transaction, Watches)> {
+        Some((self.transaction.take()?, std::mem::take(&mut self.watches)))
+    }
+}
+
+/// A command word for word, but with the text of a script for its digest.
+pub(super) fn long_form(store: &Store, spec: &Spec, slot: u16, words: Words<'_>) -> Result<Draft, Refusal> {
+    if spec.writes && slot != NO_SLOT {
+        store.require_upgrade(spec.name)?;
+    }
+    let Action::Eval { by_digest } = spec.action else {
+        return Ok(Draft::new(Operation::Call, slot, words.iter().copied(), None));
+    };
+    let text = store.scripts.text(words[1], by_digest)?;
+    Ok(Draft::new(Operation::Call, slot, [words[0], &text].into_iter().chain(words[2..].iter().copied()), None))
+}

@@ -1,0 +1,234 @@
+//! A request on its way to a group and back, on any executor. Plain reads and writes allocate nothing here.
+
+use super::store::Store;
+use crate::serve::machine::answer::{is_late, reply};
+use crate::serve::machine::clock::{Role, wall};
+use crate::serve::machine::command::{Draft, Operation, Tail};
+use crate::serve::reply::Reply;
+use bytes::Bytes;
+use futures_timer::Delay;
+use raftyard::{NodeId, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode};
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+/// How often a replica looks whether its leader has expired a key, and how many times before it trusts its own clock.
+const LATE_INTERVAL: Duration = Duration::from_millis(20);
+const LATE_READS_MAX: usize = 50;
+
+type Outcome = Result<Reply, Failure>;
+type Task = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+
+/// Why the group of a slot gave no answer.
+#[derive(Debug)]
+pub(in crate::serve) enum Failure {
+    Write(u16, ProposeError),
+    Read(u16, ReadError),
+}
+
+impl Failure {
+    pub(super) fn moved(slot: u16, leader: NodeId) -> Failure {
+        Failure::Write(slot, ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(leader) }))
+    }
+
+    /// The failure of a proposal that changes no key, so that the client may always ask again.
+    pub(super) fn harmless(slot: u16, error: ProposeError) -> Failure {
+        match error {
+            ProposeError::Unknown(_) => Failure::Read(slot, ReadError::LeaderChanged),
+            error => Failure::Write(slot, error),
+        }
+    }
+}
+
+/// What a job touches, which decides for which others of its connection it waits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::serve) enum Access {
+    Read(u16),
+    /// Writes enter the log in the order in which they are started.
+    Write(u16),
+    /// It starts when all earlier jobs have ended, and no request is planned until it has ended.
+    Alone,
+}
+
+/// How a command gets to its machine.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Route {
+    Write,
+    Read(ReadMode),
+    /// Through the log, although it changes no key.
+    Logged,
+}
+
+/// A request that has not begun. Dropping it has no effect.
+pub(in crate::serve) struct Job {
+    work: Work,
+    bytes: usize,
+    gathers: bool,
+    writes: bool,
+}
+
+enum Work {
+    Direct { draft: Draft, route: Route, leads: bool },
+    Alone(Box<dyn FnOnce(Arc<Store>) -> Task + Send>),
+}
+
+impl Job {
+    pub(super) fn new(store: &Store, draft: Draft, route: Route, gathers: bool) -> Job {
+        let (bytes, writes) = (draft.bytes(), matches!(route, Route::Write));
+        match store.group(draft.slot).role() {
+            role @ (Role::Leader | Role::Follower(_)) => {
+                Job { work: Work::Direct { draft, route, leads: role == Role::Leader }, bytes, gathers, writes }
+            }
+            _ => Job { gathers, writes, ..Job::alone(bytes, move |store| run(store, draft, route)) },
+        }
+    }
+
+    pub(super) fn alone<F>(bytes: usize, work: impl FnOnce(Arc<Store>) -> F + Send + 'static) -> Job
+    where
+        F: Future<Output = Outcome> + Send + 'static,
+    {
+        Job { work: Work::Alone(Box::new(|store| Box::pin(work(store)))), bytes, gathers: true, writes: false }
+    }
+
+    /// Lists up to `count` keys of a slot; without it, counts them.
+    pub(in crate::serve) fn keys_in_slot(slot: u16, count: Option<usize>) -> Job {
+        let count = count.map(|count| Tail::Number(count as u64));
+        let draft = Draft::new(Operation::SlotKeys, slot, std::iter::empty(), count);
+        Job::alone(0, |store| run(store, draft, Route::Read(ReadMode::Follower)))
+    }
+
+    pub(super) fn writing(self) -> Job {
+        Job { writes: true, ..self }
+    }
+
+    /// Whether it may change keys.
+    pub(in crate::serve) fn writes(&self) -> bool {
+        self.writes
+    }
+
+    /// The bytes that it holds.
+    pub(in crate::serve) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether its reply is put together for it, and may be much larger than the request.
+    pub(in crate::serve) fn gathers(&self) -> bool {
+        self.gathers
+    }
+
+    pub(in crate::serve) fn access(&self) -> Access {
+        match &self.work {
+            Work::Direct { draft, route: Route::Read(_), .. } => Access::Read(draft.slot),
+            Work::Direct { draft, .. } => Access::Write(draft.slot),
+            Work::Alone(_) => Access::Alone,
+        }
+    }
+
+    /// Turns a read into a write if it can, so that it need not wait for the writes before it.
+    pub(in crate::serve) fn through_log(&mut self) -> bool {
+        match &mut self.work {
+            Work::Direct { draft, route: route @ Route::Read(_), leads: true } if draft.operation.is_known_to_all() => {
+                *route = Route::Logged;
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub(in crate::serve) fn start(self, store: &Arc<Store>) -> Running {
+        match self.work {
+            Work::Direct { draft, route, .. } => Running::send(store, draft, route),
+            Work::Alone(work) => Running(State::Task(work(Arc::clone(store)))),
+        }
+    }
+}
+
+/// A request under way.
+pub(in crate::serve) struct Running(State);
+
+enum State {
+    Proposed { slot: u16, answer: Propose, failure: fn(u16, ProposeError) -> Failure },
+    Read { slot: u16, answer: Read, mode: ReadMode, query: Bytes },
+    Task(Task),
+}
+
+impl Running {
+    fn send(store: &Store, draft: Draft, route: Route) -> Running {
+        let slot = draft.slot;
+        let group = store.group(slot);
+        let (role, command) = {
+            let clock = group.clock.lock();
+            let by_wall = clock.role != Role::Leader && clock.follows_wall(store.membership.all_upgraded());
+            (clock.role, draft.stamp(if by_wall { wall() } else { clock.now() }, clock.lag()))
+        };
+        let failed = |failure| State::Task(Box::pin(std::future::ready(Err(failure))));
+        Running(match (route, role) {
+            (Route::Read(mode), _) => {
+                let mode = if store.leases && role == Role::Leader { ReadMode::Lease } else { mode };
+                State::Read { slot, answer: group.handle.read(mode, command.clone()), mode, query: command }
+            }
+            (_, Role::Leader) => {
+                let failure = if matches!(route, Route::Write) { Failure::Write } else { Failure::harmless };
+                State::Proposed { slot, answer: group.handle.propose(command), failure }
+            }
+            (_, Role::Follower(leader)) => failed(Failure::moved(slot, leader)),
+            _ => failed(Failure::Read(slot, ReadError::LeaderChanged)),
+        })
+    }
+
+    pub(in crate::serve) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let response = match &mut self.0 {
+            State::Task(task) => return task.as_mut().poll(context),
+            State::Proposed { slot, answer, failure } => {
+                ready!(Pin::new(answer).poll(context)).map_err(|error| failure(*slot, error))?.response
+            }
+            State::Read { slot, answer, mode, query } => {
+                let outcome = ready!(Pin::new(&mut *answer).poll(context));
+                // Only the first attempt relies on the lease.
+                if *mode == ReadMode::Lease {
+                    *mode = ReadMode::Index;
+                }
+                if matches!(outcome, Err(ReadError::NoLease)) {
+                    *answer = store.group(*slot).handle.read(*mode, query.clone());
+                    return self.poll(store, context);
+                }
+                let answer = outcome.map_err(|error| Failure::Read(*slot, error))?;
+                if is_late(&answer.response) {
+                    self.0 = State::Task(Box::pin(read_late(Arc::clone(store), *slot, *mode, query.clone())));
+                    return self.poll(store, context);
+                }
+                answer.response
+            }
+        };
+        Poll::Ready(Ok(reply(response)))
+    }
+}
+
+/// Runs a command, after setting the group's clock if this node has just been elected.
+pub(super) async fn run(store: Arc<Store>, draft: Draft, route: Route) -> Outcome {
+    let ready = store.group(draft.slot).take_over(draft.slot, store.membership.all_upgraded()).await;
+    // Reads go on at followers, and when the disk is full.
+    if !matches!(route, Route::Read(_)) {
+        ready?;
+    }
+    let mut running = Running::send(&store, draft, route);
+    poll_fn(|context| running.poll(&store, context)).await
+}
+
+/// Repeats a read that met an expired key, until the log has come to that time and the key is gone for all.
+async fn read_late(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
+    let group = store.group(slot);
+    let mut reads = 0;
+    loop {
+        let ticked = group.tick(1).await.is_some();
+        let answer = group.handle.read(mode, query.clone()).await.map_err(|error| Failure::Read(slot, error))?;
+        reads += 1;
+        let in_vain = ticked || reads == LATE_READS_MAX || !store.membership.all_upgraded();
+        if in_vain || !is_late(&answer.response) {
+            return Ok(reply(answer.response));
+        }
+        Delay::new(LATE_INTERVAL).await;
+    }
+}

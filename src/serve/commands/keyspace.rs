@@ -1,0 +1,177 @@
+//! Commands over all groups that this node leads; on a core's own port, over those of that core.
+
+use super::job::{self, Job, Route};
+use super::store::{Group, Store};
+use crate::serve::machine::answer::{Refusal, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
+use crate::serve::machine::calls::Words;
+use crate::serve::machine::clock::Role;
+use crate::serve::machine::command::{Draft, Operation, encode};
+use crate::serve::machine::number::parse_integer;
+use crate::serve::machine::scan::{COUNT_MAX, CURSOR_BITS, Step, parse_cursor};
+use crate::serve::reply::{OK, Reply};
+use futures_timer::Delay;
+use raftyard::{LogIndex, ReadMode};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often `WAIT` looks at the replicas, and for how long at most.
+const WAIT_INTERVAL: Duration = Duration::from_millis(5);
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A job that gets the indexes of the groups that are led here. It fails rather than leave out one without a leader.
+fn over_groups<F>(
+    core: Option<u16>,
+    bytes: usize,
+    work: impl FnOnce(Arc<Store>, Vec<usize>) -> F + Send + 'static,
+) -> Job
+where
+    F: Future<Output = Result<Reply, Refusal>> + Send,
+{
+    Job::alone(bytes, move |store| async move {
+        let roles: Vec<_> = store.hosted(core).map(|(place, group)| (place, group.role())).collect();
+        if roles.iter().any(|(_, role)| *role == Role::Unknown) {
+            return Ok(Reply::error("CLUSTERDOWN some slots have no leader at the moment: try again soon"));
+        }
+        let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(place, _)| place).collect();
+        Ok(work(store, led).await.unwrap_or_else(Reply::error))
+    })
+}
+
+async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Result<Reply, Refusal> {
+    let query = encode(operation, 0, group.clock.lock().now(), arguments.iter().copied());
+    let answer = group.handle.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
+    match reply(answer.response) {
+        Reply::Error(refusal) => Err(refusal),
+        reply => Ok(reply),
+    }
+}
+
+pub(super) fn size(core: Option<u16>) -> Job {
+    over_groups(core, 0, |store, led| async move {
+        let mut sum = 0;
+        for place in led {
+            if let Reply::Integer(count) = ask(&store.groups[place], Operation::Count, &[]).await? {
+                sum += count;
+            }
+        }
+        Ok(Reply::Integer(sum))
+    })
+}
+
+pub(super) fn keys(core: Option<u16>, pattern: &[u8]) -> Job {
+    let options = [b"match", pattern, b"count", COUNT_MAX.to_string().as_bytes()].map(<[u8]>::to_vec);
+    over_groups(core, pattern.len(), |store, led| async move {
+        let mut scan = Scan::default();
+        while scan.step(&store, &led, &options).await? {
+            if scan.bytes > VALUES_BYTES_MAX {
+                return Err(TOO_MUCH.into());
+            }
+        }
+        Ok(Reply::List(scan.found))
+    })
+}
+
+pub(super) fn scan(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+    let mut scan = Scan { cursor: parse_cursor(words[1])?, ..Scan::default() };
+    let count = Step::parse(&words[2..], true)?.count;
+    let options: Vec<_> = words[2..].iter().map(|word| word.to_vec()).collect();
+    Ok(over_groups(core, options.iter().map(Vec::len).sum(), move |store, led| async move {
+        while scan.step(&store, &led, &options).await? {
+            let within_group = scan.cursor.trailing_zeros() < CURSOR_BITS;
+            if within_group || scan.found.len() >= count || scan.bytes > VALUES_BYTES_MAX / 2 {
+                break;
+            }
+        }
+        Ok(Reply::List(vec![Reply::text(scan.cursor.to_string()), Reply::List(scan.found)]))
+    }))
+}
+
+#[derive(Default)]
+struct Scan {
+    /// The index of a group, above the cursor within it.
+    cursor: u64,
+    found: Vec<Reply>,
+    bytes: usize,
+}
+
+impl Scan {
+    /// Asks the next group for some keys. False, and cursor zero, if no group is left.
+    async fn step(&mut self, store: &Store, led: &[usize], options: &[Vec<u8>]) -> Result<bool, Refusal> {
+        let Some(&place) = led.iter().find(|place| **place as u64 >= self.cursor >> CURSOR_BITS) else {
+            self.cursor = 0;
+            return Ok(false);
+        };
+        let begin = (place as u64) << CURSOR_BITS;
+        let within = self.cursor.saturating_sub(begin).to_le_bytes();
+        let arguments: Vec<_> = [&within[..]].into_iter().chain(options.iter().map(Vec::as_slice)).collect();
+        let Reply::List(items) = ask(&store.groups[place], Operation::Scan, &arguments).await? else {
+            unreachable!("a scan is answered with a list");
+        };
+        for item in items {
+            match &item {
+                Reply::Integer(next) => self.cursor = begin + *next as u64,
+                Reply::Value(key) => {
+                    self.bytes += key.len();
+                    self.found.push(item);
+                }
+                _ => unreachable!("a scan is answered with keys and a cursor"),
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Whether these can be the options of a command that flushes.
+pub(super) fn is_flush_mode(options: Words<'_>) -> bool {
+    options.len() <= 1 && options.iter().all(|mode| matches!(&mode.to_ascii_lowercase()[..], b"sync" | b"async"))
+}
+
+pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+    if !is_flush_mode(&words[1..]) {
+        return Err(SYNTAX.into());
+    }
+    Ok(over_groups(core, 0, |store, led| async move {
+        for place in led {
+            let slot = *store.slots.range(place).start();
+            let draft = Draft::new(Operation::Flush, slot, std::iter::empty(), None);
+            let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
+            flushed.map_err(|_| format!("UNKNOWN slots from {slot} on may still have keys: flush all nodes again"))?;
+        }
+        Ok(OK)
+    }))
+}
+
+pub(super) fn wait(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+    let wanted = parse_integer(words[1])?;
+    let timeout = match parse_integer(words[2]).map_err(|_| "ERR timeout is not an integer or out of range")? {
+        ..0 => return Err("ERR timeout is negative".into()),
+        0 => WAIT_MAX,
+        milliseconds => WAIT_MAX.min(Duration::from_millis(milliseconds as u64)),
+    };
+    Ok(over_groups(core, 0, move |store, led| async move {
+        let deadline = Instant::now() + timeout;
+        let mut counts = Vec::new();
+        for place in led {
+            counts.push(wait_for_replicas(&store.groups[place], wanted, deadline).await?);
+        }
+        Ok(Reply::Integer(counts.into_iter().min().unwrap_or(0)))
+    }))
+}
+
+/// How many other replicas have all that is committed now, once they are as many as wanted or the time is over.
+async fn wait_for_replicas(group: &Group, wanted: i64, deadline: Instant) -> Result<i64, Refusal> {
+    let mut committed: Option<LogIndex> = None;
+    loop {
+        let status = group.handle.status().await.map_err(|error| format!("TRYAGAIN {error}"))?;
+        if !group.role().leads() {
+            return Err("TRYAGAIN the leader of some slots has changed".into());
+        }
+        let committed = *committed.get_or_insert(status.commit_index);
+        let count = status.peers.iter().filter(|peer| peer.match_index >= committed).count() as i64;
+        if count >= wanted || Instant::now() >= deadline {
+            return Ok(count);
+        }
+        Delay::new(WAIT_INTERVAL).await;
+    }
+}

@@ -1,0 +1,79 @@
+//! The scripts that a node knows by their digests, and the command `SCRIPT`. They are not replicated: the log gets the
+//! text of a script with each call.
+
+use super::describe::{help, unknown_subcommand};
+use super::keyspace::is_flush_mode;
+use crate::serve::machine::answer::Refusal;
+use crate::serve::machine::calls::{Words, wrong_arity};
+use crate::serve::machine::script::{check, digest};
+use crate::serve::reply::{OK, Reply};
+use bytes::Bytes;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Beyond this many scripts the oldest is forgotten. Clients load it again after `NOSCRIPT`.
+const SCRIPTS_MAX: usize = 1000;
+
+#[derive(Debug, Default)]
+pub(super) struct Scripts(Mutex<Cache>);
+
+#[derive(Debug, Default)]
+struct Cache {
+    texts: HashMap<Vec<u8>, Bytes>,
+    oldest_first: VecDeque<Vec<u8>>,
+}
+
+impl Scripts {
+    /// The text of the script that `EVAL` or `EVALSHA` names.
+    pub(super) fn text(&self, word: &[u8], by_digest: bool) -> Result<Bytes, Refusal> {
+        if by_digest {
+            self.get(word).ok_or("NOSCRIPT No matching script. Please use EVAL.".into())
+        } else {
+            self.load(word)
+        }
+    }
+
+    pub(super) fn answer(&self, words: Words<'_>) -> Result<Reply, Refusal> {
+        match (String::from_utf8_lossy(words[1]).to_ascii_lowercase().as_str(), &words[2..]) {
+            ("load", [text]) => self.load(text).map(|_| Reply::text(digest(text))),
+            ("exists", digests @ [_, ..]) => Ok(Reply::List(
+                digests.iter().map(|digest| Reply::Integer(self.get(digest).is_some().into())).collect(),
+            )),
+            ("flush", options) if is_flush_mode(options) => {
+                *self.cache() = Cache::default();
+                Ok(OK)
+            }
+            ("flush", _) => Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            ("kill", []) => Err("NOTBUSY No scripts in execution right now.".into()),
+            ("help", []) => Ok(help(&["LOAD <script>", "EXISTS <sha1> ...", "FLUSH [SYNC|ASYNC]", "KILL"])),
+            (name @ ("load" | "exists" | "kill" | "help"), _) => Err(wrong_arity(&format!("script|{name}"))),
+            _ => Err(unknown_subcommand("SCRIPT", words[1])),
+        }
+    }
+
+    fn get(&self, digest: &[u8]) -> Option<Bytes> {
+        self.cache().texts.get(&digest.to_ascii_lowercase()).cloned()
+    }
+
+    fn load(&self, text: &[u8]) -> Result<Bytes, Refusal> {
+        let digest = digest(text).into_bytes();
+        if let Some(known) = self.get(&digest).filter(|known| known == text) {
+            return Ok(known);
+        }
+        check(text)?;
+        let (text, mut cache) = (Bytes::copy_from_slice(text), self.cache());
+        if cache.texts.insert(digest.clone(), text.clone()).is_none() {
+            cache.oldest_first.push_back(digest);
+        }
+        if cache.texts.len() > SCRIPTS_MAX
+            && let Some(oldest) = cache.oldest_first.pop_front()
+        {
+            cache.texts.remove(&oldest);
+        }
+        Ok(text)
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

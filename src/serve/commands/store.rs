@@ -1,0 +1,166 @@
+//! The groups of a node as its clients use them, and the work that keeps their time going.
+
+use super::job::Failure;
+use super::scripts::Scripts;
+use crate::serve::machine::Clocks;
+use crate::serve::machine::answer::Refusal;
+use crate::serve::machine::clock::{Moment, Role, SharedClock};
+use crate::serve::machine::command::tick;
+use crate::serve::machine::keys::{NEVER, Time};
+use crate::serve::membership::Membership;
+use crate::serve::slots::Slots;
+use raftyard::{GroupHandle, Node, ReadError, ReadMode};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// How often leaders look for expired keys.
+const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
+/// Ticks that are proposed together while expired keys are left. Each takes a few of them out.
+const TICKS_MAX: usize = 64;
+/// While keys wait to expire, an idle group logs the time this often: a replica that restarts knows no later one.
+const IDLE_INTERVAL_MIN: Time = 1000;
+/// With many groups it is this much for each, so that a cluster logs 100 such ticks a second at most.
+const IDLE_INTERVAL_PER_GROUP: Time = 10;
+
+/// What the connections of a node share.
+#[derive(Debug)]
+pub(in crate::serve) struct Store {
+    pub(super) slots: Slots,
+    pub(super) groups: Vec<Group>,
+    pub(super) membership: Arc<Membership>,
+    pub(super) scripts: Scripts,
+    pub(super) leases: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Group {
+    pub(super) handle: GroupHandle,
+    pub(super) clock: SharedClock,
+}
+
+impl Store {
+    /// `leases`: whether leaders answer reads on their lease.
+    pub(in crate::serve) fn new(
+        node: &Node,
+        slots: Slots,
+        clocks: &Clocks,
+        membership: Arc<Membership>,
+        leases: bool,
+    ) -> Store {
+        let ids = (0..usize::from(slots.groups())).map(|place| slots.group(place));
+        let groups = ids.map(|id| Group { handle: node.group(id), clock: clocks.of(id) }).collect();
+        Store { slots, groups, membership, leases, scripts: Scripts::default() }
+    }
+
+    /// How many keys the groups have that this node leads, or one of its cores; and how many of them expire.
+    pub(in crate::serve) fn keyspace(&self, core: Option<u16>) -> (u64, u64) {
+        let clocks = self.hosted(core).map(|(_, group)| group.clock.lock());
+        let counts = clocks.filter(|clock| clock.role.leads()).map(|clock| clock.count);
+        counts.fold((0, 0), |sum, (keys, expiring)| (sum.0 + keys as u64, sum.1 + expiring as u64))
+    }
+
+    /// Expires keys in the groups that this node leads. It runs on tokio, and never ends.
+    pub(in crate::serve) async fn expire(self: Arc<Self>) {
+        let idle_max = IDLE_INTERVAL_MIN.max(IDLE_INTERVAL_PER_GROUP * self.groups.len() as Time);
+        let mut tasks: Vec<Option<JoinHandle<_>>> = self.groups.iter().map(|_| None).collect();
+        loop {
+            tokio::time::sleep(EXPIRE_INTERVAL).await;
+            let moment = Moment::now();
+            for (group, task) in self.groups.iter().zip(&mut tasks) {
+                if group.is_due(moment, idle_max) && task.as_ref().is_none_or(JoinHandle::is_finished) {
+                    *task = Some(tokio::spawn(group.clone().expire(self.membership.all_upgraded())));
+                }
+            }
+        }
+    }
+
+    pub(super) fn group(&self, slot: u16) -> &Group {
+        &self.groups[self.slots.place(slot)]
+    }
+
+    /// The groups in which this node votes, or those on one of its cores, each with its index.
+    pub(super) fn hosted(&self, core: Option<u16>) -> impl Iterator<Item = (usize, &Group)> {
+        let (view, own) = (self.membership.view(), self.membership.own());
+        self.groups.iter().enumerate().filter(move |(place, group)| {
+            let member = view.groups.get(*place).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
+            match member {
+                Some((_, host)) => core.is_none_or(|core| core == *host),
+                // The view is a moment old.
+                None => core.is_none() && group.role().leads(),
+            }
+        })
+    }
+
+    /// Refuses what would stop a node of an earlier version when it reads its log.
+    pub(super) fn require_upgrade(&self, name: &str) -> Result<(), Refusal> {
+        if self.membership.all_upgraded() {
+            return Ok(());
+        }
+        Err(format!("ERR this '{name}' command needs a newer version on some nodes: upgrade all of them first").into())
+    }
+}
+
+impl Group {
+    pub(super) fn role(&self) -> Role {
+        self.clock.lock().role
+    }
+
+    /// Makes the clock of a new leader ready, or finds out why this node can't write to `slot`.
+    pub(super) async fn take_over(&self, slot: u16, all_upgraded: bool) -> Result<(), Failure> {
+        let term = match &*self.clock.lock() {
+            clock if clock.role == Role::Leader => return Ok(()),
+            clock => clock.term,
+        };
+        // After this read, all commands of earlier leaders are applied.
+        self.handle.read(ReadMode::Index, tick(0)).await.map_err(|error| Failure::Read(slot, error))?;
+        let changed = Failure::Read(slot, ReadError::LeaderChanged);
+        let in_term = || Some(self.clock.lock()).filter(|clock| clock.term == term && clock.role.leads());
+        let mark = {
+            let Some(mut clock) = in_term() else { return Err(changed) };
+            let moment = Moment::now();
+            clock.take_over(moment, all_upgraded);
+            clock.mark(moment)
+        };
+        self.handle.propose(mark).await.map_err(|error| Failure::harmless(slot, error))?;
+        in_term().ok_or(changed)?.role = Role::Leader;
+        Ok(())
+    }
+
+    /// Logs the time `count` times, if this node keeps it. Returns the time once it is applied.
+    pub(super) async fn tick(&self, count: usize) -> Option<Time> {
+        let now = Some(self.clock.lock()).filter(|clock| clock.role == Role::Leader)?.now();
+        for _ in 1..count {
+            drop(self.handle.propose(tick(now)));
+        }
+        self.handle.propose(tick(now)).await.ok().map(|_| now)
+    }
+
+    fn is_due(&self, moment: Moment, idle_max: Time) -> bool {
+        let clock = self.clock.lock();
+        let expires = clock.next_expiry != NEVER;
+        match clock.role {
+            Role::Unknown | Role::Follower(_) => false,
+            Role::Elected | Role::Marking => expires,
+            Role::Leader if clock.changed_lag(moment).is_some() => true,
+            Role::Leader => expires && clock.now() >= clock.next_expiry.min(clock.logged + idle_max),
+        }
+    }
+
+    /// Brings the log up to the present. What fails is tried again in the next round.
+    async fn expire(self, all_upgraded: bool) -> Option<()> {
+        self.take_over(0, all_upgraded).await.ok()?;
+        let mark = {
+            let (clock, moment) = (self.clock.lock(), Moment::now());
+            (clock.role == Role::Leader && clock.changed_lag(moment).is_some()).then(|| clock.mark(moment))
+        };
+        if let Some(mark) = mark {
+            self.handle.propose(mark).await.ok()?;
+        }
+        let mut count = 1;
+        while self.tick(count).await? >= self.clock.lock().next_expiry {
+            count = TICKS_MAX.min(2 * count);
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,169 @@
+//! `MULTI` and `WATCH`. The connection collects the commands, and `EXEC` makes one entry of the log of them.
+
+use super::client::{Plan, long_form};
+use super::job::{self, Failure, Job, Route};
+use super::store::Store;
+use crate::serve::machine::answer::Refusal;
+use crate::serve::machine::calls::Words;
+use crate::serve::machine::calls::table::{Action, CROSS_SLOT, Control, Spec};
+use crate::serve::machine::clock::Role;
+use crate::serve::machine::command::{Draft, NO_SLOT, Operation};
+use crate::serve::reply::{OK, Reply};
+use bytes::Bytes;
+use raftyard::ReadMode;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+/// What a queued command or a watched key counts besides its own bytes.
+const OVERHEAD_BYTES: usize = 64;
+const TOO_LARGE: &str = "ERR the transaction is larger than request_bytes_max: split it";
+
+/// The commands since `MULTI`.
+#[derive(Debug, Default)]
+pub(super) struct Transaction {
+    commands: Vec<Bytes>,
+    slots: BTreeSet<u16>,
+    bytes: usize,
+    writes: bool,
+    aborted: bool,
+}
+
+impl Transaction {
+    pub(super) fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn abort(&mut self) {
+        *self = Transaction { aborted: true, ..Transaction::default() };
+    }
+
+    /// Adds a command of at most `room` bytes.
+    pub(super) fn queue(
+        &mut self,
+        store: &Store,
+        spec: &Spec,
+        words: Words<'_>,
+        mode: ReadMode,
+        room: usize,
+    ) -> Result<Plan, Refusal> {
+        let ignored = |why: &'static str| Ok(Plan::Reply(Reply::error(why)));
+        match spec.action {
+            Action::Client(Control::Multi) => return ignored("ERR MULTI calls can not be nested"),
+            Action::Client(Control::Watch) => return ignored("ERR WATCH inside MULTI is not allowed"),
+            Action::Client(Control::Unwatch) => {}
+            Action::Client(_) | Action::Node(_) => return Err("ERR Command not allowed inside a transaction".into()),
+            _ => {}
+        }
+        let slot = spec.slot(words)?;
+        if slot != NO_SLOT {
+            if let Role::Follower(leader) = store.group(slot).role()
+                && (spec.writes || mode != ReadMode::Follower)
+            {
+                self.abort();
+                return Ok(Plan::Failed(Failure::moved(slot, leader)));
+            }
+            self.slots.insert(slot);
+        }
+        if !self.aborted {
+            let command = long_form(store, spec, NO_SLOT, words)?.stamp(0, 0);
+            self.bytes += Some(command.len() + OVERHEAD_BYTES).filter(|bytes| *bytes <= room).ok_or(TOO_LARGE)?;
+            self.writes |= spec.writes;
+            self.commands.push(command);
+        }
+        Ok(Plan::Reply(Reply::Word("QUEUED")))
+    }
+
+    pub(super) fn execute(mut self, store: &Store, watches: &Watches, mode: ReadMode) -> Result<Plan, Refusal> {
+        if self.aborted {
+            return Err("EXECABORT Transaction discarded because of previous errors.".into());
+        }
+        self.slots.extend(watches.keys.values().filter(|watch| watch.token().is_some()).map(|watch| watch.slot));
+        if self.slots.len() > 1 {
+            return Err(CROSS_SLOT.into());
+        }
+        let slot = self.slots.first().copied().unwrap_or(NO_SLOT);
+        let logged = slot != NO_SLOT && (self.writes || !watches.keys.is_empty());
+        if logged {
+            store.require_upgrade("exec")?;
+        }
+        let Some(tokens) = watches.tokens(slot) else { return Ok(Plan::Reply(Reply::MissingList)) };
+        let count = (tokens.len() as u64).to_le_bytes();
+        let commands = self.commands.iter().map(|command| &command[..]);
+        let arguments = [&count[..]].into_iter().chain(tokens.iter().flatten().copied()).chain(commands);
+        let draft = Draft::new(Operation::Transaction, slot, arguments, None);
+        Ok(Plan::run(store, draft, if logged { Route::Write } else { Route::Read(mode) }, true))
+    }
+}
+
+/// The keys that a connection watches.
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    keys: BTreeMap<Box<[u8]>, Watch>,
+    bytes: usize,
+    /// A `WATCH` was refused, so the next transaction must not run.
+    failed: bool,
+}
+
+#[derive(Debug)]
+struct Watch {
+    slot: u16,
+    /// Stays empty if the group did not answer.
+    token: Arc<OnceLock<Box<[u8]>>>,
+}
+
+impl Watch {
+    fn token(&self) -> Option<&[u8]> {
+        self.token.get().map(|token| &**token)
+    }
+}
+
+impl Watches {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn fail(&mut self) {
+        self.failed = true;
+    }
+
+    /// Watches keys of at most `room` bytes.
+    pub(super) fn add(&mut self, store: &Store, slot: u16, keys: Words<'_>, room: usize) -> Result<Job, Refusal> {
+        store.require_upgrade("watch")?;
+        if keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum::<usize>() > room {
+            return Err(TOO_LARGE.into());
+        }
+        let mut cells = Vec::new();
+        for &key in keys {
+            let watch = self.keys.entry(key.into()).or_insert_with(|| {
+                self.bytes += key.len() + OVERHEAD_BYTES;
+                Watch { slot, token: Arc::default() }
+            });
+            cells.push(Arc::clone(&watch.token));
+        }
+        let draft = Draft::new(Operation::Watch, slot, keys.iter().copied(), None);
+        Ok(Job::alone(draft.bytes(), |store| async move {
+            let tokens = match job::run(store, draft, Route::Logged).await? {
+                Reply::List(tokens) => tokens,
+                refusal => return Ok(refusal),
+            };
+            for (cell, token) in cells.iter().zip(tokens) {
+                if let Reply::Value(token) = token {
+                    // A key that is watched twice keeps its first token.
+                    cell.get_or_init(|| token[..].into());
+                }
+            }
+            Ok(OK)
+        }))
+    }
+
+    /// The watched keys of a slot with their tokens; `None` if one could not be watched. A `WATCH` of another slot that
+    /// was redirected does not count: its transaction has gone to the other node.
+    fn tokens(&self, slot: u16) -> Option<Vec<[&[u8]; 2]>> {
+        let watched = self.keys.iter().filter(|(_, watch)| watch.slot == slot);
+        watched.map(|(key, watch)| Some([&**key, watch.token()?])).collect::<Option<_>>().filter(|_| !self.failed)
+    }
+}

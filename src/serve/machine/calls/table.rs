@@ -1,0 +1,256 @@
+//! All commands that clients can send.
+
+use super::expiry::{self, Unit};
+use super::{Context, Words, hashes, ping, select, strings, time, type_of};
+use crate::serve::machine::answer::{Outcome, Refusal};
+use crate::serve::machine::command::{NO_SLOT, Operation};
+use crate::serve::machine::keys::NEVER;
+use crate::serve::machine::script;
+use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
+use redis_protocol::redis_keyslot;
+
+pub(in crate::serve) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// A command.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::serve) struct Spec {
+    pub(in crate::serve) name: &'static str,
+    /// The number of arguments, including the name. If it is negative, its absolute value is the minimum.
+    pub(in crate::serve) arity: i8,
+    /// The positions of the first and the last key (negative: counted from the end), and the step between keys. Zero:
+    /// it has no keys in fixed places.
+    pub(in crate::serve) keys: [i8; 3],
+    pub(in crate::serve) writes: bool,
+    /// Whether its reply is put together for it, and may be much larger than the request.
+    pub(in crate::serve) gathers: bool,
+    pub(in crate::serve) action: Action,
+    pub(in crate::serve) summary: &'static str,
+}
+
+/// What a command does.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::serve) enum Action {
+    /// The operation, with the arguments as they were sent.
+    Plain(Operation),
+    /// The operation, with the key and this number.
+    With(Operation, u64),
+    /// Adds the amount, or one, times this sign.
+    Add(i64),
+    /// `SET` with its options.
+    Set,
+    /// `SET` with an expiry time before the value.
+    SetFor(Unit),
+    Expire(Unit),
+    /// A command without a short form.
+    Run(fn(&mut Context<'_>, Words<'_>) -> Outcome),
+    /// A script. In the log its text stands in the place of a digest.
+    Eval {
+        by_digest: bool,
+    },
+    Client(Control),
+    Node(Topic),
+}
+
+/// Commands about a client's other commands, or about many groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::serve) enum Control {
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Unwatch,
+    ReadsAnywhere(bool),
+    Asking,
+    Command,
+    Script,
+    Size,
+    Scan,
+    Keys,
+    Flush,
+    Wait,
+}
+
+/// Commands about the connection, the node or the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::serve) enum Topic {
+    Quit,
+    Reset,
+    Hello,
+    Auth,
+    Client,
+    Config,
+    Cluster,
+    Info,
+    Raftyard,
+}
+
+/// All commands by the groups of Redis's manual, the most frequent first.
+pub(in crate::serve) const GROUPS: [(&str, &[Spec]); 8] = [
+    ("string", STRINGS),
+    ("generic", GENERIC),
+    ("hash", HASHES),
+    ("scripting", SCRIPTING),
+    ("transactions", TRANSACTIONS),
+    ("connection", CONNECTION),
+    ("cluster", CLUSTER),
+    ("server", SERVER),
+];
+
+const STRINGS: &[Spec] = &[
+    read("get", 2, Plain(Operation::Get), "Reads a string"),
+    write("set", -3, Set, "Writes a string"),
+    write("incr", 2, Add(1), "Adds one"),
+    write("decr", 2, Add(-1), "Subtracts one"),
+    write("incrby", 3, Add(1), "Adds an integer"),
+    write("decrby", 3, Add(-1), "Subtracts an integer"),
+    write("incrbyfloat", 3, Run(strings::add_float), "Adds a number with a fraction"),
+    read("mget", -2, Plain(Operation::GetMany), "Reads several strings").keys_every(1).gathering(),
+    write("mset", -3, Plain(Operation::SetMany), "Writes several strings").keys_every(2),
+    write("msetnx", -3, Plain(Operation::SetManyNew), "Writes several strings if all are missing").keys_every(2),
+    write("setnx", 3, Plain(Operation::SetManyNew), "Writes a string if it is missing"),
+    write("setex", 4, SetFor(Unit::Ex), "Writes a string for some seconds"),
+    write("psetex", 4, SetFor(Unit::Px), "Writes a string for some milliseconds"),
+    write("getset", 3, Plain(Operation::Exchange), "Reads a string and replaces it"),
+    write("getdel", 2, Plain(Operation::Take), "Reads a string and removes it"),
+    write("getex", -2, Run(strings::get_and_expire), "Reads a string and sets when it expires"),
+    write("append", 3, Plain(Operation::Append), "Adds to the end of a string"),
+    read("strlen", 2, Plain(Operation::Length), "Counts the bytes of a string"),
+    read("getrange", 4, Run(strings::get_range), "Reads a part of a string").gathering(),
+    write("setrange", 4, Run(strings::set_range), "Writes a part of a string"),
+];
+
+const GENERIC: &[Spec] = &[
+    write("del", -2, Plain(Operation::Delete), "Removes keys").keys_every(1),
+    write("unlink", -2, Plain(Operation::Delete), "Removes keys").keys_every(1),
+    read("exists", -2, Plain(Operation::Exists), "Counts the keys that are there").keys_every(1),
+    read("touch", -2, Plain(Operation::Exists), "Counts the keys that are there").keys_every(1),
+    read("type", 2, Run(type_of), "Says what a key holds"),
+    write("expire", -3, Expire(Unit::Ex), "Lets a key expire after some seconds"),
+    write("pexpire", -3, Expire(Unit::Px), "Lets a key expire after some milliseconds"),
+    write("expireat", -3, Expire(Unit::ExAt), "Lets a key expire at a Unix time in seconds"),
+    write("pexpireat", -3, Expire(Unit::PxAt), "Lets a key expire at a Unix time in milliseconds"),
+    write("persist", 2, With(Operation::Expire, NEVER), "Keeps a key for ever"),
+    read("ttl", 2, With(Operation::Remaining, 1000), "Says how many seconds a key has left"),
+    read("pttl", 2, With(Operation::Remaining, 1), "Says how many milliseconds a key has left"),
+    read("expiretime", 2, Run(expiry::date::<1000>), "Says when a key expires, in seconds"),
+    read("pexpiretime", 2, Run(expiry::date::<1>), "Says when a key expires, in milliseconds"),
+    keyless("scan", -2, Client(Control::Scan), "Lists some keys of the slots that are led here"),
+    keyless("keys", 2, Client(Control::Keys), "Lists the keys of the slots that are led here"),
+    keyless("wait", 3, Client(Control::Wait), "Waits until replicas have all earlier writes"),
+];
+
+const HASHES: &[Spec] = &[
+    read("hget", 3, Run(hashes::get), "Reads a field"),
+    write("hset", -4, Run(hashes::set), "Writes fields"),
+    write("hmset", -4, Run(hashes::set_many), "Writes fields"),
+    write("hsetnx", 4, Run(hashes::set_new), "Writes a field if it is missing"),
+    write("hdel", -3, Run(hashes::delete), "Removes fields"),
+    write("hincrby", 4, Run(hashes::add), "Adds an integer to a field"),
+    write("hincrbyfloat", 4, Run(hashes::add_float), "Adds a number with a fraction to a field"),
+    read("hmget", -3, Run(hashes::get_many), "Reads several fields").gathering(),
+    read("hgetall", 2, Run(hashes::get_all), "Reads all fields").gathering(),
+    read("hkeys", 2, Run(hashes::names), "Lists the names of the fields").gathering(),
+    read("hvals", 2, Run(hashes::values), "Lists the values of the fields").gathering(),
+    read("hscan", -3, Run(hashes::scan), "Reads the fields, some at a time").gathering(),
+    read("hlen", 2, Run(hashes::count), "Counts the fields"),
+    read("hexists", 3, Run(hashes::exists), "Says whether a field is there"),
+    read("hstrlen", 3, Run(hashes::length), "Counts the bytes of a field"),
+];
+
+const SCRIPTING: &[Spec] = &[
+    keyless("eval", -3, Eval { by_digest: false }, "Runs a script").gathering().writing(),
+    keyless("evalsha", -3, Eval { by_digest: true }, "Runs a loaded script").gathering().writing(),
+    keyless("eval_ro", -3, Eval { by_digest: false }, "Runs a script that only reads").gathering(),
+    keyless("evalsha_ro", -3, Eval { by_digest: true }, "Runs a loaded script that only reads").gathering(),
+    keyless("script", -2, Client(Control::Script), "Loads and forgets scripts"),
+];
+
+const TRANSACTIONS: &[Spec] = &[
+    keyless("multi", 1, Client(Control::Multi), "Begins a transaction"),
+    keyless("exec", 1, Client(Control::Exec), "Runs the transaction"),
+    keyless("discard", 1, Client(Control::Discard), "Drops the transaction"),
+    read("watch", -2, Client(Control::Watch), "Lets the next transaction fail if keys change").keys_every(1),
+    keyless("unwatch", 1, Client(Control::Unwatch), "Ends all watches"),
+];
+
+const CONNECTION: &[Spec] = &[
+    keyless("ping", -1, Run(ping), "Answers PONG"),
+    keyless("echo", 2, Run(ping), "Answers with its argument"),
+    keyless("select", 2, Run(select), "Chooses database 0, the only one"),
+    keyless("hello", -1, Node(Topic::Hello), "Chooses the protocol"),
+    keyless("auth", -2, Node(Topic::Auth), "Gives the password"),
+    keyless("client", -2, Node(Topic::Client), "Names, lists and closes connections"),
+    keyless("reset", 1, Node(Topic::Reset), "Makes the connection as new"),
+    keyless("quit", -1, Node(Topic::Quit), "Closes the connection"),
+];
+
+const CLUSTER: &[Spec] = &[
+    keyless("cluster", -2, Node(Topic::Cluster), "Describes nodes and slots"),
+    keyless("readonly", 1, Client(Control::ReadsAnywhere(true)), "Allows reads from replicas"),
+    keyless("readwrite", 1, Client(Control::ReadsAnywhere(false)), "Sends reads to leaders again"),
+    keyless("asking", 1, Client(Control::Asking), "Does nothing: no reply is ever ASK"),
+    keyless("raftyard", -2, Node(Topic::Raftyard), "For nodes and for `raftyard cluster`"),
+];
+
+const SERVER: &[Spec] = &[
+    keyless("time", 1, Run(time), "Says what time it is"),
+    keyless("dbsize", 1, Client(Control::Size), "Counts the keys of the slots that are led here"),
+    keyless("flushdb", -1, Client(Control::Flush), "Empties the slots that are led here").writing(),
+    keyless("flushall", -1, Client(Control::Flush), "Empties the slots that are led here").writing(),
+    keyless("command", -1, Client(Control::Command), "Describes commands"),
+    keyless("config", -2, Node(Topic::Config), "Shows settings"),
+    keyless("info", -1, Node(Topic::Info), "Describes the node"),
+];
+
+const fn keyless(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
+    Spec { name, arity, keys: [0; 3], writes: false, gathers: false, action, summary }
+}
+
+const fn read(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
+    Spec { keys: [1; 3], ..keyless(name, arity, action, summary) }
+}
+
+const fn write(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
+    read(name, arity, action, summary).writing()
+}
+
+pub(in crate::serve) fn find(name: &[u8]) -> Option<&'static Spec> {
+    GROUPS.iter().flat_map(|(_, specs)| *specs).find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
+}
+
+impl Spec {
+    const fn keys_every(self, step: i8) -> Spec {
+        Spec { keys: [1, -1, step], ..self }
+    }
+
+    const fn writing(self) -> Spec {
+        Spec { writes: true, ..self }
+    }
+
+    const fn gathering(self) -> Spec {
+        Spec { gathers: true, ..self }
+    }
+
+    /// Whether it can have this many words.
+    pub(in crate::serve) fn takes(&self, words: usize) -> bool {
+        let arity = usize::from(self.arity.unsigned_abs());
+        words == arity || (words > arity && self.arity < 0)
+    }
+
+    pub(in crate::serve) fn keys_in<'a>(&self, words: Words<'a>) -> impl Iterator<Item = &'a [u8]> {
+        let keys = match (self.action, self.keys) {
+            (Eval { .. }, _) => script::split(words).unwrap_or_default().0,
+            (_, [0, ..]) => &[],
+            (_, [_, 1, _]) => &words[1..2],
+            _ => &words[1..],
+        };
+        keys.iter().copied().step_by(self.keys[2].max(1) as usize)
+    }
+
+    /// The slot of all its keys, or [`NO_SLOT`].
+    pub(in crate::serve) fn slot(&self, words: Words<'_>) -> Result<u16, Refusal> {
+        let mut slots = self.keys_in(words).map(redis_keyslot);
+        let slot = slots.next().unwrap_or(NO_SLOT);
+        if slots.all(|other| other == slot) { Ok(slot) } else { Err(CROSS_SLOT.into()) }
+    }
+}

@@ -1,0 +1,143 @@
+//! What each [`Operation`] does to the keys. Logs are replayed, so this never changes for a command that a log may hold.
+
+use super::answer::{Outcome, Refusal, done, integer, list, missing_list, refused, value};
+use super::calls::{self, Context, table};
+use super::command::{Command, KEEP, Operation};
+use super::keys::{Keys, NEVER};
+use super::number::{OVERFLOW, parse_integer};
+use super::{scan, script};
+use bytes::Bytes;
+
+/// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
+const VALUE_BYTES_MAX: usize = 8 << 20;
+/// Bytes of all strings that a transaction writes. A short `APPEND` writes its whole string again.
+const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
+
+/// Runs a command. `index` is its place in the log.
+pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {
+    let slot = command.slot;
+    Ok(match command.operation {
+        Operation::Set | Operation::SetNew | Operation::SetOld | Operation::Exchange => set(keys, command)?,
+        Operation::SetMany => {
+            set_all(keys, command);
+            done()
+        }
+        Operation::SetManyNew => {
+            let new = command.step_by(2).all(|key| keys.get(slot, key).is_none());
+            if new {
+                set_all(keys, command);
+            }
+            integer(new)
+        }
+        Operation::Delete => integer(command.filter(|key| keys.remove(slot, key)).count()),
+        Operation::Take => {
+            let key = command.expect();
+            let old = keys.string(slot, key)?;
+            keys.remove(slot, key);
+            old
+        }
+        Operation::Add => add(keys, command)?,
+        Operation::Append => append(keys, command)?,
+        Operation::Expire => integer(keys.expire(slot, command.expect(), command.expect_number())),
+        Operation::Call => call(keys, command, &script::Budget::new())?,
+        Operation::Transaction => transaction(keys, command)?,
+        Operation::Watch => list(command.map(|key| keys.watch(slot, key, index)))?,
+        Operation::Flush => {
+            keys.flush();
+            done()
+        }
+        Operation::Get => keys.string(slot, command.expect())?,
+        Operation::GetMany => list(command.map(|key| keys.string(slot, key).unwrap_or_default()))?,
+        // A key that is named twice counts twice.
+        Operation::Exists => integer(command.filter(|key| keys.get(slot, key).is_some()).count()),
+        Operation::Length => integer(value(&keys.string(slot, command.expect())?).len()),
+        Operation::Remaining => {
+            let (key, unit) = (command.expect(), command.expect_number());
+            expiry(keys, slot, key, -(keys.now as i64), unit)
+        }
+        Operation::Count => integer(keys.count().0),
+        Operation::Scan => scan::keys(keys, command.expect_number(), &command.collect::<Vec<_>>())?,
+        Operation::SlotKeys => scan::slot(keys, slot, command.next_number())?,
+    })
+}
+
+/// When a key expires, plus `shift` milliseconds, rounded to `unit`. -1 if it stays, -2 if it is missing.
+pub(super) fn expiry(keys: &Keys, slot: u16, key: &[u8], shift: i64, unit: u64) -> Bytes {
+    match keys.get(slot, key).map(|kept| kept.expires) {
+        None => integer(-2),
+        Some(NEVER) => integer(-1),
+        Some(expires) => integer(expires.saturating_add_signed(shift).saturating_add(unit / 2) / unit),
+    }
+}
+
+/// The last argument says when the key expires; without it, never.
+fn set(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
+    let (slot, key, new) = (command.slot, command.expect(), command.expect());
+    let answer = match command.operation {
+        Operation::SetNew if keys.get(slot, key).is_some() => return Ok(Bytes::new()),
+        Operation::SetOld if keys.get(slot, key).is_none() => return Ok(Bytes::new()),
+        Operation::Exchange => keys.string(slot, key)?,
+        _ => done(),
+    };
+    match command.next_number() {
+        Some(KEEP) => keys.update(slot, key, &[new]),
+        expires => keys.set(slot, key, &[new], expires.unwrap_or(NEVER)),
+    }
+    Ok(answer)
+}
+
+fn set_all(keys: &mut Keys, mut pairs: Command<'_>) {
+    while let Some(key) = pairs.next() {
+        keys.set(pairs.slot, key, &[pairs.expect()], NEVER);
+    }
+}
+
+fn add(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
+    let (slot, key, by) = (command.slot, command.expect(), command.expect_number() as i64);
+    let old = keys.string(slot, key)?;
+    let old = if old.is_empty() { 0 } else { parse_integer(value(&old))? };
+    let sum = old.checked_add(by).ok_or(OVERFLOW)?;
+    keys.update(slot, key, &[sum.to_string().as_bytes()]);
+    Ok(integer(sum))
+}
+
+fn append(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
+    let (slot, key, more) = (command.slot, command.expect(), command.expect());
+    let old = keys.string(slot, key)?;
+    let length = checked_length(value(&old).len() + more.len())?;
+    keys.update(slot, key, &[value(&old), more]);
+    Ok(integer(length))
+}
+
+pub(super) fn checked_length(bytes: usize) -> Result<usize, Refusal> {
+    if bytes > VALUE_BYTES_MAX {
+        return Err(format!("ERR string exceeds maximum allowed size ({VALUE_BYTES_MAX} bytes)").into());
+    }
+    Ok(bytes)
+}
+
+fn call(keys: &mut Keys, command: Command<'_>, budget: &script::Budget) -> Outcome {
+    let words: Vec<_> = command.collect();
+    let spec = table::find(words[0]).expect("the log holds a command of a later version: upgrade this node");
+    calls::run(&mut Context { keys, slot: command.slot, budget }, spec, &words)
+}
+
+fn transaction(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
+    let slot = command.slot;
+    for _ in 0..command.expect_number() {
+        if keys.token(command.expect()).map(|token| value(token)) != Some(command.expect()) {
+            return Ok(missing_list());
+        }
+    }
+    let (budget, before) = (script::Budget::new(), keys.written_bytes);
+    let has_room = |keys: &Keys| keys.written_bytes.wrapping_sub(before) <= TRANSACTION_WRITTEN_BYTES_MAX;
+    keys.atomically(|keys| {
+        let answers = list(command.map_while(|part| {
+            let mut part = Command::decode(part).expect("the front writes whole commands");
+            part.slot = slot;
+            has_room(keys).then(|| call(keys, part, &budget).unwrap_or_else(refused))
+        }));
+        let too_large = "EXECABORT Transaction discarded because it reads more than 16 MiB or writes more than 256 MiB";
+        answers.ok().filter(|_| has_room(keys)).ok_or(too_large.into())
+    })
+}

@@ -1,0 +1,92 @@
+//! Lists a group's keys, a part at a time.
+
+use super::answer::{Outcome, Refusal, SYNTAX, integer, keep, list};
+use super::calls::Words;
+use super::clock::{MARK_KEY, MARK_SLOT};
+use super::glob::Glob;
+use super::keys::{Kept, Keys, WATCHES, bucket_of};
+use super::map::POSITION_BITS;
+use super::number::parse_integer;
+use redis_protocol::redis_keyslot;
+
+/// Bits of a cursor within a group: the bucket, and the position in it.
+pub(in crate::serve) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
+/// Most entries that one step visits. The core does nothing else meanwhile.
+pub(in crate::serve) const COUNT_MAX: usize = 10_000;
+/// A step ends when it has visited this many bytes.
+const STEP_BYTES_MAX: usize = 4 << 20;
+
+/// One step of `SCAN` or `HSCAN`, with its options.
+#[derive(Debug)]
+pub(in crate::serve) struct Step<'a> {
+    pub(super) pattern: Glob<'a>,
+    /// How many more entries to visit.
+    pub(in crate::serve) count: usize,
+    bytes: usize,
+    type_name: Option<&'a [u8]>,
+}
+
+impl<'a> Step<'a> {
+    pub(in crate::serve) fn parse(options: Words<'a>, takes_type: bool) -> Result<Step<'a>, Refusal> {
+        let mut step = Step { pattern: Glob::new(b"*"), count: 10, bytes: 0, type_name: None };
+        for option in options.chunks(2) {
+            match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
+                (b"match", Some(pattern)) => step.pattern = Glob::new(pattern),
+                (b"type", Some(name)) if takes_type => step.type_name = Some(name),
+                (b"count", Some(count)) => match parse_integer(count)? {
+                    ..=0 => return Err(SYNTAX.into()),
+                    count => step.count = COUNT_MAX.min(count as usize),
+                },
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        Ok(step)
+    }
+
+    /// Counts a visited entry, and says whether to go on.
+    pub(super) fn visit(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        self.count = if self.bytes > STEP_BYTES_MAX { 0 } else { self.count.saturating_sub(1) };
+        self.count > 0
+    }
+}
+
+pub(in crate::serve) fn parse_cursor(text: &[u8]) -> Result<u64, Refusal> {
+    std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor".into())
+}
+
+fn is_visible(keys: &Keys, bucket: usize, key: &[u8], kept: &Kept) -> bool {
+    kept.expires > keys.now && (bucket, key) != (bucket_of(MARK_SLOT), MARK_KEY)
+}
+
+/// Answers with a list of keys, and at its end the next cursor, which is `1 << CURSOR_BITS` after the last key.
+pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome {
+    let mut step = Step::parse(options, true)?;
+    let mut found = Vec::new();
+    while cursor >> CURSOR_BITS == 0 && step.count > 0 {
+        let bucket = (cursor >> POSITION_BITS) as usize;
+        let next = keys.buckets[bucket].scan(cursor as u32 % (1 << POSITION_BITS), |key, kept| {
+            let has_type =
+                step.type_name.is_none_or(|name| name.eq_ignore_ascii_case(kept.value.type_name().as_bytes()));
+            if is_visible(keys, bucket, key, kept) && has_type && step.pattern.matches(key) {
+                found.push(keep(&[key]));
+            }
+            step.visit(key.len())
+        });
+        cursor = ((bucket as u64) << POSITION_BITS) + u64::from(next.unwrap_or(1 << POSITION_BITS));
+    }
+    step.pattern.check()?;
+    list(found.into_iter().chain([integer(cursor)]))
+}
+
+/// Up to `count` keys of a slot; without it, how many there are.
+pub(super) fn slot(keys: &Keys, slot: u16, count: Option<u64>) -> Outcome {
+    let bucket = bucket_of(slot);
+    let found = keys.buckets[bucket]
+        .iter()
+        .filter(|(key, kept)| is_visible(keys, bucket, key, kept) && redis_keyslot(key) == slot);
+    match count {
+        Some(count) => list(found.take(count as usize).map(|(key, _)| keep(&[key]))),
+        None => Ok(integer(found.count())),
+    }
+}

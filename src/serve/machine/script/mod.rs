@@ -1,0 +1,153 @@
+//! Lua scripts. Every replica runs them, so what they do must depend on the log alone.
+//!
+//! - Each run gets a new interpreter, with only what `sandbox.lua` lists.
+//! - No address shows: not in `tostring`, and not in the layout of a table, since nothing that is hashed by its address
+//!   can be a key.
+//! - The collector never runs, because its pace depends on addresses. So the memory in use is the same everywhere.
+//! - Limits count steps and bytes, never time. A script that reaches one can't catch that, and its writes are undone.
+
+mod budget;
+mod json;
+mod pattern;
+mod redis;
+mod source;
+mod strings;
+
+pub(super) use budget::Budget;
+
+use super::answer::{Outcome, Refusal};
+use super::calls::{Context, Words};
+use super::number::parse_integer;
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
+use std::cell::{Cell, RefCell};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
+
+/// Bytes of the longest script.
+const TEXT_BYTES_MAX: usize = 64 << 10;
+/// What a new interpreter costs, and an error that is caught.
+const START_STEPS: usize = 500;
+const ERROR_STEPS: usize = 100;
+/// Frames that are searched for the line of an error.
+const FRAMES_MAX: usize = 8;
+const OVER_LIMIT: &str =
+    "ERR the script needs too many steps or too much memory, and changed nothing: do less at a time";
+
+/// Compiled without line numbers, so that errors name lines of the script only.
+static SANDBOX: LazyLock<Vec<u8>> =
+    LazyLock::new(|| compile(&interpreter(), include_bytes!("sandbox.lua")).expect("it is valid Lua").dump(true));
+
+/// The name by which clients call a script.
+pub(in crate::serve) fn digest(text: &[u8]) -> String {
+    sha1_smol::Sha1::from(text).digest().to_string()
+}
+
+/// Refuses a script that can't run. Only what passed may go into the log.
+pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
+    }
+    let lua = interpreter();
+    let compiled = compile(&lua, text).and_then(|_| compile(&lua, &source::guard_keys(text)?));
+    compiled.map(drop).map_err(|error| format!("ERR Error compiling script (new function): {}", message(&error)).into())
+}
+
+/// The keys and the other arguments of `EVAL`.
+pub(super) fn split(words: Words<'_>) -> Result<(Words<'_>, Words<'_>), Refusal> {
+    let count = usize::try_from(parse_integer(words[2])?).map_err(|_| "ERR Number of keys can't be negative")?;
+    words[3..].split_at_checked(count).ok_or("ERR Number of keys can't be greater than number of args".into())
+}
+
+pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) -> Outcome {
+    let (text, arguments, slot, budget) = (words[1], split(words)?, context.slot, context.budget);
+    let attempt = context.keys.atomically(|keys| {
+        let caller = RefCell::new(redis::Caller { context: Context { keys, slot, budget }, writes });
+        // mlua panics at limits of its own, which must not stop the group on all its replicas.
+        let ended = catch_unwind(AssertUnwindSafe(|| run(&caller, budget, text, arguments)));
+        ended.ok().and_then(Result::ok).ok_or(OVER_LIMIT)
+    });
+    attempt?
+}
+
+fn interpreter() -> Lua {
+    Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new()).expect("these libraries are safe")
+}
+
+fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
+    lua.load(text).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
+}
+
+/// The outer error means that a limit was reached, the inner one is the script's own.
+fn run(
+    caller: &RefCell<redis::Caller<'_>>,
+    budget: &Budget,
+    text: &[u8],
+    (keys, arguments): (Words<'_>, Words<'_>),
+) -> mlua::Result<Outcome> {
+    budget.charge(START_STEPS + text.len() / 8)?;
+    let lua = &interpreter();
+    lua.gc_stop();
+    let line = Cell::new(0);
+    lua.scope(|scope| {
+        let host = lua.create_table()?;
+        host.raw_set("call", scope.create_function(|lua, words| caller.borrow_mut().call(lua, words, true))?)?;
+        host.raw_set("pcall", scope.create_function(|lua, words| caller.borrow_mut().call(lua, words, false))?)?;
+        host.raw_set("catch", scope.create_function(|lua, error| catch(lua, budget, error))?)?;
+        host.raw_set("charge", scope.create_function(|_, steps: f64| budget.charge(steps as usize))?)?;
+        host.raw_set("sha1hex", scope.create_function(|_, text| redis::sha1hex(budget, text))?)?;
+        host.raw_set("encode", scope.create_function(|lua, value| json::encode(lua, budget, value))?)?;
+        host.raw_set("decode", scope.create_function(|lua, text| json::decode(lua, budget, text))?)?;
+        host.raw_set("find", scope.create_function(|lua, given| strings::find(lua, budget, given))?)?;
+        host.raw_set("gsub", scope.create_function(|lua, given| strings::replace(lua, budget, given))?)?;
+        host.raw_set("null", Value::NULL)?;
+        let note_line = scope.create_function(|lua, error: Value| {
+            let at = |level| lua.inspect_stack(level, |frame| frame.current_line())?.filter(|line| *line > 0);
+            line.set((0..FRAMES_MAX).find_map(at).unwrap_or(1));
+            Ok(error)
+        })?;
+        let script = compile(lua, &source::guard_keys(text)?)?;
+        let start: Function = lua.load(&SANDBOX[..]).set_mode(ChunkMode::Binary).call((host, script, note_line))?;
+        budget.enforce(lua)?;
+        let (done, value): (bool, Value) = start.call((sequence(lua, keys)?, sequence(lua, arguments)?))?;
+        if done {
+            return redis::answer(budget, value, 0).map(Ok);
+        }
+        let has_code = value.is_table() || value.as_error().is_some_and(redis::is_refusal);
+        let said = lua.coerce_string(catch(lua, budget, value)?)?.map(|said| said.to_string_lossy());
+        let code = if has_code && said.is_some() { "" } else { "ERR " };
+        let said = said.as_deref().unwrap_or("unknown error");
+        Ok(Err(format!("{code}{said} script: {}, on @user_script:{}.", digest(text), line.get()).into()))
+    })
+}
+
+fn sequence(lua: &Lua, words: Words<'_>) -> mlua::Result<Table> {
+    let table = lua.create_table_with_capacity(words.len(), 0)?;
+    words.iter().try_for_each(|word| table.raw_push(lua.create_string(word)?))?;
+    Ok(table)
+}
+
+/// What a script sees of an error that it catches. Fails again if a limit was reached.
+fn catch(lua: &Lua, budget: &Budget, error: Value) -> mlua::Result<Value> {
+    let error = match error {
+        Value::Error(error) => Value::String(lua.create_string(message(&error))?),
+        Value::Table(table) => Some(table.raw_get("err")?).filter(Value::is_string).unwrap_or(Value::Table(table)),
+        other => other,
+    };
+    let out_of_memory = error.as_string().is_some_and(|text| text.as_bytes().starts_with(b"not enough memory"));
+    budget.charge(if out_of_memory { usize::MAX } else { ERROR_STEPS })?;
+    Ok(error)
+}
+
+/// An error without its trace, and without mlua's words, which its next version may change.
+fn message(error: &Error) -> String {
+    match error {
+        Error::CallbackError { cause, .. } => message(cause),
+        Error::RuntimeError(text) | Error::MemoryError(text) | Error::SyntaxError { message: text, .. } => {
+            text.split("\nstack traceback:").next().unwrap_or_default().to_owned()
+        }
+        Error::ExternalError(refusal) => refusal.to_string(),
+        Error::BadArgument { pos, .. } => format!("bad argument #{pos}"),
+        _ => "unknown error".to_owned(),
+    }
+}
