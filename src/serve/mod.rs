@@ -21,15 +21,16 @@ mod request;
 mod session;
 mod slots;
 pub(crate) mod tls;
-mod touched;
 
 pub(crate) use operator::{OperatorCommand, OperatorError};
 pub(crate) use options::{OptionError, ServeArgs};
 
 use crate::cli::interrupt::Interrupt;
 use crate::cli::voice::Voice;
-use front::Front;
-use machine::Machine;
+use commands::client::Store;
+use front::Server;
+use machine::{Clocks, Machine};
+use membership::Membership;
 use nodes::Nodes;
 use options::Options;
 use raftyard::beacon::{Address, BeaconLost, StartBeaconError};
@@ -41,14 +42,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slots::Slots;
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// How often a running node checks whether it should end.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the transfer of leaderships may take before a requested shutdown.
-const LEAVE_MAX: Duration = Duration::from_secs(5);
 
 /// Why `raftyard serve` failed.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +58,8 @@ pub(crate) enum ServeError {
     Signals(io::Error),
     #[error("{address} (address, listen): {error}")]
     Listen { address: SocketAddr, error: io::Error },
+    #[error("{address} (core_port): {error}")]
+    CorePort { address: SocketAddr, error: io::Error },
     #[error("connections_max = {wanted}: at most {limit} files may be open (ulimit -n), and this takes {needed}")]
     Descriptors { wanted: usize, needed: u64, limit: u64 },
     #[error(transparent)]
@@ -94,86 +95,62 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
     }
     let clients = cluster.own_ports().clients.clone();
     let listen = SocketAddr::new(options.listen_ip(cluster.own_ports()), clients.port());
-    // Bind before opening the log, which may take a while, so that a port in use is reported at once.
-    let listener = TcpListener::bind(listen).map_err(|error| ServeError::Listen { address: listen, error })?;
-    let mut nodes = Nodes::find(&options, cluster)?;
+    let membership = Arc::new(Membership::new(cluster.own()));
+    let server = Server::start(listen, &options, Arc::clone(&membership), None)?;
+    let nodes = Nodes::find(&options, cluster)?;
     loop {
-        let serving = listener.try_clone().map_err(ServeError::System)?;
-        let (ended, left) = run_node(&options, &interrupt, nodes, &clients, serving)?;
-        nodes = match (ended, left) {
+        match run_node(&options, &interrupt, &nodes, &clients, &server, &membership) {
             // The next start discards the replicas of the outdated data directory.
-            (Err(CoreLost::Outdated { .. }), Some(nodes)) if !interrupt.is_set() => nodes,
-            (ended, left) => {
-                ended?;
-                return Ok(left.map_or(Ok(()), Nodes::shutdown)?);
-            }
-        };
+            Err(ServeError::Lost(CoreLost::Outdated { .. })) if !interrupt.is_set() => {}
+            ended => return ended.and(nodes.shutdown().map_err(ServeError::from)),
+        }
     }
 }
 
-/// Runs a node until it ends or is asked to end. Returns the directory of nodes for the next run, unless a connection
-/// still uses it.
+/// Runs a node until it ends or is asked to end.
 fn run_node(
     options: &Options,
     interrupt: &Interrupt,
-    nodes: Nodes,
+    nodes: &Nodes,
     clients: &Address,
-    listener: TcpListener,
-) -> Result<(Result<(), CoreLost>, Option<Nodes>), ServeError> {
-    let (node, slots) = open(&nodes, options)?;
+    server: &Server,
+    membership: &Arc<Membership>,
+) -> Result<(), ServeError> {
+    let clocks = Arc::new(Clocks::new(nodes.own()));
+    let (node, slots) = open(nodes, Arc::clone(&clocks), options)?;
     allow_clients(options)?;
-    if let Err(error) = create_groups(&node, slots, &nodes) {
+    if let Err(error) = create_groups(&node, slots, nodes) {
         // The node may have learned in the meantime that its data directory is an older copy.
-        return match node.shutdown() {
-            Err(lost @ CoreLost::Outdated { .. }) => Ok((Err(lost), Some(nodes))),
-            _ => Err(error),
-        };
+        node.shutdown()?;
+        return Err(error);
     }
-    Voice::new(io::stdout()).say(format!("node {} serves clients at {clients}\n", node.id()));
-    let front = Arc::new(Front {
-        nodes,
+    let refresh = || membership.refresh(&node, nodes, slots, options.core_port);
+    refresh();
+    server.attach(
+        &node,
         slots,
-        groups: (0..usize::from(slots.groups())).map(|place| node.group(slots.group(place))).collect(),
-        limits: options.limits,
-        connections: Default::default(),
-        accepted: Default::default(),
-        in_flight_bytes: Default::default(),
-        topology: Default::default(),
-    });
-    let should_end = || interrupt.is_set() || node.has_ended() || front.nodes.has_ended();
-    serve(&front, listener, should_end).map_err(ServeError::System)?;
-    let ended = node.shutdown();
-    // All connections ended with their executor, so this is normally the last reference.
-    Ok((ended, Arc::into_inner(front).map(|front| front.nodes)))
-}
-
-/// Serves clients until the node should end.
-fn serve(front: &Arc<Front>, listener: TcpListener, should_end: impl Fn() -> bool) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    listener.set_nonblocking(true)?;
-    runtime.block_on(async {
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        tokio::spawn(port::serve(Arc::clone(front), listener));
-        while !should_end() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        // Clients are still served during the transfers, and are redirected to the new leaders.
-        match tokio::time::timeout(LEAVE_MAX, leave::leave(front)).await {
-            Ok(taken) => tracing::info!("the node ends; others lead {taken} of its groups now"),
-            Err(_) => tracing::warn!("the node ends although it leads groups; their other members elect new leaders"),
-        }
-        Ok(())
-    })
+        Arc::new(Store::new(&node, slots, &clocks, Arc::clone(membership), options.node.leases)),
+    );
+    server.listen()?;
+    Voice::new(io::stdout()).say(format!("node {} serves clients at {clients}\n", node.id()));
+    while !(interrupt.is_set() || node.has_ended() || nodes.has_ended()) {
+        std::thread::sleep(POLL_INTERVAL);
+        refresh();
+    }
+    let taken = leave::leave(&node, slots, &membership.view());
+    tracing::info!("the node ends; others lead {taken} of its groups now");
+    server.detach();
+    Ok(node.shutdown()?)
 }
 
 /// Opens the node, and determines how the slots are divided.
-fn open(nodes: &Nodes, options: &Options) -> Result<(Node, Slots), ServeError> {
+fn open(nodes: &Nodes, clocks: Arc<Clocks>, options: &Options) -> Result<(Node, Slots), ServeError> {
     let found = Arc::new(Mutex::new(BTreeSet::new()));
     let seen = Arc::clone(&found);
     let resolver = Arc::clone(&nodes.directory);
     let node = Node::open_with(nodes.config(options), resolver, move |group| {
         seen.lock().unwrap_or_else(PoisonError::into_inner).insert(group);
-        Machine::new()
+        Machine::with_clock(clocks.of(group))
     })?;
     let found = found.lock().unwrap_or_else(PoisonError::into_inner).first().copied();
     let Some(group) = found else { return Ok((node, options.slots_of_new())) };
@@ -202,7 +179,7 @@ fn check_members(node: &Node, slots: Slots, nodes: &Nodes) -> Result<(), ServeEr
 fn allow_clients(options: &Options) -> Result<(), ServeError> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = options.limits.connections_max;
-    let needed = options.node.descriptors_max() + wanted as u64;
+    let needed = options.node.descriptors_max() + (wanted + front::clients::RESERVE) as u64;
     if limit.current.is_none_or(|current| current >= needed) {
         return Ok(());
     }

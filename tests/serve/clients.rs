@@ -100,9 +100,7 @@ fn what_is_no_request_gets_an_error_and_harms_nobody() {
         (b"PING\r\n*1\r\n$9\r\nPI", "+PONG\r\n"),
         (b"\x16\x03\x01\x02\0\x01\0", ""),
     ] {
-        // A node that closes with bytes unread may take its last words with it.
-        let heard = ask(connect(), bytes);
-        assert!(heard == said || (bytes.len() > 10_000 && heard.is_empty()), "{heard:?} instead of {said:?}");
+        assert_eq!(ask(connect(), bytes), said);
     }
     assert_eq!(ask(connect(), b"PING\r\n"), "+PONG\r\n");
     eventually("nobody is connected any more", || ask(connect(), b"INFO\r\n").contains("connected_clients:1\r\n"));

@@ -1,1 +1,151 @@
-//! Connections of clients.
+//! Connections of clients: who may connect, where, and what they learn about the cluster.
+
+use crate::cluster::{Cluster, ask, eventually, free_ports};
+use crate::limits::{PASSWORD, Single};
+use crate::ports::free_runs;
+use redis::{Commands, Value, from_redis_value_ref};
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+
+fn ask_at(address: impl ToSocketAddrs, request: &str) -> String {
+    TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, request.as_bytes()))
+}
+
+/// The first word of each line.
+fn codes(said: &str) -> String {
+    said.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
+}
+
+/// The ports of masters and of replicas in `CLUSTER SLOTS`, which must name every slot.
+fn roles(cluster: &Cluster) -> [BTreeSet<u16>; 2] {
+    let said = redis::parse_redis_value(ask_at(cluster.addresses[0], "CLUSTER SLOTS\r\n").as_bytes()).expect("a reply");
+    let number = |value: &Value| from_redis_value_ref::<u16>(value).expect("a number");
+    let list = |value: &Value| value.as_sequence().expect("a list").to_vec();
+    let (mut roles, mut next) = ([BTreeSet::new(), BTreeSet::new()], 0);
+    for range in list(&said).iter().map(list) {
+        assert_eq!(number(&range[0]), next);
+        next = number(&range[1]) + 1;
+        for (index, endpoint) in range[2..].iter().enumerate() {
+            roles[index.min(1)].insert(number(&list(endpoint)[1]));
+        }
+    }
+    assert!(next == 16384 && roles[0].is_disjoint(&roles[1]), "{said:?}");
+    roles
+}
+
+#[test]
+fn nothing_is_done_without_the_password_and_it_can_be_changed() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, PASSWORD).expect("written");
+    let single = Single::start(&["--password-file", &file.path().to_string_lossy()]);
+    for (sent, said) in [
+        ("SET k 2\nRAFTYARD x\nHELLO 3\nINFO\nQUIT\n", "-NOAUTH -NOAUTH -NOAUTH -NOAUTH +OK"),
+        ("AUTH secre\nAUTH secretsecret\nAUTH Secret\nGET k\n", "-WRONGPASS -WRONGPASS -WRONGPASS -NOAUTH"),
+        ("AUTH ''\nHELLO 3 AUTH other secret\nGET k\n", "-WRONGPASS -WRONGPASS -NOAUTH"),
+        ("*2\r\n$4\r\nAUTH\r\n$100000\r\n", "-NOAUTH"),
+        ("AUTH default secret\nGET k\nRESET\nGET k\n", "+OK $1 1 +RESET -NOAUTH"),
+    ] {
+        assert_eq!(codes(&single.try_ask(sent)), said, "{sent}");
+    }
+    assert!(single.try_ask("HELLO 3 AUTH default secret SETNAME a\nGET none\n").ends_with("_\r\n"));
+    std::fs::write(&file, "new\n").expect("written");
+    let process = rustix::process::Pid::from_child(&single.child);
+    rustix::process::kill_process(process, rustix::process::Signal::HUP).expect("it runs");
+    eventually("the new one counts", || codes(&single.try_ask("AUTH secret\nAUTH new\n")) == "-WRONGPASS +OK");
+}
+
+#[test]
+fn what_follows_a_refused_beginning_is_not_done() {
+    let single = Single::start(&[]);
+    for beginning in
+        ["POST / HTTP/1.1", "PUT / HTTP/1.1\r\nhost: a", "SELECT 1", "CLIENT REPLY OFF", "MULTI x", "GET 'k"]
+    {
+        let said = single.try_ask(&format!("{beginning}\r\n\r\nSET k 2\r\n"));
+        assert_eq!(single.try_ask("GET k\r\n"), "$1\r\n1\r\n", "{beginning}: {said}");
+    }
+    assert_eq!(single.try_ask("AUTH default any\nSET k \"a b\"\nGET 'k'\n"), "+OK\r\n+OK\r\n$3\r\na b\r\n");
+}
+
+#[test]
+fn a_node_describes_itself_and_its_clients_and_ends_one_on_request() {
+    let single = Single::start(&[]);
+    let info = single.try_ask("INFO Keyspace memory\n");
+    assert_eq!(info.lines().filter(|line| line.starts_with('#')).collect::<Vec<_>>(), ["# Memory", "# Keyspace"]);
+    eventually("it counts its key", || single.try_ask("INFO\n").contains("db0:keys=1,expires=0"));
+    assert_eq!(codes(&single.try_ask("CONFIG GET MAXC* none\nCONFIG SET a b\n")), "*2 $10 maxclients $4 1000 -ERR");
+    let mut other = single.connect();
+    other.write_all(b"CLIENT SETNAME other\n").expect("taken");
+    other.read_exact(&mut [0; 5]).expect("a reply");
+    assert!(single.try_ask("CLIENT LIST\n").contains(" name=other "));
+    let own = single.try_ask("HELLO 3 SETNAME own\nHELLO 2 SETNAME\nHELLO 4\nCLIENT INFO\n");
+    assert!(own.contains(" name=own ") && own.contains(" resp=3 ") && !own.contains("other"), "{own}");
+    let address = other.local_addr().expect("connected");
+    let kills = format!("CLIENT KILL ID 0\nCLIENT KILL ADDR {address}\nCLIENT KILL {address}\n");
+    assert_eq!(codes(&single.try_ask(&kills)), ":0 :1 -ERR");
+    assert_eq!(other.read(&mut [0]).expect("closed"), 0);
+}
+
+#[test]
+fn an_address_has_one_role_and_dead_nodes_are_marked() {
+    let mut cluster = Cluster::start();
+    let first = cluster.addresses[0];
+    eventually("all are masters", || roles(&cluster).map(|ports| ports.len()) == [3, 0]);
+    for address in cluster.addresses.clone() {
+        let () = cluster.client().pset_ex("k", 1, 20).expect("written");
+        eventually("a replica sees a key expire", || ask_at(address, "READONLY\nGET k\n") == "+OK\r\n$-1\r\n");
+    }
+    cluster.kill(2);
+    eventually("it is left out", || roles(&cluster).iter().all(|ports| !ports.contains(&cluster.addresses[2].port())));
+    cluster.kill(1);
+    eventually("no slot has a leader", || ask_at(first, "CLUSTER INFO\n").contains("cluster_slots_ok:0\r"));
+    roles(&cluster);
+    eventually("both are marked", || {
+        let nodes = ask_at(first, "CLUSTER NODES\n");
+        nodes.lines().filter(|line| line.contains("master,fail") && line.contains("disconnected")).count() == 2
+    });
+}
+
+#[test]
+fn each_core_serves_its_own_port() {
+    let mut cluster = Cluster::new();
+    let runs = free_runs(6, 2).expect("free ports");
+    let peers = [0, 1, 2].map(|place| format!("{}={}@{}", place + 1, cluster.addresses[place], runs[3 + place].port()));
+    for (flags, run) in cluster.flags.iter_mut().zip(&runs) {
+        *flags =
+            vec!["--cores=2".into(), format!("--core-port={}", run.port()), format!("--peers={}", peers.join(","))];
+    }
+    cluster.start_all();
+    let cores: BTreeSet<_> = runs[..3].iter().flat_map(|run| [run.port(), run.port() + 1]).collect();
+    let wanted = [cores.clone(), cluster.addresses.iter().map(|address| address.port()).collect()];
+    eventually("cores are masters, and nodes replicas", || roles(&cluster) == wanted);
+    let info = ask_at((runs[0].ip(), runs[0].port() + 1), "INFO server\n");
+    assert!(info.contains("thread:raftyard-1\r"), "{info}");
+    let mut client = cluster.client();
+    (0..100).for_each(|key| client.set(key, key).expect("written"));
+    eventually("each key is counted once", || redis::cmd("DBSIZE").query(&mut client) == Ok(100));
+    let reads: String = (0..100).map(|key| format!("GET {key}\n")).collect();
+    let said = ask_at(runs[0], &reads);
+    let moved = said.lines().filter_map(|line| line.strip_prefix("-MOVED")?.rsplit(':').next()?.parse().ok());
+    let moved: BTreeSet<u16> = moved.collect();
+    assert!(!moved.is_empty() && moved.is_subset(&cores), "{said}");
+    let log = cluster.end(0);
+    assert!(!log.contains("did not end in time") && !log.contains("panicked"), "{log}");
+}
+
+#[test]
+fn ipv6_addresses_have_no_brackets() {
+    if TcpListener::bind("[::1]:0").is_err() {
+        return eprintln!("skipped: this machine has no IPv6");
+    }
+    let mut cluster = Cluster::new();
+    cluster.addresses.iter_mut().for_each(|address| address.set_ip(std::net::Ipv6Addr::LOCALHOST.into()));
+    let peers =
+        [0, 1, 2].map(|place| format!("{}={}@{}", place + 1, cluster.addresses[place], free_ports(1)[0].port()));
+    cluster.flags.fill(vec![format!("--peers={}", peers.join(","))]);
+    cluster.start_all();
+    let moved = format!("-MOVED 12182 ::1:{}\r\n", cluster.addresses[2].port());
+    eventually("it redirects", || ask_at(cluster.addresses[0], "GET foo\n") == moved);
+    let said = ask_at(cluster.addresses[0], "CLUSTER SLOTS\nCLUSTER SHARDS\nCLUSTER NODES\n");
+    assert!(said.contains("$3\r\n::1\r\n") && !said.contains('['), "{said}");
+}

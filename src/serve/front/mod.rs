@@ -1,14 +1,25 @@
-//! The state that all client connections share: the groups, the nodes, and how much is under way.
+//! The state that all client connections share, and the server that owns it.
 
+pub(super) mod budget;
+pub(super) mod clients;
 pub(super) mod counters;
+mod server;
 
-use super::nodes::Nodes;
+pub(super) use server::Server;
+
+use super::commands::client::Store;
+use super::membership::{Membership, Phase};
+use super::options::Options;
 use super::reply::Reply;
 use super::slots::Slots;
-use raftyard::{GroupHandle, NodeId};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use clients::Clients;
+use counters::Counters;
+use raftyard::Durability;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+use subtle::ConstantTimeEq;
+use tokio::task::JoinHandle;
 
 /// Limits for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,78 +30,86 @@ pub(super) struct Limits {
     pub(super) request_bytes_max: usize,
     /// Most requests of one connection that are under way. Further ones wait in the socket's buffer.
     pub(super) pipeline_max: usize,
-    /// Most bytes of requests that are under way, over all connections. Further requests are refused.
+    /// Most bytes of requests that are under way, over all connections. Further large ones are refused.
     pub(super) in_flight_bytes_max: usize,
     /// A connection is closed if the client pauses for this long within a request or while replies wait for it.
     pub(super) client_timeout: Duration,
 }
 
-/// The state that all client connections share.
-#[derive(Debug)]
+/// The state that all client connections share. It lives as long as the process.
 pub(super) struct Front {
-    pub(super) nodes: Nodes,
-    pub(super) slots: Slots,
-    /// The groups, by their index.
-    pub(super) groups: Vec<GroupHandle>,
+    pub(super) membership: Arc<Membership>,
     pub(super) limits: Limits,
-    pub(super) connections: AtomicUsize,
-    /// The number of connections accepted since the start.
-    pub(super) accepted: AtomicU64,
-    pub(super) in_flight_bytes: AtomicUsize,
-    pub(super) topology: super::cluster::Topology,
+    pub(super) durability: Durability,
+    pub(super) started: Instant,
+    pub(super) clients: Arc<Clients>,
+    pub(super) counters: Arc<Counters>,
+    password: RwLock<Option<String>>,
+    groups: RwLock<Option<Arc<Groups>>>,
 }
 
-/// Bytes that count as under way until this is dropped.
-#[derive(Debug)]
-pub(super) struct Charge {
-    front: Arc<Front>,
-    bytes: usize,
-}
-
-impl Charge {
-    pub(super) fn none(front: &Arc<Front>) -> Charge {
-        Charge { front: Arc::clone(front), bytes: 0 }
-    }
-
-    /// Raises the count to at least `bytes`. An error means that too many bytes are under way.
-    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), Reply> {
-        let Some(more) = bytes.checked_sub(self.bytes) else { return Ok(()) };
-        let max = self.front.limits.in_flight_bytes_max;
-        if self.front.in_flight_bytes.fetch_add(more, Ordering::Relaxed) + more > max {
-            self.front.in_flight_bytes.fetch_sub(more, Ordering::Relaxed);
-            return Err(Reply::error(format!(
-                "TRYAGAIN overloaded: requests of more than {max} bytes are under way (in_flight_bytes_max)"
-            )));
-        }
-        self.bytes = bytes;
-        Ok(())
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.front.in_flight_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
+/// The groups of a running node.
+pub(super) struct Groups {
+    pub(super) slots: Slots,
+    pub(super) store: Arc<Store>,
+    /// The task that expires keys.
+    expiry: JoinHandle<()>,
+    detached: AtomicBool,
 }
 
 impl Front {
-    pub(super) fn group(&self, slot: u16) -> &GroupHandle {
-        &self.groups[self.slots.place(slot)]
+    fn new(options: &Options, membership: Arc<Membership>) -> Front {
+        let counters = Arc::<Counters>::default();
+        Front {
+            membership,
+            limits: options.limits,
+            durability: options.node.durability,
+            started: Instant::now(),
+            clients: Arc::new(Clients::new(options.limits.connections_max, Arc::clone(&counters))),
+            counters,
+            password: RwLock::new(options.password.clone()),
+            groups: RwLock::default(),
+        }
     }
 
-    /// The reply that redirects a client to the leader of a slot's group.
-    pub(super) fn moved(&self, slot: u16, leader: Option<NodeId>) -> Reply {
-        let Some(leader) = leader else {
-            return Reply::error(format!("CLUSTERDOWN slot {slot} has no leader at the moment: try again soon"));
-        };
-        if leader == self.nodes.own() {
-            return Reply::error("TRYAGAIN this node is about to lead");
+    /// The groups, if a node is attached.
+    pub(super) fn groups(&self) -> Option<Arc<Groups>> {
+        self.groups.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set_groups(&self, groups: Option<Arc<Groups>>) {
+        let old = std::mem::replace(&mut *self.groups.write().unwrap_or_else(PoisonError::into_inner), groups);
+        if let Some(old) = old {
+            old.expiry.abort();
+            old.detached.store(true, Ordering::SeqCst);
         }
-        match self.nodes.clients(leader) {
-            Some(place) => Reply::error(format!("MOVED {slot} {place}")),
-            None => {
-                Reply::error(format!("CLUSTERDOWN slot {slot} is led by node {leader}, whose address is not known yet"))
-            }
+    }
+
+    /// The reply while no node is attached.
+    pub(super) fn unavailable(&self) -> Reply {
+        match self.membership.phase() {
+            Phase::Waiting(reason) => Reply::error(format!("CLUSTERDOWN {reason}")),
+            Phase::Loading | Phase::Serving => Reply::error("LOADING the node is reading its logs: try again soon"),
+            Phase::Leaving => Reply::error("CLUSTERDOWN this node is shutting down: ask another one"),
         }
+    }
+
+    pub(super) fn has_password(&self) -> bool {
+        self.password.read().unwrap_or_else(PoisonError::into_inner).is_some()
+    }
+
+    /// Whether `given` is the password, or none is set. The time that this takes depends on the length of `given` alone.
+    pub(super) fn accepts_password(&self, given: &[u8]) -> bool {
+        self.password.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_none_or(|password| {
+            let pairs = given.iter().zip(password.as_bytes().iter().cycle());
+            pairs.fold(given.len().ct_eq(&password.len()), |same, (given, right)| same & given.ct_eq(right)).into()
+        })
+    }
+}
+
+impl Groups {
+    /// Whether the node is about to end, and takes no further requests.
+    pub(super) fn is_detached(&self) -> bool {
+        self.detached.load(Ordering::SeqCst)
     }
 }

@@ -3,6 +3,8 @@
 //! The decoder of `redis-protocol` is meant for replies from a trusted server: it recurses as deep as its input
 //! demands, and starts over with each piece that arrives. Requests are flat, so this parser reads each byte once.
 
+mod inline;
+
 use bytes::{Buf, BytesMut};
 use std::ops::Range;
 
@@ -13,6 +15,8 @@ const LENGTH_LINE_BYTES_MAX: usize = 32;
 const ARGUMENTS_MAX: usize = 65_536;
 /// Capacity for arguments that is kept for the next request.
 const ARGUMENTS_KEPT: usize = 1024;
+/// The buffer of a larger request is freed with it.
+const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
 /// Received bytes, and how far the first request in them is parsed.
 #[derive(Debug)]
@@ -50,6 +54,8 @@ pub(super) enum Malformed {
     NoEnd,
     #[error("ERR Protocol error: too big inline request")]
     Line,
+    #[error("ERR Protocol error: unbalanced quotes in request")]
+    Quotes,
     #[error("ERR Protocol error: a request has at most {0} bytes (request_bytes_max)")]
     TooLarge(usize),
 }
@@ -66,22 +72,12 @@ impl Incoming {
         }
     }
 
-    /// The buffer for the next read.
-    pub(super) fn room(&mut self, bytes: usize) -> &mut BytesMut {
-        if self.bytes.is_empty() && self.bytes.capacity() > 4 * bytes {
-            // A large request is complete. Smaller ones don't need its buffer.
-            self.bytes = BytesMut::new();
-        }
-        self.bytes.reserve(bytes);
-        &mut self.bytes
-    }
-
     /// The first request, if it is complete. [`done`](Incoming::done) removes it to make room for the next.
     pub(super) fn request(&mut self) -> Result<Option<Request<'_>>, Malformed> {
         if !self.read()? {
             return Ok(None);
         }
-        Ok(Some(Request { bytes: &self.bytes, arguments: &self.arguments }))
+        Ok(Some(Request { bytes: &self.bytes[..self.position], arguments: &self.arguments }))
     }
 
     /// The minimum size of the first request in bytes, as far as it is known.
@@ -89,10 +85,18 @@ impl Incoming {
         self.position + self.length.map_or(0, |length| length + 2)
     }
 
+    /// How many of those bytes have arrived.
+    pub(super) fn arrived(&self) -> usize {
+        self.expected().min(self.bytes.len())
+    }
+
     /// Removes the first request, and returns its size in bytes.
     pub(super) fn done(&mut self) -> usize {
         let bytes = std::mem::take(&mut self.position);
         self.bytes.advance(bytes);
+        if bytes > BUFFER_BYTES_KEPT {
+            self.bytes = BytesMut::from(&self.bytes[..]);
+        }
         self.missing = None;
         self.arguments.clear();
         self.arguments.shrink_to(ARGUMENTS_KEPT);
@@ -173,18 +177,12 @@ impl Incoming {
 
     /// Reads a line of words. False if it is not complete yet.
     fn read_words(&mut self) -> Result<bool, Malformed> {
-        let line = &self.bytes[self.position..];
+        let line = &self.bytes;
         let Some(end) = line.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
             return if line.len() < LINE_BYTES_MAX { Ok(false) } else { Err(Malformed::Line) };
         };
-        let mut begin = self.position;
-        for word in line[..end].split(u8::is_ascii_whitespace) {
-            if !word.is_empty() {
-                self.arguments.push(begin..begin + word.len());
-            }
-            begin += word.len() + 1;
-        }
-        self.position += end + 1;
+        inline::split(&mut self.bytes[..end], &mut self.arguments).ok_or(Malformed::Quotes)?;
+        self.position = end + 1;
         if self.arguments.is_empty() {
             self.done();
         } else {
@@ -198,6 +196,11 @@ impl<'a> Request<'a> {
     /// The number of arguments, including the command's name.
     pub(super) fn len(self) -> usize {
         self.arguments.len()
+    }
+
+    /// Its size as it was sent.
+    pub(super) fn bytes(self) -> usize {
+        self.bytes.len()
     }
 
     /// An argument. The command's name is the first one.

@@ -1,0 +1,116 @@
+//! `INFO`, by section.
+
+use crate::serve::front::Front;
+use crate::serve::front::clients::Client;
+use crate::serve::front::counters::Totals;
+use crate::serve::membership::View;
+use crate::serve::reply::Reply;
+use crate::serve::request::Request;
+use futures_lite::future::Boxed;
+use std::fmt::Display;
+use std::sync::Arc;
+
+/// Client libraries conclude from this which commands exist.
+const REDIS_VERSION: &str = "7.0.0";
+
+type Section = (&'static str, fn(&Facts) -> String);
+
+const SECTIONS: [Section; 8] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", |_| lines(&[("loading", &0), ("aof_enabled", &1)])),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("Cluster", |_| lines(&[("cluster_enabled", &1)])),
+    ("Keyspace", keyspace),
+];
+
+struct Facts {
+    front: Arc<Front>,
+    client: Arc<Client>,
+    view: Arc<View>,
+    totals: Totals,
+}
+
+pub(in crate::serve) fn info(front: Arc<Front>, client: Arc<Client>, request: Request<'_>) -> Boxed<Reply> {
+    let asked = |name: &str| request.from(1).any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
+    let all = request.len() == 1 || ["all", "default", "everything"].into_iter().any(asked);
+    let sections: Vec<_> = SECTIONS.into_iter().filter(|(name, _)| all || asked(name)).collect();
+    Box::pin(async move {
+        let view = front.membership.fresh_view().await;
+        let facts = Facts { totals: front.counters.totals(), front, client, view };
+        let texts: Vec<_> = sections.iter().map(|(name, text)| format!("# {name}\r\n{}", text(&facts))).collect();
+        Reply::text(texts.join("\r\n"))
+    })
+}
+
+fn lines(fields: &[(&str, &dyn Display)]) -> String {
+    fields.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect()
+}
+
+fn server(Facts { front, client, .. }: &Facts) -> String {
+    let uptime = front.started.elapsed().as_secs();
+    lines(&[
+        ("redis_version", &REDIS_VERSION),
+        ("redis_mode", &"cluster"),
+        ("raftyard_version", &env!("CARGO_PKG_VERSION")),
+        ("node", &front.membership.own()),
+        ("process_id", &std::process::id()),
+        ("thread", &std::thread::current().name().unwrap_or_default()),
+        ("tcp_port", &client.local_address.port()),
+        ("uptime_in_seconds", &uptime),
+        ("uptime_in_days", &(uptime / (24 * 60 * 60))),
+    ])
+}
+
+fn clients(Facts { front, totals, .. }: &Facts) -> String {
+    lines(&[
+        ("connected_clients", &totals.connections),
+        ("maxclients", &front.limits.connections_max),
+        ("blocked_clients", &0),
+        ("in_flight_bytes", &totals.in_flight_bytes),
+        ("unread_reply_bytes", &totals.reply_bytes),
+    ])
+}
+
+fn memory(_: &Facts) -> String {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
+    let kib: u64 = resident.and_then(|kib| kib.parse().ok()).unwrap_or(0);
+    lines(&[
+        ("used_memory", &(kib << 10)),
+        ("used_memory_human", &format!("{:.2}M", kib as f64 / 1024.0)),
+        ("used_memory_rss", &(kib << 10)),
+        ("maxmemory", &0),
+        ("maxmemory_policy", &"noeviction"),
+    ])
+}
+
+fn stats(Facts { totals, .. }: &Facts) -> String {
+    lines(&[
+        ("total_connections_received", &totals.accepted),
+        ("total_commands_processed", &totals.reads.outcomes.iter().chain(&totals.writes.outcomes).sum::<u64>()),
+        ("rejected_connections", &totals.rejected),
+    ])
+}
+
+fn replication(Facts { front, view, .. }: &Facts) -> String {
+    let own = Some(front.membership.own());
+    let led = || view.groups.iter().filter(|group| group.leader == own);
+    lines(&[
+        ("role", &"master"),
+        ("nodes", &view.nodes.len()),
+        ("groups", &view.groups.len()),
+        ("groups_led", &led().count()),
+        ("groups_led_for_others", &led().filter(|group| group.preferred_leader != own).count()),
+        ("groups_without_leader", &view.groups.iter().filter(|group| group.leader.is_none()).count()),
+    ])
+}
+
+fn keyspace(Facts { front, client, .. }: &Facts) -> String {
+    match front.groups().map(|groups| groups.store.keyspace(client.core)) {
+        None | Some((0, _)) => String::new(),
+        Some((keys, expiring)) => format!("db0:keys={keys},expires={expiring},avg_ttl=0\r\n"),
+    }
+}

@@ -1,0 +1,128 @@
+//! Takes requests from the received bytes, as far as the connection has room for them.
+
+use super::dispatch::{is_http, topic_without_node};
+use super::{Connection, Input, Work};
+use crate::serve::front::budget::ALLOWANCE_BYTES;
+use crate::serve::membership::Phase;
+use crate::serve::reply::Reply;
+use crate::serve::request::Incoming;
+use std::sync::Once;
+use std::time::{Duration, Instant};
+
+/// How long room is kept for the announced length of a request. After that it only has room for what has arrived, so
+/// that slow uploads don't keep quick ones out.
+const RESERVATION: Duration = Duration::from_secs(2);
+/// How long a request waits for a node that is reading its logs.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Bytes of the largest request before authentication.
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
+
+impl Connection {
+    /// Starts requests until one is incomplete or must wait.
+    pub(super) fn take_requests(&mut self, now: Instant) {
+        let mut taken = false;
+        while self.input != Input::Ended {
+            match self.take_request(now) {
+                Ok(work) => self.pipeline.push(work, self.dispatch.session.version, now),
+                Err(input) => {
+                    self.input = input;
+                    break;
+                }
+            }
+            self.incoming.done();
+            (self.announced, taken) = (None, true);
+            if self.dispatch.session.leaves {
+                self.input = Input::Ended;
+            }
+        }
+        if taken {
+            self.dispatch.publish();
+        }
+        if self.input == Input::Ended {
+            self.incoming = Incoming::new(0);
+        }
+        if self.input != Input::Wanted {
+            self.budget.set_requests(self.request_bytes() + self.incoming.arrived());
+        }
+    }
+
+    /// Sends a last reply after those that are owed.
+    pub(super) fn end_with(&mut self, reply: Reply, now: Instant) -> Input {
+        self.pipeline.push(Work::Done(reply), self.dispatch.session.version, now);
+        Input::Ended
+    }
+
+    /// Counts the replies that the client has not read. Returns whether there is room for more.
+    pub(super) fn count_replies(&mut self) -> bool {
+        let bytes = self.output.bytes() + self.pipeline.reply_bytes();
+        self.budget.set_replies(bytes) && (self.dispatch.session.authenticated || bytes < ALLOWANCE_BYTES / 2)
+    }
+
+    fn take_request(&mut self, now: Instant) -> Result<Work, Input> {
+        if !self.pipeline.has_room() || !self.count_replies() || !self.follow_node() {
+            return Err(Input::Paused);
+        }
+        let under_way = self.request_bytes();
+        let request = match self.incoming.request() {
+            Ok(Some(request)) => request,
+            Ok(None) if self.all_read => return Err(Input::Ended),
+            Ok(None) => return Err(self.make_room(now)),
+            Err(malformed) => return Err(self.end_with(Reply::error(malformed.to_string()), now)),
+        };
+        if is_http(request) {
+            static WARNING: Once = Once::new();
+            let address = self.dispatch.permit.client.address;
+            WARNING
+                .call_once(|| tracing::warn!("{address} sent HTTP to the clients' port; such connections are closed"));
+            return Err(Input::Ended);
+        }
+        let groups = self.pipeline.groups.as_deref();
+        if groups.is_none()
+            && topic_without_node(request).is_none()
+            && matches!(self.front.membership.phase(), Phase::Loading | Phase::Serving)
+            && now - *self.loading_since.get_or_insert(now) < LOADING_WAIT_MAX
+        {
+            return Err(Input::Loading);
+        }
+        if self.budget.set_requests(under_way + request.bytes()) {
+            Ok(self.dispatch.plan(groups, request))
+        } else if self.pipeline.is_empty() {
+            Ok(self.dispatch.refuse(request, self.budget.refusal()))
+        } else {
+            Err(Input::Paused)
+        }
+    }
+
+    /// Switches to the node that is attached now. False while requests to the previous one are under way.
+    fn follow_node(&mut self) -> bool {
+        match &self.pipeline.groups {
+            Some(groups) if !groups.is_detached() => return true,
+            Some(_) if !self.pipeline.is_empty() => return false,
+            Some(_) => self.loading_since = None,
+            None => {}
+        }
+        self.pipeline.groups = self.front.groups();
+        true
+    }
+
+    /// Finds room for the rest of an incomplete request.
+    fn make_room(&mut self, now: Instant) -> Input {
+        let expected = self.incoming.expected();
+        if !self.dispatch.session.authenticated && expected > UNAUTHENTICATED_BYTES_MAX {
+            return self.end_with(Reply::error("NOAUTH Authentication required."), now);
+        }
+        let reserves = expected > 0 && now - *self.announced.get_or_insert(now) < RESERVATION;
+        let bytes = if reserves { expected } else { self.incoming.arrived() };
+        if self.budget.set_requests(self.request_bytes() + bytes) {
+            Input::Wanted
+        } else if self.pipeline.is_empty() {
+            self.end_with(self.budget.refusal(), now)
+        } else {
+            Input::Paused
+        }
+    }
+
+    fn request_bytes(&self) -> usize {
+        self.pipeline.request_bytes() + self.dispatch.commands.bytes()
+    }
+}

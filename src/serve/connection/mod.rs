@@ -1,0 +1,224 @@
+//! The connection of one client: one task, on any executor, that moves bytes and watches the time.
+//!
+//! It keeps reading while replies wait for the client, because libraries send a whole pipeline before they read.
+
+mod dispatch;
+mod intake;
+mod order;
+mod output;
+mod pipeline;
+
+pub(super) use pipeline::Work;
+
+use super::front::Front;
+use super::front::budget::Budget;
+use super::front::clients::{Class, Permit};
+use super::request::Incoming;
+use dispatch::Dispatch;
+use futures_timer::Delay;
+use output::Output;
+use pipeline::Pipeline;
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Size of a single read.
+const READ_BYTES: usize = 32 << 10;
+/// Most reads and writes before other tasks have their turn.
+const STEPS_MAX: usize = 16;
+/// How often a connection that waits for its client looks at the time.
+const TICK: Duration = Duration::from_millis(100);
+/// How long a connection without room has for showing that it is no client.
+const EXCESS_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Replaces a longer `client_timeout` after the last reply, and while unread replies exceed their pool.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Most bytes that are read and dropped after the last request. Closing a socket with unread bytes resets it, and the
+/// client would never see why.
+const DISCARDED_BYTES_MAX: usize = 512 << 20;
+
+thread_local! {
+    /// All connections of a thread read through this, so that each needs only as much memory as it receives.
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
+
+/// Whether the connection takes further requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Input {
+    /// The next request is incomplete.
+    Wanted,
+    /// Not until earlier requests have ended, or the client has read replies.
+    Paused,
+    /// Not until a node is attached.
+    Loading,
+    Ended,
+}
+
+pub(super) struct Connection {
+    front: Arc<Front>,
+    incoming: Incoming,
+    input: Input,
+    dispatch: Dispatch,
+    pipeline: Pipeline,
+    output: Output,
+    budget: Budget,
+    /// When the incomplete request began to arrive.
+    announced: Option<Instant>,
+    loading_since: Option<Instant>,
+    /// Since when the client has not done what the connection waits for, and how much it has sent meanwhile.
+    stalled: Option<(Instant, usize)>,
+    tick: Option<Delay>,
+    discarded_bytes: usize,
+    /// Whether the socket, which may have a buffer for TLS, has passed on all that it was given.
+    flushed: bool,
+    /// Whether the client has closed its side, and whether this side is closed.
+    all_read: bool,
+    all_sent: bool,
+}
+
+impl Connection {
+    pub(super) fn new(front: Arc<Front>, permit: Permit) -> Connection {
+        Connection {
+            incoming: Incoming::new(front.limits.request_bytes_max),
+            input: Input::Wanted,
+            pipeline: Pipeline::new(Arc::clone(&front), permit.client.core),
+            dispatch: Dispatch::new(Arc::clone(&front), permit),
+            output: Output::default(),
+            budget: Budget::new(Arc::clone(&front.counters), front.limits.in_flight_bytes_max),
+            announced: None,
+            loading_since: None,
+            stalled: None,
+            tick: None,
+            discarded_bytes: 0,
+            flushed: true,
+            all_read: false,
+            all_sent: false,
+            front,
+        }
+    }
+
+    /// Serves the client until it disconnects.
+    pub(super) async fn serve(mut self, mut socket: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+        poll_fn(|context| self.poll(&mut socket, context)).await
+    }
+
+    fn poll<S: AsyncRead + AsyncWrite + Unpin>(
+        &mut self,
+        socket: &mut S,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
+        let now = Instant::now();
+        for _ in 0..STEPS_MAX {
+            let received = self.receive(Pin::new(&mut *socket), context)?;
+            self.refuse_if_excess(now);
+            let before = self.input;
+            self.take_requests(now);
+            let answered = self.pipeline.poll(context, &mut self.output, now);
+            let sent = self.send(Pin::new(&mut *socket), context)?;
+            if self.all_sent && self.all_read {
+                return Poll::Ready(Ok(()));
+            }
+            if !(received || answered || sent || self.input != before) {
+                self.count_replies();
+                self.watch_time(context, now)?;
+                return Poll::Pending;
+            }
+            let client = &self.dispatch.permit.client;
+            client.busy.store(!self.pipeline.is_empty() || self.is_sending(), Ordering::Release);
+            client.active_age.store((now - client.connected).as_secs(), Ordering::Relaxed);
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Reads once. Returns whether anything happened.
+    fn receive(&mut self, socket: Pin<&mut impl AsyncRead>, context: &mut Context<'_>) -> io::Result<bool> {
+        if self.all_read || matches!(self.input, Input::Paused | Input::Loading) {
+            return Ok(false);
+        }
+        BUFFER.with_borrow_mut(|buffer| {
+            let mut buffer = ReadBuf::new(buffer);
+            if socket.poll_read(context, &mut buffer)?.is_pending() {
+                return Ok(false);
+            }
+            let (bytes, ended) = (buffer.filled(), self.input == Input::Ended);
+            if ended {
+                self.discarded_bytes += bytes.len();
+            } else {
+                self.incoming.bytes.extend_from_slice(bytes);
+            }
+            self.all_read = bytes.is_empty() || self.discarded_bytes > DISCARDED_BYTES_MAX;
+            // A client that should be reading is excused while it sends in bulk, but not by a request now and then.
+            let enough = if ended || self.is_sending() { READ_BYTES } else { 0 };
+            self.stalled =
+                self.stalled.map(|(since, sent)| (since, sent + bytes.len())).filter(|(_, sent)| *sent < enough);
+            Ok(true)
+        })
+    }
+
+    /// Writes once, and closes this side after the last reply. Returns whether anything happened.
+    fn send(&mut self, mut socket: Pin<&mut impl AsyncWrite>, context: &mut Context<'_>) -> io::Result<bool> {
+        if self.output.bytes() > 0 {
+            match socket.as_mut().poll_write(context, self.output.first())? {
+                Poll::Pending => return Ok(false),
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(sent) => self.output.advance(sent),
+            }
+            (self.stalled, self.flushed) = (None, socket.poll_flush(context)?.is_ready());
+            return Ok(true);
+        }
+        if !self.flushed {
+            self.flushed = socket.poll_flush(context)?.is_ready();
+            return Ok(self.flushed);
+        }
+        if self.input == Input::Ended && self.pipeline.is_empty() && !self.all_sent {
+            self.all_sent = socket.poll_shutdown(context)?.is_ready();
+        }
+        Ok(false)
+    }
+
+    fn is_sending(&self) -> bool {
+        self.output.bytes() > 0 || !self.flushed
+    }
+
+    fn refuse_if_excess(&mut self, now: Instant) {
+        let permit = &mut self.dispatch.permit;
+        if permit.class() == Class::Excess
+            && self.input != Input::Ended
+            && (self.all_read || permit.client.is_killed() || now - permit.client.connected > EXCESS_WAIT_MAX)
+            && !permit.move_to(Class::Client)
+        {
+            self.input = self.end_with(self.front.clients.reject(), now);
+        }
+    }
+
+    /// Fails if the client has kept the connection waiting for too long. An idle connection has no timer.
+    fn watch_time(&mut self, context: &mut Context<'_>, now: Instant) -> io::Result<()> {
+        let owes_input = match self.input {
+            Input::Wanted => !self.incoming.bytes.is_empty() || !self.dispatch.session.authenticated,
+            Input::Ended => true,
+            Input::Paused | Input::Loading => false,
+        };
+        if self.is_sending() || (owes_input && self.pipeline.is_empty()) {
+            let stalled = now - self.stalled.get_or_insert((now, 0)).0;
+            let short = self.all_sent || self.budget.is_overdrawn();
+            if stalled >= self.front.limits.client_timeout || (short && stalled >= SHORT_TIMEOUT) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+        } else {
+            self.stalled = None;
+        }
+        if self.stalled.is_some() || self.input == Input::Loading || self.dispatch.permit.class() == Class::Excess {
+            let tick = self.tick.get_or_insert_with(|| Delay::new(TICK));
+            while Pin::new(&mut *tick).poll(context).is_ready() {
+                tick.reset(TICK);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Decides which requests of a connection must wait for earlier ones.
+//!
+//! Requests are sent without waiting for the replies to earlier ones, but a client must still see its own writes.
+//! Writes keep their order in the log, and reads change nothing. So a request waits only if it and an earlier one are a
+//! write and a read of the same slot, and it delays nothing in other slots.
+
+use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
+
+/// The slots that have requests under way.
+pub(super) struct Order<T> {
+    slots: FxHashMap<u16, Slot<T>>,
+}
+
+struct Slot<T> {
+    running: usize,
+    /// Whether the running requests write.
+    writes: bool,
+    /// Each with whether it writes.
+    waiting: VecDeque<(bool, T)>,
+}
+
+impl<T> Order<T> {
+    pub(super) fn new() -> Order<T> {
+        Order { slots: FxHashMap::default() }
+    }
+
+    /// Whether the latest request for a slot is a write that has not ended.
+    pub(super) fn ends_with_write(&self, slot: u16) -> bool {
+        self.slots.get(&slot).is_some_and(|slot| slot.waiting.back().map_or(slot.writes, |(writes, _)| *writes))
+    }
+
+    /// Adds a request. Returns it if it may start now.
+    pub(super) fn push(&mut self, slot: u16, writes: bool, request: T) -> Option<T> {
+        let slot = self.slots.entry(slot).or_insert(Slot { running: 0, writes, waiting: VecDeque::new() });
+        if slot.writes != writes || !slot.waiting.is_empty() {
+            slot.waiting.push_back((writes, request));
+            return None;
+        }
+        slot.running += 1;
+        Some(request)
+    }
+
+    /// Notes that a request has ended. Returns those that may start now.
+    pub(super) fn end(&mut self, number: u16) -> Vec<T> {
+        let slot = self.slots.get_mut(&number).expect("it was added");
+        slot.running -= 1;
+        if slot.running > 0 {
+            return Vec::new();
+        }
+        if slot.waiting.is_empty() {
+            self.slots.remove(&number);
+            return Vec::new();
+        }
+        slot.writes = !slot.writes;
+        slot.running = slot.waiting.iter().take_while(|(writes, _)| *writes == slot.writes).count();
+        slot.waiting.drain(..slot.running).map(|(_, request)| request).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_and_a_write_of_one_slot_wait_for_each_other_and_nothing_else_does() {
+        let mut order = Order::new();
+        let requests = [(1, true), (1, true), (1, false), (1, false), (1, true), (2, false), (3, true)];
+        let started = (0..).zip(requests).filter_map(|(number, (slot, writes))| order.push(slot, writes, number));
+        assert_eq!(started.collect::<Vec<u8>>(), [0, 1, 5, 6]);
+        assert!(order.ends_with_write(1) && !order.ends_with_write(2));
+        assert_eq!([1; 5].map(|slot| order.end(slot)), [vec![], vec![2, 3], vec![], vec![4], vec![]]);
+        assert_eq!(order.push(1, false, 7), Some(7));
+    }
+}

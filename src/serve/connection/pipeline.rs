@@ -1,0 +1,192 @@
+//! The requests of a connection that are under way. They end in any order, and are replied to in their own.
+
+use super::order::Order;
+use super::output::Output;
+use crate::serve::commands::client::{Access, Job, Running};
+use crate::serve::front::{Front, Groups};
+use crate::serve::outcome;
+use crate::serve::reply::{Reply, Version};
+use futures_lite::future::Boxed;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+/// No further request starts while this many bytes are under way, so that one client can't fill a core's mailbox.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Most requests under way whose replies are built for them, and may be far larger than the requests.
+const GATHERING_MAX: usize = 4;
+
+/// What answers a request.
+pub(in crate::serve) enum Work {
+    Done(Reply),
+    Job(Job),
+    /// A question about the node or the cluster. It runs alone.
+    Question(Boxed<Reply>),
+}
+
+enum Stage {
+    Planned(Job),
+    Running(Running),
+    Question(Boxed<Reply>),
+}
+
+struct Task {
+    /// The request's position among all of the connection.
+    number: u64,
+    access: Access,
+    /// Whether it counts as a write. A read that goes through the log does not.
+    writes: bool,
+    gathers: bool,
+    bytes: usize,
+    began: Instant,
+    stage: Stage,
+}
+
+pub(super) struct Pipeline {
+    front: Arc<Front>,
+    core: Option<u16>,
+    /// Invariant: set while a job is under way, and not replaced then.
+    pub(super) groups: Option<Arc<Groups>>,
+    /// A place for each reply that is owed, with the protocol version at the time of its request.
+    replies: VecDeque<(Version, Option<Reply>)>,
+    /// The number of the first of them.
+    first: u64,
+    /// In the order in which they started. Only the oldest is polled.
+    running: VecDeque<Task>,
+    order: Order<Task>,
+    /// The latest request, if it starts when all others have ended.
+    alone: Option<Task>,
+    gathering: usize,
+    request_bytes: usize,
+    reply_bytes: usize,
+}
+
+impl Pipeline {
+    pub(super) fn new(front: Arc<Front>, core: Option<u16>) -> Pipeline {
+        Pipeline {
+            front,
+            core,
+            groups: None,
+            replies: VecDeque::new(),
+            first: 0,
+            running: VecDeque::new(),
+            order: Order::new(),
+            alone: None,
+            gathering: 0,
+            request_bytes: 0,
+            reply_bytes: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.replies.is_empty()
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.replies.len() < self.front.limits.pipeline_max
+            && self.request_bytes < REQUEST_BYTES_MAX
+            && self.gathering < GATHERING_MAX
+            && self.alone.is_none()
+            && self.running.front().is_none_or(|task| !matches!(task.access, Access::Alone))
+    }
+
+    pub(super) fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
+    /// Bytes of the replies that wait for earlier ones.
+    pub(super) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// Adds a request, and starts it unless it must wait.
+    pub(super) fn push(&mut self, work: Work, version: Version, began: Instant) {
+        let number = self.first + self.replies.len() as u64;
+        self.replies.push_back((version, None));
+        let task = match work {
+            Work::Done(reply) => return self.set_reply(number, reply),
+            Work::Question(answer) => {
+                let stage = Stage::Question(answer);
+                Task { number, access: Access::Alone, writes: false, gathers: false, bytes: 0, began, stage }
+            }
+            Work::Job(mut job) => {
+                let writes = job.writes();
+                if matches!(job.access(), Access::Read(slot) if self.order.ends_with_write(slot)) {
+                    job.through_log();
+                }
+                let (access, gathers, bytes) = (job.access(), job.gathers(), job.bytes());
+                Task { number, access, writes, gathers, bytes, began, stage: Stage::Planned(job) }
+            }
+        };
+        self.gathering += usize::from(task.gathers);
+        self.request_bytes += task.bytes;
+        let ready = match task.access {
+            Access::Read(slot) => self.order.push(slot, false, task),
+            Access::Write(slot) => self.order.push(slot, true, task),
+            Access::Alone if self.running.is_empty() => Some(task),
+            Access::Alone => self.alone.replace(task),
+        };
+        self.start(ready);
+    }
+
+    /// Writes the replies that are due. Returns whether any request has ended.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, output: &mut Output, now: Instant) -> bool {
+        let mut ended = false;
+        while let Poll::Ready(reply) = self.poll_oldest(context, now) {
+            self.end_oldest(reply);
+            ended = true;
+        }
+        while let Some((version, Some(reply))) = self.replies.pop_front_if(|(_, reply)| reply.is_some()) {
+            self.first += 1;
+            self.reply_bytes -= reply.bytes();
+            reply.write(version, output);
+            ended = true;
+        }
+        ended
+    }
+
+    fn start(&mut self, tasks: impl IntoIterator<Item = Task>) {
+        for mut task in tasks {
+            if let Stage::Planned(job) = task.stage {
+                task.stage = Stage::Running(job.start(&self.groups.as_ref().expect("a job is under way").store));
+            }
+            self.running.push_back(task);
+        }
+    }
+
+    fn poll_oldest(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<Reply> {
+        let Some(task) = self.running.front_mut() else { return Poll::Pending };
+        match &mut task.stage {
+            Stage::Planned(_) => unreachable!("it has started"),
+            Stage::Question(answer) => answer.as_mut().poll(context),
+            Stage::Running(running) => {
+                let groups = self.groups.as_ref().expect("a job is under way");
+                let reply = ready!(running.poll(&groups.store, context))
+                    .unwrap_or_else(|failure| outcome::of_failure(&self.front.membership, groups.slots, failure));
+                self.front.counters.record(self.core, task.writes, &reply, now - task.began);
+                Poll::Ready(reply)
+            }
+        }
+    }
+
+    fn end_oldest(&mut self, reply: Reply) {
+        let task = self.running.pop_front().expect("it was polled");
+        self.gathering -= usize::from(task.gathers);
+        self.request_bytes -= task.bytes;
+        self.set_reply(task.number, reply);
+        if let Access::Read(slot) | Access::Write(slot) = task.access {
+            let ready = self.order.end(slot);
+            self.start(ready);
+        }
+        if self.running.is_empty() {
+            let alone = self.alone.take();
+            self.start(alone);
+        }
+    }
+
+    fn set_reply(&mut self, number: u64, reply: Reply) {
+        self.reply_bytes += reply.bytes();
+        self.replies[(number - self.first) as usize].1 = Some(reply);
+    }
+}

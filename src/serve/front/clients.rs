@@ -1,0 +1,202 @@
+//! The open connections, and whether there is room for another.
+//!
+//! Other nodes and `raftyard cluster` use the clients' port too, and must get through when clients have taken all of
+//! `connections_max`. So a connection that finds no room is only refused when its first command shows it to be a client.
+
+use super::counters::Counters;
+use crate::serve::reply::{Reply, Version};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::Instant;
+
+/// Most connections of nodes and operators beside those of clients.
+const CONTROL_MAX: usize = 128;
+/// Most connections that wait for their first command without room. A further one ends the oldest.
+const EXCESS_MAX: usize = 64;
+/// Most connections beyond `connections_max`.
+pub(in crate::serve) const RESERVE: usize = CONTROL_MAX + EXCESS_MAX;
+
+/// Which limit a connection counts against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::serve) enum Class {
+    Client,
+    /// It has only sent `AUTH` and `RAFTYARD`.
+    Control,
+    /// It came when there was no room for clients.
+    Excess,
+}
+
+/// All open connections.
+#[derive(Debug)]
+pub(in crate::serve) struct Clients {
+    connections_max: usize,
+    counters: Arc<Counters>,
+    open: Mutex<Open>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    all: BTreeMap<u64, Arc<Client>>,
+    control: BTreeSet<u64>,
+    excess: BTreeSet<u64>,
+}
+
+/// What other threads see of a connection.
+#[derive(Debug)]
+pub(in crate::serve) struct Client {
+    pub(in crate::serve) id: u64,
+    pub(in crate::serve) address: SocketAddr,
+    pub(in crate::serve) local_address: SocketAddr,
+    /// The core to whose port it came.
+    pub(in crate::serve) core: Option<u16>,
+    pub(in crate::serve) connected: Instant,
+    /// Its age in seconds when it last sent or received.
+    pub(in crate::serve) active_age: AtomicU64,
+    /// Whether it is owed a reply.
+    pub(in crate::serve) busy: AtomicBool,
+    killed: AtomicBool,
+    details: Mutex<Details>,
+}
+
+/// What changes seldom.
+#[derive(Debug, Default)]
+pub(in crate::serve) struct Details {
+    pub(in crate::serve) name: String,
+    pub(in crate::serve) library: String,
+    pub(in crate::serve) library_version: String,
+    pub(in crate::serve) version: Version,
+    pub(in crate::serve) reads_anywhere: bool,
+    /// The number of commands in its open transaction.
+    pub(in crate::serve) queued: Option<usize>,
+    pub(in crate::serve) last_command: Option<&'static str>,
+    /// Wakes the connection's task.
+    pub(in crate::serve) waker: Option<Waker>,
+}
+
+/// A connection's entry among the open ones, removed when this is dropped.
+#[derive(Debug)]
+pub(in crate::serve) struct Permit {
+    clients: Arc<Clients>,
+    pub(in crate::serve) client: Arc<Client>,
+    class: Class,
+}
+
+impl Clients {
+    pub(super) fn new(connections_max: usize, counters: Arc<Counters>) -> Clients {
+        Clients { connections_max, counters, open: Mutex::default() }
+    }
+
+    pub(in crate::serve) fn admit(
+        self: &Arc<Clients>,
+        address: SocketAddr,
+        local_address: SocketAddr,
+        core: Option<u16>,
+    ) -> Permit {
+        let client = Arc::new(Client {
+            id: self.counters.accepted.fetch_add(1, Relaxed) + 1,
+            address,
+            local_address,
+            core,
+            connected: Instant::now(),
+            active_age: AtomicU64::new(0),
+            busy: AtomicBool::new(false),
+            killed: AtomicBool::new(false),
+            details: Mutex::default(),
+        });
+        let mut open = self.open();
+        open.all.insert(client.id, Arc::clone(&client));
+        let class = [Class::Client, Class::Excess].into_iter().find(|class| self.enter(&mut open, client.id, *class));
+        Permit { clients: Arc::clone(self), client, class: class.expect("an excess connection makes room") }
+    }
+
+    /// The connections of clients, oldest first.
+    pub(in crate::serve) fn list(&self) -> Vec<Arc<Client>> {
+        let open = self.open();
+        let is_client = |id| !open.control.contains(&id) && !open.excess.contains(&id);
+        open.all.values().filter(|client| is_client(client.id) && !client.is_killed()).cloned().collect()
+    }
+
+    /// Counts a client that finds no room, and returns what it is told.
+    pub(in crate::serve) fn reject(&self) -> Reply {
+        self.counters.rejected.fetch_add(1, Relaxed);
+        Reply::error(format!("ERR max number of clients reached: {} (connections_max)", self.connections_max))
+    }
+
+    fn open(&self) -> MutexGuard<'_, Open> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn enter(&self, open: &mut Open, id: u64, class: Class) -> bool {
+        match class {
+            Class::Client => {
+                let add = |count| (count < self.connections_max).then_some(count + 1);
+                self.counters.connections.fetch_update(Relaxed, Relaxed, add).is_ok()
+            }
+            Class::Control => open.control.len() < CONTROL_MAX && open.control.insert(id),
+            Class::Excess => {
+                if open.excess.len() >= EXCESS_MAX
+                    && let Some(oldest) = open.excess.pop_first()
+                {
+                    open.all[&oldest].kill();
+                }
+                open.excess.insert(id)
+            }
+        }
+    }
+
+    fn leave(&self, open: &mut Open, id: u64, class: Class) {
+        match class {
+            Class::Client => _ = self.counters.connections.fetch_sub(1, Relaxed),
+            Class::Control => _ = open.control.remove(&id),
+            Class::Excess => _ = open.excess.remove(&id),
+        }
+    }
+}
+
+impl Client {
+    pub(in crate::serve) fn details(&self) -> MutexGuard<'_, Details> {
+        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends the connection without waiting for its requests.
+    pub(in crate::serve) fn kill(&self) {
+        self.killed.store(true, SeqCst);
+        let waker = self.details().waker.take();
+        waker.into_iter().for_each(Waker::wake);
+    }
+
+    pub(in crate::serve) fn is_killed(&self) -> bool {
+        self.killed.load(SeqCst)
+    }
+}
+
+impl Permit {
+    pub(in crate::serve) fn class(&self) -> Class {
+        self.class
+    }
+
+    /// Moves the connection to a class. False if that is full.
+    pub(in crate::serve) fn move_to(&mut self, class: Class) -> bool {
+        if class != self.class {
+            let mut open = self.clients.open();
+            if self.clients.enter(&mut open, self.client.id, class) {
+                self.clients.leave(&mut open, self.client.id, std::mem::replace(&mut self.class, class));
+            }
+        }
+        class == self.class
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.client.busy.store(false, SeqCst);
+        self.client.details().waker = None;
+        let mut open = self.clients.open();
+        self.clients.leave(&mut open, self.client.id, self.class);
+        open.all.remove(&self.client.id);
+    }
+}

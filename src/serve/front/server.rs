@@ -1,0 +1,124 @@
+//! The ports for clients. They outlive the node, which is attached when it has read its logs.
+
+use super::counters::Counters;
+use super::{Front, Groups};
+use crate::serve::ServeError;
+use crate::serve::commands::client::Store;
+use crate::serve::membership::Membership;
+use crate::serve::options::Options;
+use crate::serve::port::{self, Port};
+use crate::serve::slots::Slots;
+use crate::serve::tls::Tls;
+use raftyard::Node;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Handle};
+
+/// How long `detach` waits for the replies that clients are owed.
+const DETACH_MAX: Duration = Duration::from_secs(1);
+const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Serves clients, on a thread of its own and on the cores, until the process ends.
+pub(in crate::serve) struct Server {
+    front: Arc<Front>,
+    /// The node's port, then those of its cores.
+    ports: Vec<Arc<Port>>,
+    runtime: Handle,
+    listens: AtomicBool,
+}
+
+impl Server {
+    /// Checks that the ports are free, and does not open them yet. `tls` is used if the options ask for it.
+    pub(in crate::serve) fn start(
+        address: SocketAddr,
+        options: &Options,
+        membership: Arc<Membership>,
+        tls: Option<Tls>,
+    ) -> Result<Server, ServeError> {
+        let front = Arc::new(Front::new(options, membership));
+        let tls = tls.filter(|_| options.tls_clients);
+        let mut ports = Vec::new();
+        for (address, core) in addresses(address, options)? {
+            port::bind(address).map_err(|error| refused(address, core, error))?;
+            ports.push(Arc::new(Port::new(Arc::clone(&front), address, core, tls.clone())));
+        }
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
+        let server = Server { front, ports, runtime: runtime.handle().clone(), listens: AtomicBool::new(false) };
+        let thread = std::thread::Builder::new().name("clients".to_owned());
+        thread.spawn(move || runtime.block_on(std::future::pending::<()>())).map_err(ServeError::System)?;
+        Ok(server)
+    }
+
+    /// Opens the ports, unless they are open.
+    pub(in crate::serve) fn listen(&self) -> Result<(), ServeError> {
+        if self.listens.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        let _entered = self.runtime.enter();
+        for port in &self.ports {
+            let listener = port::listen(port.address).map_err(|error| refused(port.address, port.core, error))?;
+            self.runtime.spawn(Arc::clone(port).accept(listener));
+        }
+        self.warn_if_open();
+        Ok(())
+    }
+
+    /// Sends requests to the groups of this node from now on.
+    pub(in crate::serve) fn attach(&self, node: &Node, slots: Slots, store: Arc<Store>) {
+        self.ports.iter().for_each(|port| port.attach(node));
+        let expiry = self.runtime.spawn(Arc::clone(&store).expire());
+        self.front.set_groups(Some(Arc::new(Groups { slots, store, expiry, detached: AtomicBool::new(false) })));
+    }
+
+    /// Sends no further requests to the node, and blocks until those under way are answered, for a second at most.
+    /// Connections to the cores' ports are closed then.
+    pub(in crate::serve) fn detach(&self) {
+        self.front.set_groups(None);
+        let (began, mut owed) = (Instant::now(), self.front.clients.list());
+        while !owed.is_empty() && began.elapsed() < DETACH_MAX {
+            std::thread::sleep(DETACH_POLL_INTERVAL);
+            owed.retain(|client| client.busy.load(Ordering::SeqCst));
+        }
+        self.ports.iter().for_each(|port| port.detach());
+    }
+
+    /// Takes the password of `options`. Connections that have authenticated stay so.
+    pub(in crate::serve) fn reload(&self, options: &Options) {
+        self.front.password.write().unwrap_or_else(PoisonError::into_inner).clone_from(&options.password);
+        self.warn_if_open();
+    }
+
+    pub(in crate::serve) fn counters(&self) -> Arc<Counters> {
+        Arc::clone(&self.front.counters)
+    }
+
+    fn warn_if_open(&self) {
+        let address = self.ports[0].address;
+        if !address.ip().is_loopback() && !self.front.has_password() {
+            tracing::warn!(
+                "no password is set: whoever reaches {address} may read and change everything; set password_file"
+            );
+        }
+    }
+}
+
+/// The address of each port, with its core.
+fn addresses(node: SocketAddr, options: &Options) -> Result<Vec<(SocketAddr, Option<u16>)>, ServeError> {
+    let mut addresses = vec![(node, None)];
+    let Some(first) = options.core_port else { return Ok(addresses) };
+    for core in 0..options.node.cores {
+        let port = first.checked_add(core).filter(|port| *port != node.port()).ok_or_else(|| {
+            let error = io::Error::other("the cores' ports must be below 65536, and differ from the node's");
+            ServeError::CorePort { address: SocketAddr::new(node.ip(), first), error }
+        })?;
+        addresses.push((SocketAddr::new(node.ip(), port), Some(core)));
+    }
+    Ok(addresses)
+}
+
+fn refused(address: SocketAddr, core: Option<u16>, error: io::Error) -> ServeError {
+    if core.is_some() { ServeError::CorePort { address, error } } else { ServeError::Listen { address, error } }
+}

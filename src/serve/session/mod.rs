@@ -1,0 +1,111 @@
+//! The settings of a client's connection, and the commands that change them.
+
+mod client;
+
+use super::commands::shown;
+use super::front::Front;
+use super::front::clients::Client;
+use super::reply::{OK, Reply, Version};
+use super::request::Request;
+use std::sync::Arc;
+
+/// Bytes of the longest name that a client may give to its connection.
+const NAME_BYTES_MAX: usize = 256;
+/// The only user.
+const USER: &[u8] = b"default";
+const SYNTAX_ERROR: &str = "ERR syntax error";
+
+/// The settings of one connection.
+pub(super) struct Session {
+    front: Arc<Front>,
+    client: Arc<Client>,
+    pub(super) version: Version,
+    pub(super) authenticated: bool,
+    /// Whether the latest request is the last one.
+    pub(super) leaves: bool,
+}
+
+impl Session {
+    pub(super) fn new(front: Arc<Front>, client: Arc<Client>) -> Session {
+        Session { authenticated: !front.has_password(), front, client, version: Version::default(), leaves: false }
+    }
+
+    pub(super) fn reset(&mut self) -> Reply {
+        self.client.details().name.clear();
+        (self.version, self.authenticated) = (Version::default(), !self.front.has_password());
+        Reply::Word("RESET")
+    }
+
+    pub(super) fn auth(&mut self, request: Request<'_>) -> Result<Reply, String> {
+        match [1, 2, 3].map(|index| request.get(index)) {
+            [None, ..] => Err("ERR wrong number of arguments for 'auth' command".into()),
+            [Some(password), None, _] => self.authenticate(USER, password),
+            [Some(user), Some(password), None] => self.authenticate(user, password),
+            _ => Err(SYNTAX_ERROR.into()),
+        }
+    }
+
+    pub(super) fn hello(&mut self, request: Request<'_>) -> Result<Reply, String> {
+        let version = match request.get(1) {
+            None => self.version,
+            Some(b"2") => Version::Resp2,
+            Some(b"3") => Version::Resp3,
+            Some(_) => return Err("NOPROTO unsupported protocol version: there are 2 and 3".into()),
+        };
+        let (mut options, mut name, mut login) = (request.from(2), None, None);
+        while let Some(option) = options.next() {
+            let error = || format!("ERR Syntax error in HELLO option '{}'", shown(option));
+            let mut value = || options.next().ok_or_else(error);
+            match option.to_ascii_uppercase().as_slice() {
+                b"SETNAME" => name = Some(checked_name(value()?)?),
+                b"AUTH" => login = Some((value()?, value()?)),
+                _ => return Err(error()),
+            }
+        }
+        if let Some((user, password)) = login {
+            self.authenticate(user, password)?;
+        }
+        if !self.authenticated {
+            return Err("NOAUTH HELLO needs the password: send AUTH first, or HELLO 3 AUTH default <password>".into());
+        }
+        self.version = version;
+        if let Some(name) = name {
+            self.client.details().name = name;
+        }
+        Ok(Reply::Map(vec![
+            ("server", Reply::text("raftyard")),
+            ("version", Reply::text(env!("CARGO_PKG_VERSION"))),
+            ("proto", Reply::Integer(version as i64)),
+            ("id", Reply::Integer(self.client.id as i64)),
+            ("mode", Reply::text("cluster")),
+            ("role", Reply::text("master")),
+            ("modules", Reply::List(Vec::new())),
+        ]))
+    }
+
+    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, String> {
+        if user != USER || !self.front.accepts_password(password) {
+            return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
+        }
+        self.authenticated = true;
+        Ok(OK)
+    }
+}
+
+fn checked_name(name: &[u8]) -> Result<String, String> {
+    if name.len() > NAME_BYTES_MAX || !name.iter().all(u8::is_ascii_graphic) {
+        return Err(format!("ERR Client names have up to {NAME_BYTES_MAX} characters, and no spaces among them"));
+    }
+    Ok(String::from_utf8_lossy(name).into_owned())
+}
+
+/// The error for a request whose subcommand is none of `known`.
+pub(super) fn unknown_subcommand(request: Request<'_>, known: &[&str]) -> String {
+    let name = shown(request.get(1).unwrap_or_default());
+    format!("ERR unknown subcommand or wrong number of arguments for '{name}'; there are {}", known.join(", "))
+}
+
+/// The reply to the subcommand `HELP`.
+pub(super) fn help(known: &[&'static str]) -> Reply {
+    Reply::List(known.iter().copied().map(Reply::Word).collect())
+}
