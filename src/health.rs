@@ -19,7 +19,7 @@ pub struct Health {
     pub groups: GroupCounts,
     /// The worst of those that need attention, worst first: at most [`UnhealthyGroup::NAMED_MAX`].
     pub unhealthy: Vec<UnhealthyGroup>,
-    /// The other nodes, ordered by id. One counts as connected if any core has a connection to it.
+    /// The other nodes, ordered by id. One counts as connected if it does for any core.
     pub peers: Vec<PeerHealth>,
     /// Each core, in order.
     pub cores: Vec<CoreHealth>,

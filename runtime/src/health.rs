@@ -99,7 +99,7 @@ pub enum GroupProblem {
 pub struct PeerHealth {
     /// The node.
     pub node: NodeId,
-    /// Whether there is a connection to it. A node that hangs may keep its connections, but its replicas are down.
+    /// Whether there is a connection to it, and its last heartbeat is at most `election_timeout_max` old.
     pub connected: bool,
     /// Its replicas of the groups that are led here.
     pub replicas: u64,

@@ -19,7 +19,12 @@ impl CoreHealth {
             snapshots_failed: host.cx.counters.snapshots_failed,
             snapshots_installed: host.cx.counters.snapshots_installed,
         };
-        let up = host.links.up();
+        let mut up = host.links.up();
+        // A node that hangs, or is cut off, keeps its connections for a long time.
+        up.retain(|&(node, core)| {
+            let heard = host.heartbeats.find(node, core).map(|place| host.heartbeats.sessions[place].heard);
+            heard.is_some_and(|heard| host.cx.now.since(heard) <= host.cx.settings.election_timeout_max)
+        });
         for &node in host.links.peers.keys() {
             health.peer(node).connected = up.iter().any(|&(connected, _)| connected == node);
         }

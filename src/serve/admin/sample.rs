@@ -91,7 +91,7 @@ fn cluster(own: NodeId, view: &View, health: &Health) -> (Vec<NodeRow>, u64) {
         let Some(row) = rows.get_mut(&peer.node) else { continue };
         (row.replicas_down, row.replicas_lagging) = (peer.replicas_down, peer.replicas_lagging);
         // A node may answer clients while replication does not reach it.
-        row.up &= peer.connected && (peer.replicas == 0 || peer.replicas_down < peer.replicas);
+        row.up &= peer.connected;
     }
     let mut without_majority = 0;
     for group in &view.groups {
