@@ -1,0 +1,19 @@
+# From the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
+# The container needs seccomp.json, which lies beside this file: see docs/deployment.md.
+FROM rust:1-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --release --locked --bin raftyard
+
+FROM debian:bookworm-slim
+RUN install -d -o 10001 -g 10001 /data
+COPY --from=build /source/target/release/raftyard /usr/local/bin/raftyard
+USER 10001:10001
+WORKDIR /data
+VOLUME /data
+ENV RAFTYARD_DATA_DIR=/data/node RAFTYARD_ADMIN=0.0.0.0:26379
+# Clients, other nodes (one more port for each further core), and the admin port.
+EXPOSE 6379 16379 26379
+HEALTHCHECK --interval=10s --start-period=10m CMD ["raftyard", "status"]
+ENTRYPOINT ["raftyard"]
+CMD ["serve", "--listen", "0.0.0.0"]
