@@ -44,7 +44,10 @@ fn a_hundred_thousand_groups_make_a_small_page() {
     node.create_groups((1..=LED).map(group).collect()).wait().expect("new groups");
     // Nobody ever leads these.
     (LED + 1..=100_000).for_each(|id| node.join_group(GroupId(id), ReplicaId(2)).wait().expect("a new group"));
-    (1..=LED).for_each(|id| drop(node.group(GroupId(id)).wait_for_leader(Duration::from_secs(60))));
+    let created = Instant::now();
+    while node.health().wait().expect("it runs").groups.led < LED {
+        assert!(created.elapsed() < Duration::from_secs(60), "the groups elect their leaders");
+    }
 
     let began = Instant::now();
     let health = node.health().wait().expect("it runs");
