@@ -42,6 +42,10 @@ pub(crate) enum ClusterError {
     /// No run of free ports.
     #[error("no free ports on 127.0.0.1: {0}")]
     Ports(std::io::Error),
+    /// No certificates.
+    #[cfg(feature = "serve")]
+    #[error("--tls: {0}")]
+    Certificates(#[from] crate::serve::tls::certs::CertsError),
     /// A node refused to start.
     #[error("node {node} does not start: {source}")]
     Open {
@@ -94,6 +98,12 @@ impl Cluster {
         let cpus = raftyard_runtime::driver::cpus();
         let listen = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
         let addresses = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
+        let mut options = NodeOptions::default();
+        options.trace = trace.cloned();
+        #[cfg(feature = "serve")]
+        if args.tls {
+            options.tls = Some(crate::serve::tls::certs::ephemeral(args.seed)?);
+        }
         let mut nodes = Vec::with_capacity(addresses.len());
         for (&node, &listen) in &addresses {
             if interrupt.is_set() {
@@ -117,7 +127,7 @@ impl Cluster {
             let first = (node.0 as usize - 1) * usize::from(args.cores_per_node);
             let cpus = pin.then(|| &cpus[first..first + usize::from(args.cores_per_node)]);
             nodes.push(
-                open_node(config, cpus, trace.cloned(), Arc::clone(ledger))
+                open_node(config, cpus, options.clone(), Arc::clone(ledger))
                     .map_err(|source| ClusterError::Open { node, source })?,
             );
         }
@@ -263,7 +273,7 @@ impl Cluster {
 fn open_node(
     config: NodeConfig,
     cpus: Option<&[usize]>,
-    trace: Option<Trace>,
+    options: NodeOptions,
     ledger: Arc<Ledger>,
 ) -> Result<Node, OpenError> {
     let node = config.node;
@@ -274,8 +284,6 @@ fn open_node(
             // Where it is refused the nodes share CPUs: slower, and still right.
             let _ = rustix::thread::sched_setaffinity(None, &set);
         }
-        let mut options = NodeOptions::default();
-        options.trace = trace;
         Node::open_with_options(config, options, move |group| ledger.machine(node, group))
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -138,6 +138,11 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
 
+    /// TLS between the nodes in this process, with certificates made for the run
+    #[cfg_attr(feature = "serve", arg(long, conflicts_with = "target"))]
+    #[cfg_attr(not(feature = "serve"), arg(skip))]
+    pub(super) tls: bool,
+
     /// Load running `raftyard serve` nodes instead; one address is enough to find them all
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',',
           conflicts_with_all = ["nodes", "cores_per_node", "groups", "durability", "read_mode", "stages"])]

@@ -250,3 +250,9 @@ fn what_was_not_measured_does_not_pass_for_zero() {
     let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "b.json"]).stdout).expect("text");
     assert!(!table.contains("B / A") && table.contains("B had no operation"), "{table}");
 }
+
+#[cfg(feature = "serve")]
+#[test]
+fn nodes_that_speak_tls_are_verified_as_well() {
+    assert_eq!(report_of(scratch().path(), "--groups 8 --tls")["config"]["tls"], true);
+}

@@ -34,6 +34,7 @@ impl Config {
         let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
         let parts = [
             Some(format!("{nodes}, {} groups", args.groups)),
+            args.tls.then(|| "TLS".to_owned()),
             args.skew().map(|exponent| format!("zipfian {exponent}")),
             Some(format!("values of {}{up_to} B", args.value_bytes)),
             (args.reads > 0).then(|| format!("{} % {:?} reads", args.reads, args.read_mode).to_lowercase()),
