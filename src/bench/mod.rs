@@ -147,11 +147,11 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
         return Err(BenchError::Contradiction(contradiction));
     }
     files::prepare(&args)?;
-    let topology = (!args.target.is_empty()).then(|| Topology::discover(&args.target)).transpose()?;
+    let topology = (!args.target.is_empty()).then(|| Topology::discover(&args)).transpose()?;
     if let Some(topology) = &topology {
         args.nodes = topology.processes.unwrap_or(topology.nodes.len() as u16);
         args.groups = topology.leaders.len() as u32;
-        args.durability = topology.durability;
+        (args.durability, args.tls) = (topology.durability, args.tls_ca.is_some());
     }
     let interrupt = Interrupt::listen().map_err(BenchError::Signals)?;
     let data = DataDir::make(args.data_dir.as_deref())?;

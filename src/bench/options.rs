@@ -153,6 +153,17 @@ pub(crate) struct BenchArgs {
           value_parser = whole::<u16>(1..=256))]
     pub(super) connections: u16,
 
+    /// A file with the target's password on its first line
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip)]
+    pub(super) password_file: Option<PathBuf>,
+
+    /// Speak TLS to the target, and trust this certificate, or the ca.crt in this directory
+    #[cfg_attr(feature = "serve", arg(long, value_name = "PATH"))]
+    #[cfg_attr(not(feature = "serve"), arg(skip))]
+    #[serde(skip)]
+    pub(super) tls_ca: Option<PathBuf>,
+
     /// Directory for the nodes' data: made, and removed at the end; refused if it exists and isn't empty
     /// [default: a new one in the current directory]
     #[arg(long, value_name = "DIR")]
@@ -259,6 +270,8 @@ impl BenchArgs {
             Some("--zipf-exponent has no effect with --popularity uniform; leave one of them out")
         } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
             Some("--read-mode follower needs a follower; raise --nodes")
+        } else if self.target.is_empty() && (self.tls_ca.is_some() || self.password_file.is_some()) {
+            Some("--tls-ca and --password-file are for running nodes; name these with --target")
         } else {
             None
         }

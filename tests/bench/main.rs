@@ -208,6 +208,7 @@ fn a_bad_number_is_told_what_is_allowed() {
 #[test]
 fn flags_that_would_be_ignored_are_refused() {
     assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
+    assert!(refusal("--groups 1 --password-file p", 2).contains("--target"));
     assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
 }
 

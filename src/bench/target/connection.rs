@@ -1,11 +1,11 @@
 //! One pipelined connection to a node. It is opened on demand, and blocks only for that.
 
+use super::access::{Access, Stream};
 use super::resp::{self, Reply};
-use super::topology::connect;
 use rustix::event::{PollFd, PollFlags};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -17,7 +17,7 @@ const UNSENT_BYTES_MAX: usize = 4 << 20;
 
 /// A connection, and the requests `R` that wait for its replies.
 pub(super) struct Connection<R> {
-    socket: Option<TcpStream>,
+    socket: Option<Box<dyn Stream>>,
     unsent: Vec<u8>,
     received: Vec<u8>,
     waiting: VecDeque<R>,
@@ -33,13 +33,14 @@ impl<R> Connection<R> {
     }
 
     /// Connects if necessary. Returns whether it is open.
-    pub(super) fn open(&mut self, addresses: &[SocketAddr]) -> bool {
+    pub(super) fn open(&mut self, access: &Access, name: &str, addresses: &[SocketAddr]) -> bool {
         if self.socket.is_none() && self.connect_at <= Instant::now() {
             let began = Instant::now();
-            let socket = connect(addresses, CONNECT_TIMEOUT).ok();
-            self.socket = socket.filter(|socket| socket.set_nodelay(true).and(socket.set_nonblocking(true)).is_ok());
+            let socket = access.open(name, addresses, CONNECT_TIMEOUT).ok();
+            self.socket = socket.filter(|stream| stream.socket().set_nonblocking(true).is_ok());
             // The whole load stands still for a host that doesn't answer, so that is tried seldom.
-            self.connect_at = began + RECONNECT_AFTER.max(began.elapsed() * 100);
+            let pause = if self.socket.is_some() { Duration::ZERO } else { began.elapsed() * 100 };
+            self.connect_at = began + RECONNECT_AFTER.max(pause);
         }
         self.socket.is_some()
     }
@@ -62,14 +63,15 @@ impl<R> Connection<R> {
 
     /// Sends what the socket takes, and returns what to wait for; nothing if it is idle.
     pub(super) fn flush(&mut self) -> Option<PollFd<'_>> {
-        let mut socket = self.socket.as_ref().filter(|_| !self.waiting.is_empty())?;
+        let stream = self.socket.as_mut().filter(|_| !self.waiting.is_empty())?;
         // A socket that fails here is readable, and fails again in `receive`.
         if !self.unsent.is_empty()
-            && let Ok(sent) = socket.write(&self.unsent)
+            && let Ok(sent) = stream.write(&self.unsent)
         {
             self.unsent.drain(..sent);
         }
-        Some(PollFd::new(socket, if self.unsent.is_empty() { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT }))
+        let all_sent = stream.flush().is_ok() && self.unsent.is_empty();
+        Some(PollFd::new(stream.socket(), if all_sent { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT }))
     }
 
     /// Passes on the replies that have come. If the connection has failed, its requests are passed on without one.
@@ -81,7 +83,7 @@ impl<R> Connection<R> {
     }
 
     fn read(&mut self, chunk: &mut [u8], take: &mut impl FnMut(R, Option<Reply<'_>>)) -> io::Result<()> {
-        match self.socket.as_ref().ok_or(ErrorKind::NotConnected)?.read(chunk) {
+        match self.socket.as_mut().ok_or(ErrorKind::NotConnected)?.read(chunk) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             read => self.received.extend_from_slice(&chunk[..read?]),

@@ -2,9 +2,12 @@
 //!
 //! It touches one key in each group, named for this run alone, and deletes them at the end.
 
+mod access;
 mod connection;
 mod registers;
 mod resp;
+#[cfg(feature = "serve")]
+mod tls;
 mod topology;
 
 pub(super) use topology::Topology;
@@ -27,10 +30,17 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Why running nodes can't be measured.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
-    #[error("--target {seed}: {source}; give HOST:PORT at which a running `raftyard serve` takes clients")]
+    #[error(
+        "--target {seed}: {source}; give the client port of a `raftyard serve`, and any --password-file or --tls-ca that it needs"
+    )]
     Ask { seed: String, source: std::io::Error },
     #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
     NoLeaders,
+    #[error("--password-file {path:?}: {source}; name a file with the password on its first line")]
+    Password { path: std::path::PathBuf, source: std::io::Error },
+    #[cfg(feature = "serve")]
+    #[error("--tls-ca: {0}")]
+    Tls(#[from] crate::serve::tls::TlsError),
     #[error(
         "--target: {groups} groups stopped answering, and keys {prefix}* may be left; check the nodes and run again"
     )]
@@ -119,7 +129,8 @@ impl Target {
         let per_node = self.connections_per_node;
         self.connections.resize_with(self.topology.nodes.len() * per_node, Connection::new);
         let connection = &mut self.connections[usize::from(node) * per_node + slot % per_node];
-        if !connection.open(&self.topology.nodes[usize::from(node)].1) {
+        let (name, addresses) = &self.topology.nodes[usize::from(node)];
+        if !connection.open(&self.topology.access, name, addresses) {
             return self.answers.push_back((slot, Answer::Refused("unreachable", Retry::NextNode)));
         }
         if connection.is_full() {

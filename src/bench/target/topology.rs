@@ -1,10 +1,11 @@
 //! Asks a running node which nodes and groups its cluster has, and who leads them.
 
 use super::TargetError;
-use super::resp::{self, Reply};
-use crate::bench::options::DurabilityArg;
-use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use super::access::{Access, call};
+use super::resp::Reply;
+use crate::bench::options::{BenchArgs, DurabilityArg};
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 /// The hash slots of the Redis Cluster protocol.
@@ -14,7 +15,7 @@ const NODES_MAX: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster of `raftyard serve`.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(in crate::bench) struct Topology {
     /// Each node as `MOVED` names it, and the addresses of that name.
     pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
@@ -25,14 +26,17 @@ pub(in crate::bench) struct Topology {
     pub(in crate::bench) version: String,
     /// Of the node that was asked.
     pub(in crate::bench) durability: DurabilityArg,
+    pub(super) access: Access,
 }
 
 impl Topology {
-    /// Asks the first of `seeds` that answers.
-    pub(in crate::bench) fn discover(seeds: &[String]) -> Result<Topology, TargetError> {
+    /// Asks the first target that answers.
+    pub(in crate::bench) fn discover(args: &BenchArgs) -> Result<Topology, TargetError> {
+        let access = Access::load(args)?;
         let mut result = Err(TargetError::NoLeaders);
-        for seed in seeds {
-            result = result.or_else(|_| ask(seed).map_err(|source| TargetError::Ask { seed: seed.clone(), source }));
+        for seed in &args.target {
+            result = result
+                .or_else(|_| ask(seed, &access).map_err(|source| TargetError::Ask { seed: seed.clone(), source }));
         }
         result.and_then(|topology| if topology.nodes.is_empty() { Err(TargetError::NoLeaders) } else { Ok(topology) })
     }
@@ -92,18 +96,8 @@ impl Topology {
     }
 }
 
-/// Connects to the first address that accepts.
-pub(super) fn connect(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
-    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
-    for address in addresses {
-        result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
-    }
-    result
-}
-
-fn ask(seed: &str) -> io::Result<Topology> {
-    let mut socket = connect(seed.to_socket_addrs()?.as_slice(), TIMEOUT)?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
+fn ask(seed: &str, access: &Access) -> io::Result<Topology> {
+    let mut socket = access.open(seed, seed.to_socket_addrs()?.as_slice(), TIMEOUT)?;
     let mut topology = call(&mut socket, &[b"INFO"], |reply| {
         let Reply::Text(info) = reply else { return Err(foreign()) };
         let info = String::from_utf8_lossy(info);
@@ -125,26 +119,7 @@ fn ask(seed: &str) -> io::Result<Topology> {
         Reply::Array(pair) if pair.last() == Some(&Reply::Text(b"no")) => Ok(DurabilityArg::None),
         _ => Err(foreign()),
     });
-    Ok(Topology { durability: durability.unwrap_or(DurabilityArg::Unknown), ..topology })
-}
-
-fn call<T>(socket: &mut TcpStream, command: &[&[u8]], take: impl FnOnce(Reply<'_>) -> io::Result<T>) -> io::Result<T> {
-    let (mut bytes, mut chunk) = (Vec::new(), vec![0; 1 << 20]);
-    resp::encode(command, &mut bytes);
-    socket.write_all(&bytes)?;
-    bytes.clear();
-    loop {
-        match socket.read(&mut chunk) {
-            Ok(0) => return Err(io::Error::other("it closed the connection")),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
-            read => bytes.extend_from_slice(&chunk[..read?]),
-        }
-        match resp::decode(&mut &bytes[..])? {
-            Some(Reply::Error(error)) => return Err(io::Error::other(format!("it replies {error:?}"))),
-            Some(reply) => return take(reply),
-            None => {}
-        }
-    }
+    Ok(Topology { durability: durability.unwrap_or(DurabilityArg::Unknown), access: access.clone(), ..topology })
 }
 
 fn foreign() -> io::Error {

@@ -1,0 +1,98 @@
+//! Opens connections to running nodes, with TLS and a password where they want them.
+
+use super::TargetError;
+use super::resp::{self, Reply};
+use crate::bench::options::BenchArgs;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::Duration;
+
+/// A connection, plain or encrypted.
+pub(super) trait Stream: Read + Write {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl Stream for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+/// What it takes to be let in.
+#[derive(Clone, Default)]
+pub(super) struct Access {
+    password: Option<String>,
+    #[cfg(feature = "serve")]
+    tls: Option<std::sync::Arc<rustls::ClientConfig>>,
+}
+
+impl Access {
+    pub(super) fn load(args: &BenchArgs) -> Result<Access, TargetError> {
+        Ok(Access {
+            password: args.password_file.as_deref().map(read_password).transpose()?,
+            #[cfg(feature = "serve")]
+            tls: args.tls_ca.as_deref().map(crate::serve::tls::client_config).transpose()?,
+        })
+    }
+
+    /// A blocking connection to the node called `HOST:PORT`. `timeout` is for each step.
+    #[cfg_attr(not(feature = "serve"), expect(unused_variables, reason = "only TLS checks the name"))]
+    pub(super) fn open(&self, name: &str, addresses: &[SocketAddr], timeout: Duration) -> io::Result<Box<dyn Stream>> {
+        let socket = connect(addresses, timeout)?;
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(timeout))?;
+        #[cfg(feature = "serve")]
+        if let Some(config) = &self.tls {
+            return self.log_in(Box::new(super::tls::TlsStream::open(socket, name, config)?));
+        }
+        self.log_in(Box::new(socket))
+    }
+
+    fn log_in(&self, mut stream: Box<dyn Stream>) -> io::Result<Box<dyn Stream>> {
+        if let Some(password) = &self.password {
+            call(&mut stream, &[b"AUTH", password.as_bytes()], |_| Ok(()))?;
+        }
+        Ok(stream)
+    }
+}
+
+fn read_password(path: &Path) -> Result<String, TargetError> {
+    let text =
+        std::fs::read_to_string(path).map_err(|source| TargetError::Password { path: path.to_owned(), source })?;
+    Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim().to_owned())
+}
+
+/// Connects to the first address that accepts.
+fn connect(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
+    }
+    result
+}
+
+/// Sends one command and waits for its reply.
+pub(super) fn call<T>(
+    socket: &mut (impl Read + Write),
+    command: &[&[u8]],
+    take: impl FnOnce(Reply<'_>) -> io::Result<T>,
+) -> io::Result<T> {
+    let (mut bytes, mut chunk) = (Vec::new(), vec![0; 1 << 20]);
+    resp::encode(command, &mut bytes);
+    socket.write_all(&bytes)?;
+    socket.flush()?;
+    bytes.clear();
+    loop {
+        match socket.read(&mut chunk) {
+            Ok(0) => return Err(io::Error::other("it closed the connection")),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
+            read => bytes.extend_from_slice(&chunk[..read?]),
+        }
+        match resp::decode(&mut &bytes[..])? {
+            Some(Reply::Error(error)) => return Err(io::Error::other(format!("it replies {error:?}"))),
+            Some(reply) => return take(reply),
+            None => {}
+        }
+    }
+}
