@@ -176,6 +176,40 @@ fn data_from_before_the_group_is_refused_unless_it_is_imported() {
 }
 
 #[test]
+fn a_member_with_another_file_is_refused_and_can_take_the_right_one() {
+    let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(2));
+    let [right, wrong] = ["right", "wrong"].map(|text| {
+        let path = dir.path().join(text);
+        raftyard::export_state(&mut Text(text.into()), &path).expect("written");
+        path
+    });
+    let checksum = raftyard::export_checksum(&right).expect("it is whole");
+    let nodes = [1, 2].map(|id| cluster.open(NodeId(id), |_| Text::default()));
+    let import = |node: &Node, path| node.import_group_checked(cluster.group_of_all(NEW), path, checksum).wait();
+    let refused = import(&nodes[1], &wrong).expect_err("the members would differ");
+    assert!(refused.to_string().contains("the same file"), "{refused}");
+    assert!(nodes[1].group(NEW).status().wait().is_err(), "nothing was begun");
+    nodes.iter().for_each(|node| import(node, &right).expect("created"));
+    assert!(nodes.iter().all(|node| read(node, NEW) == "right"));
+}
+
+#[test]
+fn a_file_that_is_replaced_after_its_check_is_refused() {
+    let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(1));
+    let path = dir.path().join("group");
+    raftyard::export_state(&mut Text(b"old".to_vec()), &path).expect("written");
+    let replaced = path.clone();
+    let node = cluster.open(NodeId(1), move |_| {
+        raftyard::export_state(&mut Text(b"new".to_vec()), &replaced).expect("written");
+        Text::default()
+    });
+    let import = || node.import_group(cluster.group_of_all(NEW), &path).wait();
+    assert!(matches!(import(), Err(BackupError::File { .. })));
+    import().expect("created");
+    assert_eq!(read(&node, NEW), "new");
+}
+
+#[test]
 fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() {
     let dir = tempfile::tempdir().expect("a directory");
     let directory = dir.path().join("backups/today");
