@@ -1,15 +1,42 @@
-//! Transfers all leaderships before a requested shutdown, so that clients need not wait until the other nodes notice
-//! that this one is gone. When the node is back, the library returns the leaderships to it.
+//! Hands all leaderships over before the node ends, so that clients need not wait until the other nodes notice that it
+//! is gone. Clients are served meanwhile. When the node is back, the library returns the leaderships to it.
 
-use super::membership::View;
-use super::slots::Slots;
-use raftyard::Node;
+use super::membership::{Membership, Phase, View, is_healthy};
+use raftyard::{GroupStatus, Node};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
 
-/// Transfers all leaderships to other nodes before this node ends. Returns how many were transferred.
-pub(super) fn leave(node: &Node, slots: Slots, view: &View) -> usize {
-    let others = view.nodes.iter().filter(|(id, other)| **id != node.id() && other.up).cycle();
-    let led = (0..view.groups.len()).filter(|place| view.groups[*place].leader == Some(node.id()));
-    let transfers: Vec<_> =
-        led.zip(others).map(|(place, (to, _))| node.group(slots.group(place)).transfer_leadership(*to)).collect();
-    transfers.into_iter().filter_map(|transfer| transfer.wait().ok()).count()
+/// How long the transfers may take.
+const LEAVE_MAX: Duration = Duration::from_secs(5);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How long clients are still redirected afterwards, while the other nodes learn who leads.
+const LINGER: Duration = Duration::from_millis(400);
+
+pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
+    let led = |view: Arc<View>| view.groups.iter().filter(|group| group.leader == Some(node.id())).count();
+    let before = led(membership.view());
+    membership.set_phase(Phase::Leaving);
+    node.set_draining(true);
+    let transfers = async {
+        while node.statuses().await.is_ok_and(|statuses| statuses.iter().any(can_be_handed_over)) {
+            sleep(LOOK_INTERVAL).await;
+        }
+        before.saturating_sub(led(membership.fresh_view().await))
+    };
+    match timeout(LEAVE_MAX, transfers).await {
+        Ok(0) => {}
+        Ok(taken) => {
+            tracing::info!("the node ends; others lead {taken} of its groups now");
+            sleep(LINGER).await;
+        }
+        Err(_) => tracing::warn!("the node ends although it leads groups; their other members elect new leaders"),
+    }
+}
+
+/// Whether this node leads a group that has a majority without it.
+fn can_be_handed_over(status: &GroupStatus) -> bool {
+    status
+        .configuration
+        .has_quorum(|replica| status.peers.iter().any(|peer| peer.replica == replica && is_healthy(peer)))
 }

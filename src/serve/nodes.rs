@@ -1,19 +1,19 @@
-//! The nodes of the cluster, either from a configured list or discovered through a beacon.
+//! Addresses of nodes, from the settings or through a beacon.
 
 use super::ServeError;
-use super::options::{Cluster, Options};
-use super::slots::Slots;
+use super::options::{Cluster, Options, PORT};
+use raftyard::NodeId;
 use raftyard::beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place};
-use raftyard::{NodeConfig, NodeId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The address of a node in the notation of Redis: `host:port@port`. The first port is for clients, the one after the
 /// `@` for other nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
 pub(crate) struct Ports {
     /// The address for clients.
     pub(super) clients: Address,
@@ -31,7 +31,7 @@ impl Ports {
         Some(Ports { clients, replication })
     }
 
-    fn place(&self, cores: Option<u16>) -> Place {
+    pub(super) fn place(&self, cores: Option<u16>) -> Place {
         let address = Address::new(self.clients.host(), self.replication).expect("the host and the port were checked");
         Place { address, cores, clients: Some(self.clients.clone()) }
     }
@@ -56,87 +56,93 @@ impl fmt::Display for Ports {
     }
 }
 
-/// All nodes, and how to find their addresses.
+impl TryFrom<String> for Ports {
+    type Error = AddressError;
+
+    fn try_from(text: String) -> Result<Ports, AddressError> {
+        text.parse()
+    }
+}
+
+impl From<Ports> for String {
+    fn from(ports: Ports) -> String {
+        ports.to_string()
+    }
+}
+
+/// A node's address for clients as people write it: also as a URL, with the port for other nodes, or without a port.
+pub(super) fn client_address(text: &str) -> Result<Address, AddressError> {
+    let text = text.trim().trim_start_matches("redis://").trim_end_matches('/');
+    let text =
+        text.rsplit_once('@').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |(address, _)| address);
+    match text.trim_start_matches(':').parse() {
+        Ok(port) => Address::new("127.0.0.1", port),
+        Err(_) => text.parse().or_else(|error| Address::new(text, PORT).map_err(|_| error)),
+    }
+}
+
+/// What the settings say of this node and the others.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    own: NodeId,
-    ports: Ports,
-    all: BTreeSet<NodeId>,
-    pub(super) directory: Arc<Directory>,
-    /// The beacon, which ends when this is dropped.
-    beacon: Option<Arc<Beacon>>,
+    /// The id in the settings.
+    pub(super) asked: Option<u64>,
+    pub(super) ports: Ports,
+    /// The nodes that found the cluster if none of them knows one. Empty for a node that only joins.
+    pub(super) founders: BTreeSet<u64>,
+    pub(super) seeds: Vec<Address>,
+    /// The other nodes in the list.
+    pub(super) peers: BTreeMap<NodeId, Ports>,
+    beacon: Mutex<Option<(Arc<Beacon>, Directory)>>,
 }
 
 impl Nodes {
-    /// Begins to look for the other nodes. The beacon keeps its votes in the data directory too.
+    /// Starts the beacon, if there is one. It keeps its votes in the data directory too.
     pub(super) fn find(options: &Options, cluster: Cluster) -> Result<Nodes, ServeError> {
-        let cores = Some(options.node.cores);
-        match cluster {
-            Cluster::Listed { own, nodes } => {
-                let ports = nodes[&own].clone();
-                let place = |(node, ports): (&NodeId, &Ports)| (*node, ports.place(cores.filter(|_| *node == own)));
-                let directory = Directory::fixed(nodes.iter().map(place).collect()).map_err(ServeError::System)?;
-                let all = nodes.into_keys().collect();
-                Ok(Nodes { own, ports, all, directory: Arc::new(directory), beacon: None })
+        let (asked, ports) = (cluster.own().map(|own| own.0), cluster.own_ports().clone());
+        let (founders, peers, beacon) = match cluster {
+            Cluster::Joining { .. } => Default::default(),
+            Cluster::Listed { own, mut nodes } => {
+                let founders = nodes.keys().copied().collect();
+                nodes.remove(&own);
+                (founders, nodes, None)
             }
             Cluster::Beacon { own, ports, all, mut config } => {
                 config.data_dir = options.node.data_dir.join("beacon");
                 let tls = config.tls.clone();
                 let beacon = Arc::new(Beacon::start(*config)?);
-                let directory = Directory::join(&beacon, tls, own, ports.place(cores), all.clone());
-                let directory = Arc::new(directory.map_err(ServeError::System)?);
-                Ok(Nodes { own, ports, all, directory, beacon: Some(beacon) })
+                let directory = Directory::join(&beacon, tls, own, ports.place(Some(options.node.cores)), all.clone());
+                (all, BTreeMap::new(), Some((beacon, directory.map_err(ServeError::System)?)))
             }
-        }
+        };
+        let founders = BTreeSet::into_iter(founders).map(|node| node.0).collect();
+        Ok(Nodes { asked, ports, founders, seeds: options.join.clone(), peers, beacon: Mutex::new(beacon) })
     }
 
-    /// This node.
-    pub(super) fn own(&self) -> NodeId {
-        self.own
+    /// Where the list has another node.
+    pub(super) fn listed(&self, node: u64) -> Option<Ports> {
+        self.peers.get(&NodeId(node)).cloned()
     }
 
-    /// All nodes, including this one.
-    pub(super) fn all(&self) -> impl Iterator<Item = NodeId> {
-        self.all.iter().copied()
-    }
-
-    /// The preferred leader of a group. Neighbouring groups have the same one, so that clients get fewer ranges of
-    /// slots.
-    pub(super) fn chosen_leader(&self, slots: Slots, place: usize) -> NodeId {
-        let chosen = place * self.all.len() / usize::from(slots.groups());
-        self.all().nth(chosen).expect("a place is below the number of groups")
-    }
-
-    /// The address of a node, if known.
-    pub(super) fn place(&self, node: NodeId) -> Option<Place> {
-        self.directory.place(node)
-    }
-
-    /// The address of a node for clients, if known.
-    pub(super) fn clients(&self, node: NodeId) -> Option<Address> {
-        self.place(node)?.clients
-    }
-
-    /// The node's configuration, with the ids of the other nodes. This directory resolves their addresses.
-    pub(super) fn config(&self, options: &Options) -> NodeConfig {
-        let nowhere = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        NodeConfig {
-            node: self.own,
-            listen: SocketAddr::new(options.listen_ip(&self.ports), self.ports.replication),
-            peers: self.all().map(|node| (node, nowhere)).collect::<BTreeMap<_, _>>(),
-            ..options.node.clone()
-        }
+    /// Where the beacon has found a node.
+    pub(super) fn found(&self, node: u64) -> Option<Ports> {
+        let place = self.beacon().as_ref()?.1.place(NodeId(node))?;
+        Some(Ports { clients: place.clients?, replication: place.address.port() })
     }
 
     /// Ends the beacon.
-    pub(super) fn shutdown(self) -> Result<(), BeaconLost> {
-        // If a connection is resolving an address at this moment, the beacon ends right after that.
-        self.beacon.and_then(Arc::into_inner).map_or(Ok(()), Beacon::shutdown)
+    pub(super) fn shutdown(&self) -> Result<(), BeaconLost> {
+        // If an address is being looked up at this moment, the beacon ends right after that.
+        let beacon = self.beacon().take().and_then(|(beacon, _)| Arc::into_inner(beacon));
+        beacon.map_or(Ok(()), Beacon::shutdown)
     }
 
     /// Whether the beacon has ended by itself.
     pub(super) fn has_ended(&self) -> bool {
-        self.beacon.as_ref().is_some_and(|beacon| beacon.has_ended())
+        self.beacon().as_ref().is_some_and(|(beacon, _)| beacon.has_ended())
+    }
+
+    fn beacon(&self) -> MutexGuard<'_, Option<(Arc<Beacon>, Directory)>> {
+        self.beacon.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

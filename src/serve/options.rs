@@ -1,18 +1,21 @@
 //! The options of `raftyard serve`, from flags, `RAFTYARD_` variables and a TOML file. All three use the same names,
 //! and earlier ones take precedence.
 
+mod cluster;
 mod keys;
+
+pub(super) use cluster::Cluster;
 
 use super::front::Limits;
 use super::nodes::Ports;
 use super::slots::Slots;
-use crate::cli::beacon::file::{self, FileError};
+use crate::cli::beacon::file::FileError;
 use crate::cli::toml_file::{self, TomlFileError, plain};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
-use raftyard::beacon::{Address, BeaconConfig, EnvironmentError, MemberId, Setting, variable_text};
+use raftyard::beacon::{Address, EnvironmentError, MemberId, variable_text};
 use raftyard::{NodeConfig, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -23,9 +26,7 @@ use tracing::level_filters::LevelFilter;
 /// Bytes of the largest request, chosen so that its command fits into a log entry.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 const GROUPS: u16 = 64;
-const PORT: u16 = 6379;
-/// The default distance from the beacon's port up to the port for clients.
-const BEACON_OFFSET: u16 = 1000;
+pub(super) const PORT: u16 = 6379;
 /// The table in the file with the beacon's settings.
 const BEACON: &str = "beacon";
 
@@ -55,6 +56,7 @@ pub(super) struct Options {
     pub(super) admin: AdminPort,
     pub(super) password: Option<String>,
     pub(super) tls_dir: Option<PathBuf>,
+    pub(super) tls_peers: raftyard::TlsMode,
     pub(super) tls_clients: bool,
     pub(super) tls_admin: bool,
     pub(super) log_json: bool,
@@ -75,32 +77,6 @@ pub(super) enum AdminPort {
     Default,
     At(SocketAddr),
     Off,
-}
-
-/// The members of the cluster.
-#[derive(Debug)]
-pub(super) enum Cluster {
-    /// All nodes are listed with their addresses, including this one.
-    Listed { own: NodeId, nodes: BTreeMap<NodeId, Ports> },
-    /// All nodes are known by their ids, and the beacon finds their addresses.
-    Beacon { own: NodeId, ports: Ports, all: BTreeSet<NodeId>, config: Box<BeaconConfig> },
-}
-
-impl Cluster {
-    /// This node.
-    pub(super) fn own(&self) -> NodeId {
-        match self {
-            Cluster::Listed { own, .. } | Cluster::Beacon { own, .. } => *own,
-        }
-    }
-
-    /// The address of this node.
-    pub(super) fn own_ports(&self) -> &Ports {
-        match self {
-            Cluster::Listed { own, nodes } => &nodes[own],
-            Cluster::Beacon { ports, .. } => ports,
-        }
-    }
 }
 
 /// Where a value comes from.
@@ -138,6 +114,14 @@ pub(crate) enum OptionError {
     Value { at: Source, value: String, allowed: String },
     #[error("node = {0}: it is not among the peers, and they are to be the same list on all nodes")]
     NotAmongPeers(NodeId),
+    #[error("node is missing: say which of the peers this one is")]
+    NoNode,
+    #[error(
+        "node = {0} has no peers: list them (only this one, if it is to be alone), or name a running node with join"
+    )]
+    NoPeers(NodeId),
+    #[error("{setting}: the beacon's settings say that this is node {own} of {all}; make them agree, or leave one out")]
+    Contradiction { setting: &'static str, own: NodeId, all: String },
     #[error("address = {address}: the peers say where this node is, {listed}")]
     Address { address: Ports, listed: Ports },
     #[error(
@@ -232,58 +216,6 @@ impl Options {
         (key.set)(self, value).map_err(|allowed| OptionError::Value { at, value: value.to_owned(), allowed })
     }
 
-    /// Determines the members of the cluster, and which of them is this node. If neither `node` nor `peers` is set and
-    /// the beacon's variables are, these are used.
-    pub(super) fn cluster(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
-        let mut finds_itself = self.beacon.is_some();
-        for name in ["CLUSTER", "K8S", "BROKER_ID"] {
-            finds_itself |= text(&variable, name)?.is_some_and(|value| !value.eq_ignore_ascii_case("false"));
-        }
-        if finds_itself && self.id.is_none() && self.peers.is_none() {
-            return self.beacon(variable);
-        }
-        let own = self.id.unwrap_or(NodeId(1));
-        let Some(nodes) = &self.peers else {
-            let ports = match &self.address {
-                Some(address) => address.clone(),
-                None => self.ports("127.0.0.1", PORT)?,
-            };
-            return Ok(Cluster::Listed { own, nodes: BTreeMap::from([(own, ports)]) });
-        };
-        let listed = nodes.get(&own).ok_or(OptionError::NotAmongPeers(own))?;
-        match &self.address {
-            Some(address) if address != listed => {
-                Err(OptionError::Address { address: address.clone(), listed: listed.clone() })
-            }
-            _ => Ok(Cluster::Listed { own, nodes: nodes.clone() }),
-        }
-    }
-
-    fn beacon(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
-        let config = match &self.beacon {
-            Some((path, table)) => file::read(path, table, variable)?,
-            None => BeaconConfig::from_settings(|setting: Setting| setting.text(variable(setting.variable)))?,
-        };
-        // A StatefulSet numbers its pods from 0, but node ids start at 1.
-        let counts_from_zero = config.members.keys().any(|id| id.as_str() == "0");
-        let node = |id: &MemberId| {
-            let number = id.as_str().parse::<u64>().ok().and_then(|id| id.checked_add(u64::from(counts_from_zero)));
-            number.filter(|number| *number > 0).map(NodeId).ok_or_else(|| OptionError::Member { id: id.clone() })
-        };
-        let all = config.members.keys().map(node).collect::<Result<BTreeSet<_>, _>>()?;
-        let ports = match &self.address {
-            Some(address) => address.clone(),
-            None => self.ports(config.address.host(), config.address.port().saturating_add(BEACON_OFFSET))?,
-        };
-        Ok(Cluster::Beacon { own: node(&config.id)?, ports, all, config: Box::new(config) })
-    }
-
-    fn ports(&self, host: &str, port: u16) -> Result<Ports, OptionError> {
-        let port = self.client_port.unwrap_or(port);
-        let clients = Address::new(host, port).expect("a host that was checked, and not port 0");
-        Ports::new(clients).ok_or(OptionError::Port(port))
-    }
-
     /// The local address to listen on.
     pub(super) fn listen_ip(&self, own: &Ports) -> IpAddr {
         self.listen.unwrap_or_else(|| own.clients.listen().ip())
@@ -311,6 +243,7 @@ impl Default for Options {
             admin: AdminPort::Default,
             password: None,
             tls_dir: None,
+            tls_peers: Default::default(),
             tls_clients: false,
             tls_admin: false,
             log_json: false,
@@ -334,7 +267,7 @@ impl Default for Options {
 mod tests {
     use super::*;
 
-    fn read(flags: &[&str], variables: &[(&str, &str)], file: Option<&str>) -> Result<Options, String> {
+    pub(super) fn read(flags: &[&str], variables: &[(&str, &str)], file: Option<&str>) -> Result<Options, String> {
         let home = tempfile::tempdir().expect("a directory");
         let path = home.path().join("serve.toml");
         let mut flags: Vec<_> = ["serve"].iter().chain(flags).map(|flag| (*flag).to_owned()).collect();
@@ -376,25 +309,5 @@ mod tests {
         }
         let stranger = read(&["--node", "3", "--peers", "1=a:1"], &[], None).expect("each is valid").cluster(|_| None);
         assert!(stranger.expect_err("not listed").to_string().contains("node = 3"));
-    }
-
-    #[test]
-    fn the_beacons_variables_are_enough() {
-        let found = |variables: &'static [(&str, &str)], flags: &[&str]| {
-            let variable = |name: &str| variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).into());
-            match read(flags, &[], None)?.cluster(variable) {
-                Ok(Cluster::Beacon { own, ports, all, .. }) => Ok(format!("{own} of {} at {ports}", all.len())),
-                Ok(Cluster::Listed { own, nodes }) => Ok(format!("{own} of {} listed", nodes.len())),
-                Err(error) => Err(error.to_string()),
-            }
-        };
-        let members: &[_] = &[("CLUSTER", "1=a:7001,2=b:7001:9"), ("BROKER_ID", "2"), ("NODE_ADDRESS", "b:7001")];
-        assert_eq!(found(members, &[]), Ok("2 of 2 at b:8001@18001".to_owned()));
-        assert_eq!(found(members, &["--peers", "1=a:1"]), Ok("1 of 1 listed".to_owned()), "a list wins");
-        let pods: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-0"), ("CLUSTER", "0=app-0.app:19877,1=app-1.app:19877")];
-        assert_eq!(found(pods, &["--client-port", "6379"]), Ok("1 of 2 at app-0.app:6379@16379".to_owned()));
-        let named: &[_] = &[("BROKER_ID", "one"), ("NODE_ADDRESS", "a:1")];
-        assert!(found(named, &[]).expect_err("no number").contains("every member's id is a number"));
-        assert!(found(&[("CLUSTER", "1=a:1")], &[]).expect_err("who is it?").contains("BROKER_ID"));
     }
 }

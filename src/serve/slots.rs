@@ -42,6 +42,13 @@ impl Slots {
         begin(place)..=begin(place + 1) - 1
     }
 
+    /// The inverse of [`group`](Slots::group).
+    pub(super) fn place_of(self, group: GroupId) -> Option<usize> {
+        let place = group.0.checked_sub(self.group(0).0)?;
+        (place <= u64::from(self.groups)).then_some(place as usize)
+    }
+
+    /// The group with an index. The one after the last with slots holds the topology.
     pub(super) fn group(self, place: usize) -> GroupId {
         GroupId(u64::from(self.groups) << 32 | (place as u64 + 1))
     }

@@ -113,6 +113,24 @@ impl Cluster {
         self.children[place] = Some(command.spawn().expect("it starts"));
     }
 
+    /// Starts a further node that waits to be added. Returns its address.
+    pub(crate) fn spawn_joining(&mut self) -> SocketAddr {
+        let ports = free_ports(2);
+        self.flags
+            .push(vec![format!("--address={}@{}", ports[0], ports[1].port()), format!("--join={}", self.addresses[0])]);
+        self.addresses.push(ports[0]);
+        self.children.push(None);
+        self.spawn(self.children.len() - 1);
+        ports[0]
+    }
+
+    /// Waits until a node ends by itself.
+    pub(crate) fn exit_code(&mut self, place: usize) -> Option<i32> {
+        let child = self.children[place].as_mut().expect("it was started");
+        eventually("it ends", || child.try_wait().expect("a child").is_some());
+        self.children[place].take()?.wait().expect("a child").code()
+    }
+
     /// SIGKILL.
     pub(crate) fn kill(&mut self, place: usize) {
         let mut child = self.children[place].take().expect("it runs");

@@ -1,1 +1,167 @@
-//! Nodes that come and go.
+//! Nodes that come and go, lost disks and majorities, backups.
+
+use crate::cluster::{Cluster, ask, eventually, try_client};
+use redis::Commands;
+use serde_json::Value;
+use std::net::TcpStream;
+use std::process::{Command, Output, Stdio};
+
+const KEYS: usize = 200;
+
+impl Cluster {
+    /// Runs a command of the program in the cluster's folder.
+    fn run(&self, line: &str) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
+        command.args(line.split(' ')).current_dir(self.home.path()).stdin(Stdio::null()).output().expect("it starts")
+    }
+
+    /// Runs `raftyard cluster` against a node, and expects an exit code. Returns all that it printed.
+    fn operate(&self, place: usize, line: &str, code: i32) -> String {
+        let ended = self.run(&format!("cluster {line} --timeout 60 --target {}", self.addresses[place]));
+        let said = String::from_utf8([ended.stdout, ended.stderr].concat()).expect("text");
+        assert_eq!(ended.status.code(), Some(code), "{line}: {said}\n{}", self.log(place));
+        said
+    }
+
+    /// The id of each node, and how many groups it holds.
+    fn held(&self, place: usize) -> Vec<(u64, u64)> {
+        let ended = self.run(&format!("cluster status --json --target {}", self.addresses[place]));
+        let status: Value = serde_json::from_slice(&ended.stdout).expect("JSON");
+        let held = |node: &Value| node["id"].as_u64().zip(node["groups"].as_u64());
+        status["nodes"].as_array().expect("nodes").iter().filter_map(held).collect()
+    }
+
+    fn fill(&self) {
+        let mut client = self.client();
+        (0..KEYS).for_each(|key| client.set(key, key).expect("written"));
+    }
+
+    fn assert_full(&self, place: usize) {
+        let mut key = 0;
+        eventually("all keys are read", || {
+            let Ok(mut client) = try_client(&[self.addresses[place]]) else { return false };
+            while key < KEYS
+                && let Ok(value) = client.get::<_, Option<usize>>(key)
+            {
+                assert_eq!(value, Some(key));
+                key += 1;
+            }
+            key == KEYS
+        });
+    }
+
+    fn empty(&mut self, place: usize) {
+        self.kill(place);
+        std::fs::remove_dir_all(self.home.path().join(format!("raftyard-{}", place + 1))).expect("nobody uses it");
+    }
+
+    fn refuses(&self, place: usize, words: &str) {
+        eventually(words, || {
+            let said = TcpStream::connect(self.addresses[place]).map(|socket| ask(socket, b"GET 1\r\n"));
+            said.is_ok_and(|said| said.starts_with("-CLUSTERDOWN") && said.contains(words))
+        });
+    }
+}
+
+#[test]
+fn nodes_are_added_drained_replaced_and_removed() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    assert!(cluster.operate(0, "remove 3", 1).contains("--replicas 2"));
+    let fourth = cluster.spawn_joining();
+    cluster.refuses(3, "raftyard cluster add");
+    cluster.operate(1, &format!("add {fourth}"), 0);
+    cluster.operate(3, &format!("add {fourth}"), 0);
+    assert_eq!(cluster.held(3), [(1, 12), (2, 12), (3, 12), (4, 12)]);
+    cluster.operate(0, "drain 1", 0);
+    assert_eq!(cluster.held(0), [(1, 0), (2, 16), (3, 16), (4, 16)]);
+    cluster.assert_full(0);
+    cluster.operate(0, "drain 1 --undo", 0);
+    cluster.kill(1);
+    let fifth = cluster.spawn_joining();
+    cluster.operate(0, &format!("replace 2 --with {fifth}"), 0);
+    cluster.operate(0, "remove 1", 0);
+    assert_eq!(cluster.exit_code(0), Some(0));
+    assert_eq!(cluster.held(4), [(3, 16), (4, 16), (5, 16)]);
+    // The dead one is told when it comes back, and then knows.
+    for code in [0, 1] {
+        cluster.spawn(1);
+        assert_eq!(cluster.exit_code(1), Some(code));
+    }
+    assert!(cluster.log(1).contains("node 2 was removed"));
+    // The two new ones hold everything, and find each other without the node that they joined.
+    (2..5).for_each(|place| cluster.kill(place));
+    (3..5).for_each(|place| cluster.spawn(place));
+    cluster.assert_full(3);
+    assert!(cluster.operate(3, "status", 3).contains("down"));
+}
+
+#[test]
+fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    cluster.empty(2);
+    cluster.spawn(2);
+    cluster.refuses(2, "raftyard cluster replace 3");
+    cluster.operate(2, "replace 3", 0);
+    assert_eq!(cluster.held(0), [(1, 16), (2, 16), (4, 16)]);
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.spawn(2);
+    cluster.assert_full(2);
+}
+
+#[test]
+fn emptied_nodes_found_nothing_and_the_last_one_recovers() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    // It catches up with all that was written, as it becomes the leader.
+    (1..3).for_each(|node| drop(cluster.operate(0, &format!("drain {node}"), 0)));
+    assert!(cluster.operate(2, "recover --yes", 1).contains("every group has a majority"));
+    cluster.kill(2);
+    (0..2).for_each(|place| cluster.empty(place));
+    (0..2).for_each(|place| cluster.spawn(place));
+    cluster.refuses(0, "the first start needs all of nodes 1, 2, 3; node 3");
+    cluster.spawn(2);
+    cluster.refuses(0, "this was node 1");
+    let asked = cluster.operate(2, "recover", 1);
+    assert!(
+        ["node 1, 2", "Slots: 0-16383", "nothing was changed"].iter().all(|words| asked.contains(words)),
+        "{asked}"
+    );
+    cluster.operate(2, "recover --yes", 0);
+    (0..2).for_each(|place| drop(cluster.operate(2, &format!("add {}", cluster.addresses[place]), 0)));
+    assert_eq!(cluster.held(0), [(3, 16), (4, 16), (5, 16)]);
+    cluster.kill(2);
+    cluster.assert_full(0);
+}
+
+#[test]
+fn a_backup_becomes_a_cluster_of_another_shape() {
+    let old = Cluster::start();
+    let mut new = Cluster::new();
+    let home = new.home.path().to_owned();
+    let code = |new: &Cluster, line: &str| new.run(line).status.code();
+    assert_eq!(code(&new, &format!("backup early --target {}", old.addresses[1])), Some(0));
+    old.fill();
+    let tar = new.run(&format!("backup - --target {}", old.addresses[1])).stdout;
+    std::fs::write(home.join("late.tar"), &tar).expect("written");
+    std::fs::write(home.join("short.tar"), &tar[..tar.len() / 2]).expect("written");
+    assert_eq!(code(&new, "restore short.tar --data-dir raftyard-1"), Some(4));
+    assert_eq!(code(&new, "restore late.tar --data-dir raftyard-1 --data-dir raftyard-2"), Some(0));
+    assert_eq!(code(&new, "restore early --data-dir raftyard-2"), Some(1));
+    assert_eq!(code(&new, "restore early --data-dir raftyard-3"), Some(0));
+    std::fs::write(home.join("early/group-3.state"), "other").expect("written");
+    assert_eq!(code(&new, "restore early --check"), Some(4));
+    new.flags.fill(vec!["--replicas=2".to_owned()]);
+    (0..3).for_each(|place| new.spawn(place));
+    new.refuses(0, "differ in the backup");
+    new.empty(2);
+    assert_eq!(code(&new, "restore late.tar --data-dir raftyard-3"), Some(0));
+    new.spawn(2);
+    new.assert_full(2);
+    assert_eq!(new.held(0).iter().map(|(_, groups)| groups).sum::<u64>(), 32);
+    new.operate(0, "rebalance --replicas 3", 0);
+    new.kill(0);
+    new.assert_full(2);
+}

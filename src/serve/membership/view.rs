@@ -1,8 +1,12 @@
 //! What a node knows of its cluster at one moment.
 
+use super::knowledge::Knowledge;
+use super::protocol::{Failure, Lead, Report};
+use super::topology::Id;
 use crate::serve::nodes::Ports;
-use raftyard::NodeId;
 use raftyard::beacon::Address;
+use raftyard::{GroupStatus, NodeId};
+use raftyard_runtime::core::core_of;
 use std::collections::BTreeMap;
 
 /// All nodes and groups.
@@ -12,7 +16,7 @@ pub(in crate::serve) struct View {
     pub(in crate::serve) epoch: u64,
     /// The nodes whose addresses are known, this one too.
     pub(in crate::serve) nodes: BTreeMap<NodeId, NodeView>,
-    /// The groups that hold slots, by their index. Empty until the node serves.
+    /// The groups that hold slots, by their index. Empty until the node is a member.
     pub(in crate::serve) groups: Vec<GroupView>,
 }
 
@@ -40,6 +44,42 @@ pub(in crate::serve) struct GroupView {
 }
 
 impl View {
+    pub(super) fn new(knowledge: &Knowledge, before: &View) -> View {
+        let Some(topology) = &knowledge.own.topology else { return View::default() };
+        let node = |(id, ports): (&Id, &Ports)| {
+            let (record, identity) = (topology.nodes.get(id)?, knowledge.report(*id).map(|report| &report.identity));
+            let older = if let Some(Err(Failure::Older)) = knowledge.answer(*id) { "older" } else { "" };
+            let view = NodeView {
+                ports: ports.clone(),
+                cores: identity.map_or(record.cores, |identity| identity.cores).max(1),
+                core_port: identity.and_then(|identity| identity.core_port),
+                up: knowledge.is_up(*id),
+                version: identity.map_or(older, |identity| &identity.version).to_owned(),
+                zone: record.zone.clone(),
+            };
+            Some((NodeId(*id), view))
+        };
+        let nodes: BTreeMap<_, _> = knowledge.addresses.iter().filter_map(node).collect();
+        let leads = knowledge.leads();
+        let group = |place: usize| {
+            let wanted = &topology.placement[place];
+            let (leader, voters) =
+                newest(knowledge.local.get(&place), leads[place]).unwrap_or_else(|| (None, wanted.clone()));
+            let (id, preferred_leader) = (topology.slots().group(place), Some(NodeId(wanted[0])));
+            let last =
+                before.groups.get(place).and_then(|group| group.last_leader).filter(|last| nodes.contains_key(last));
+            let members =
+                voters.into_iter().map(NodeId).filter_map(|node| Some((node, core_of(id, nodes.get(&node)?.cores).0)));
+            GroupView {
+                leader,
+                last_leader: leader.or(last).or(preferred_leader),
+                preferred_leader,
+                members: members.collect(),
+            }
+        };
+        View { epoch: topology.epoch, groups: (0..topology.own_place()).map(group).collect(), nodes }
+    }
+
     /// Where clients reach a group on a node: the port of its core, if that has one.
     pub(in crate::serve) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
         let NodeView { ports, core_port, .. } = self.nodes.get(&node)?;
@@ -48,5 +88,14 @@ impl View {
             Address::new(ports.clients.host(), first.checked_add(*core)?).ok()
         });
         Some(own.unwrap_or_else(|| ports.clients.clone()))
+    }
+}
+
+/// A group's leader and voters, from this node's replica or from the leader's report.
+fn newest(local: Option<&GroupStatus>, reported: Option<(&Report, &Lead)>) -> Option<(Option<NodeId>, Vec<Id>)> {
+    let local = local.filter(|status| !status.configuration.is_empty());
+    match reported.filter(|(_, lead)| local.is_none_or(|status| lead.term >= status.term.0)) {
+        Some((report, lead)) => Some((Some(NodeId(report.node)), lead.voters().collect())),
+        None => local.map(|status| (status.leader, status.configuration.voters().map(|voter| voter.node.0).collect())),
     }
 }

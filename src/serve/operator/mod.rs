@@ -1,25 +1,82 @@
 //! The commands with which an operator changes a cluster, and copies it.
 
+mod backup;
+mod cluster;
+mod recover;
+mod restore;
+mod status;
+mod target;
+
+use super::membership::protocol::Failure;
+use super::tls::TlsError;
+use raftyard::beacon::Address;
+use std::io;
+use std::path::{Path, PathBuf};
+
 /// What an operator asks of a cluster.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum OperatorCommand {}
+pub(crate) enum OperatorCommand {
+    /// Shows and changes the nodes of a running cluster.
+    Cluster(cluster::ClusterArgs),
+    /// Copies a running cluster to a directory or to standard output.
+    Backup(backup::BackupArgs),
+    /// Prepares empty data directories, so that their nodes found a new cluster from a backup.
+    Restore(restore::RestoreArgs),
+}
 
 /// Why that was not done.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum OperatorError {}
+pub(crate) enum OperatorError {
+    #[error("{0}")]
+    Usage(String),
+    #[error("{0}")]
+    Refused(String),
+    #[error("{}: {error}", path.display())]
+    File { path: PathBuf, error: io::Error },
+    #[error("{0} is damaged or missing: this backup can't be restored")]
+    Damaged(String),
+    /// The cluster is not whole, or a change is still under way.
+    #[error("{0}")]
+    Unsettled(String),
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    #[error(transparent)]
+    System(#[from] io::Error),
+}
 
 impl OperatorCommand {
     pub(crate) fn name(&self) -> &'static str {
-        match *self {}
+        match self {
+            OperatorCommand::Cluster(_) => "cluster",
+            OperatorCommand::Backup(_) => "backup",
+            OperatorCommand::Restore(_) => "restore",
+        }
     }
 
     pub(crate) fn run(&self) -> Result<(), OperatorError> {
-        match *self {}
+        match self {
+            OperatorCommand::Cluster(args) => cluster::run(args),
+            OperatorCommand::Backup(args) => backup::run(args),
+            OperatorCommand::Restore(args) => restore::run(args),
+        }
     }
 }
 
 impl OperatorError {
     pub(crate) fn exit_code(&self) -> u8 {
-        match *self {}
+        match self {
+            OperatorError::Usage(_) => 2,
+            OperatorError::Unsettled(_) => 3,
+            OperatorError::Damaged(_) => 4,
+            _ => 1,
+        }
+    }
+
+    fn at(address: &Address, failure: &Failure) -> OperatorError {
+        OperatorError::Refused(format!("{address}: {failure}"))
+    }
+
+    fn file(path: &Path) -> impl Fn(io::Error) -> OperatorError {
+        move |error| OperatorError::File { path: path.to_owned(), error }
     }
 }

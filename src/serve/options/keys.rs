@@ -1,7 +1,7 @@
 //! Every setting of `raftyard serve`: its names, its help, and what it takes.
 
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
-use crate::serve::nodes::Ports;
+use crate::serve::nodes::{Ports, client_address};
 use crate::serve::slots::{SLOTS, Slots};
 use raftyard::{Configuration, Durability, NodeConfig, NodeId};
 use std::collections::BTreeMap;
@@ -38,17 +38,28 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 40] = [
-    key("node", "N", "This node's number among the peers [default: 1]", |o, v| {
-        o.id = Some(NodeId(number(v, 1, u64::MAX)?));
-        Ok(())
-    }),
-    key("peers", "LIST", "All nodes, the same list on each: 1=10.0.0.1:6379,2=10.0.0.2:6379,..", |o, v| {
-        o.peers = Some(peers(v)?);
-        Ok(())
-    }),
+pub(super) const KEYS: [Key; 41] = [
+    key(
+        "node",
+        "N",
+        "This node's number among the peers [default: 1 if it is alone; the next free one if it joins]",
+        |o, v| {
+            o.id = Some(NodeId(number(v, 1, u64::MAX)?));
+            Ok(())
+        },
+    ),
+    key(
+        "peers",
+        "LIST",
+        "The founders of the cluster, the same list on each: 1=10.0.0.1:6379,2=10.0.0.2:6379,..",
+        |o, v| {
+            o.peers = Some(peers(v)?);
+            Ok(())
+        },
+    ),
     key("join", "LIST", "For a new node: one or more nodes of a running cluster, such as 10.0.0.1:6379", |o, v| {
-        let address = |entry: &str| entry.parse().map_err(|_| format!("a list of host:port, and {entry:?} is none"));
+        let address =
+            |entry: &str| client_address(entry).map_err(|_| format!("a list of host:port, and {entry:?} is none"));
         o.join = entries(v).map(address).collect::<Result<_, _>>()?;
         Ok(())
     }),
@@ -116,6 +127,15 @@ pub(super) const KEYS: [Key; 40] = [
         o.tls_dir = Some(v.into());
         Ok(())
     }),
+    key(
+        "tls-peers",
+        "MODE",
+        "To turn TLS on node by node: allow, then prefer, then require [default: require]",
+        |o, v| {
+            o.tls_peers = crate::serve::tls::mode(v)?;
+            Ok(())
+        },
+    ),
     key("tls-clients", "BOOL", "TLS on the ports for clients, too [default: false]", |o, v| {
         o.tls_clients = boolean(v)?;
         Ok(())

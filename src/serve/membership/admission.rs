@@ -1,0 +1,94 @@
+//! Decides what a node with an empty directory may do.
+//!
+//! It takes an id only if a topology gives that id to this very directory, so an emptied node never votes as the one that
+//! it was. A topology is founded by the lowest of the listed nodes, when all of them have said that they are empty: as long as
+//! one might remember a cluster, there is no new one.
+
+use super::knowledge::Knowledge;
+use super::protocol::{Failure, Founding, Identity};
+use super::random;
+use super::topology::{Id, Topology, list};
+use crate::serve::slots::Slots;
+use raftyard::beacon::Address;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) enum Admission {
+    Member(Id, Arc<Topology>),
+    /// A listed node is of level 1, and can't be asked. Its handshake tells whether it knows this id by another directory.
+    ByHandshake,
+    Wait(String),
+}
+
+pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
+    let own = &knowledge.own.identity;
+    let topologies = || knowledge.heard.values().flatten().filter_map(|report| report.topology.as_ref());
+    if let Some((id, topology)) = topologies().find_map(|topology| Some((topology.id_of_disk(own.disk)?, topology))) {
+        return Admission::Member(id, Arc::clone(topology));
+    }
+    let has_older = own.founding.nodes.iter().any(|id| matches!(knowledge.answer(*id), Some(Err(Failure::Older))));
+    if has_older && own.founding.backup.is_none() {
+        let implied = Topology::implied(&own.founding.nodes, Slots::new(own.founding.groups));
+        if topologies().all(|topology| implied.is_related(topology) && topology.placement == implied.placement) {
+            return Admission::ByHandshake;
+        }
+    }
+    match topologies().max_by_key(|topology| topology.epoch) {
+        Some(topology) => Admission::Wait(not_member(own, topology)),
+        None => found(knowledge, seeds).unwrap_or_else(Admission::Wait),
+    }
+}
+
+fn not_member(own: &Identity, topology: &Topology) -> String {
+    let at_address = topology.nodes.iter().rfind(|(_, node)| node.address.as_ref() == Some(&own.address));
+    let by_id = own.asked.filter(|id| own.founding.nodes.contains(id) && topology.nodes.contains_key(id));
+    match at_address.map(|(id, _)| *id).or(by_id) {
+        _ if own.founding.backup.is_some() => {
+            "this node is to restore a backup, and its peers have a cluster already: restore on all of them".to_owned()
+        }
+        Some(id) => format!(
+            "this was node {id}, and its data directory is empty: put the data back, or run `raftyard cluster replace {id}`"
+        ),
+        None => format!("this node is no member of the cluster: run `raftyard cluster add {}`", own.address.clients),
+    }
+}
+
+fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> {
+    let own = &knowledge.own.identity;
+    for seed in seeds.iter().filter(|seed| **seed != own.address.clients) {
+        let answer = knowledge.heard.get(seed).ok_or_else(|| format!("join = {seed}: no answer yet"))?;
+        answer.as_ref().map_err(|failure| format!("join = {seed}: {failure}"))?;
+    }
+    let first = *own.founding.nodes.first().ok_or("the nodes to join have no cluster yet")?;
+    let mut nodes = BTreeMap::new();
+    for id in own.founding.nodes.iter().copied() {
+        let absent = |why: &dyn std::fmt::Display| {
+            format!("the first start needs all of nodes {}; node {id}: {why}", list(&own.founding.nodes))
+        };
+        let answer =
+            knowledge.answer(id).ok_or_else(|| absent(&"not found yet (to enter a running cluster set join)"))?;
+        let report = answer.map_err(|failure| absent(failure))?;
+        if report.node != id {
+            return Err(absent(&format!("node {} answers at its address", report.node)));
+        }
+        if let Some(setting) = difference(&own.founding, &report.identity.founding) {
+            return Err(format!("node {id} and this one differ in {setting}: make that the same on all"));
+        }
+        nodes.insert(id, report.identity.record());
+    }
+    if first != knowledge.own.node {
+        return Err(format!("all nodes are empty, and node {first} has not founded the cluster yet"));
+    }
+    let topology = Topology::found(random(), nodes, Slots::new(own.founding.groups), own.founding.replicas);
+    Ok(Admission::Member(first, Arc::new(topology)))
+}
+
+fn difference(own: &Founding, other: &Founding) -> Option<&'static str> {
+    let same = [
+        (own.nodes == other.nodes, "the list of peers"),
+        (own.backup == other.backup, "the backup to restore"),
+        (own.groups == other.groups, "the number of groups"),
+        (own.replicas == other.replicas, "the number of replicas"),
+    ];
+    same.into_iter().find(|(same, _)| !same).map(|(_, setting)| setting)
+}

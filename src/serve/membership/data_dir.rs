@@ -1,0 +1,107 @@
+//! `cluster.json` in the data directory: who the node is, and the newest topology that it knows. It needs both before it
+//! can open its groups. The first line is the record, the second its CRC32C.
+
+use super::random;
+use super::topology::{Id, Topology};
+use crate::serve::{ServeError, files};
+use raftyard::{OpenError, PreflightError};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const FILE: &str = "cluster.json";
+const FORMAT: u32 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) format: u32,
+    /// Random, drawn when the directory was empty.
+    pub(super) disk: u64,
+    /// Zero while it has none.
+    pub(super) node: Id,
+    /// The id in its settings when it was given `node`.
+    pub(super) asked: Option<Id>,
+    pub(super) topology: Option<Arc<Topology>>,
+    /// Whether the node has logs, and has created the groups of which it is a founder.
+    pub(super) created: bool,
+}
+
+/// A data directory, locked against other nodes.
+#[derive(Debug)]
+pub(in crate::serve) struct DataDir {
+    pub(super) path: PathBuf,
+    _lock: File,
+}
+
+impl DataDir {
+    /// Whether a node was ever opened on a directory.
+    pub(in crate::serve) fn has_logs(path: &Path) -> bool {
+        !log_files(path).is_empty()
+    }
+
+    pub(in crate::serve) fn open(path: &Path) -> Result<DataDir, ServeError> {
+        let lock = files::create_directory(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+        match lock.try_lock() {
+            Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
+            Err(TryLockError::WouldBlock) => {
+                Err(OpenError::from(PreflightError::InUse { path: path.to_owned() }).into())
+            }
+            Err(TryLockError::Error(error)) => Err(failed(path)(error)),
+        }
+    }
+
+    /// The record, and whether the logs were made without one. An empty directory is given a new one.
+    pub(super) fn load(&self) -> Result<(Record, bool), ServeError> {
+        let (path, has_logs) = (self.path.join(FILE), DataDir::has_logs(&self.path));
+        let found = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            read => Some(read.and_then(|bytes| decode(&bytes)).map_err(failed(&path))?),
+        };
+        // A member that has lost its logs has lost its votes. A lone one that never got so far is bound to nothing.
+        let is_lone = |record: &Record| record.topology.as_ref().is_some_and(|topology| topology.nodes.len() == 1);
+        if let Some(record) = found.filter(|record| has_logs || !(record.created || is_lone(record))) {
+            return Ok((record, false));
+        }
+        let record = Record { format: FORMAT, disk: random(), ..Record::default() };
+        if !has_logs {
+            self.save(&record)?;
+        }
+        Ok((record, has_logs))
+    }
+
+    pub(super) fn save(&self, record: &Record) -> Result<(), ServeError> {
+        let json = serde_json::to_string(record).expect("plain data");
+        let (path, text) = (self.path.join(FILE), format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())));
+        files::replace(&path, text.as_bytes()).map_err(failed(&path))
+    }
+
+    /// Deletes logs that were opened under an id that the cluster never accepted from this directory.
+    pub(super) fn discard_logs(&self) -> Result<(), ServeError> {
+        log_files(&self.path).iter().try_for_each(|path| files::remove(path).map_err(failed(path)))
+    }
+}
+
+/// The files of the library's node. The directory of a log may be a mount point, so it doesn't count by itself.
+fn log_files(path: &Path) -> Vec<PathBuf> {
+    let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
+    let logs = entries(path).filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"wal-"));
+    let segments = logs.flat_map(|log| entries(&log.path())).map(|entry| entry.path());
+    let segments = segments.filter(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    [path.join("manifest")].into_iter().filter(|manifest| manifest.exists()).chain(segments).collect()
+}
+
+fn decode(bytes: &[u8]) -> io::Result<Record> {
+    let damaged = || io::Error::other("damaged: put back a copy of it, or empty the directory and replace the node");
+    let (json, sum) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).ok_or_else(damaged)?;
+    if sum.trim().parse() != Ok(crc32c::crc32c(json.as_bytes())) {
+        return Err(damaged());
+    }
+    let record = serde_json::from_str::<Record>(json).ok().filter(|record| record.format == FORMAT);
+    record.ok_or_else(|| io::Error::other("written by a later version: start that one"))
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> ServeError {
+    move |error| OpenError::Disk { path: path.to_owned(), error }.into()
+}

@@ -1,0 +1,90 @@
+//! Copies of groups that a backup is reading. Each is a file without a name in the data directory.
+
+use super::protocol::{Exported, Failure};
+use super::topology::list;
+use super::{Membership, blocking, coordinator, lock, random};
+use crate::serve::archive;
+use raftyard::BackupError;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const EXPORTS_MAX: usize = 16;
+/// A copy that nobody reads for this long is dropped.
+const IDLE_MAX: Duration = Duration::from_secs(120);
+const PIECE_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Exports {
+    /// Where copies have a name while they are written.
+    directory: PathBuf,
+    open: Mutex<BTreeMap<u64, Export>>,
+}
+
+#[derive(Clone, Debug)]
+struct Export {
+    file: Arc<File>,
+    bytes: u64,
+    used: Instant,
+}
+
+impl Exports {
+    /// Deletes what a process that was killed has left.
+    pub(super) fn new(data_dir: &Path) -> Exports {
+        let directory = data_dir.join("exports.tmp");
+        drop(fs::remove_dir_all(&directory));
+        Exports { directory, open: Mutex::default() }
+    }
+
+    pub(super) fn expire(&self) {
+        lock(&self.open).retain(|_, export| export.used.elapsed() < IDLE_MAX);
+    }
+
+    /// The next piece. The last one ends the export.
+    pub(super) async fn read(&self, number: u64, offset: u64) -> Result<Vec<u8>, Failure> {
+        let export = lock(&self.open).remove(&number).ok_or_else(|| Failure::later("that copy is gone"))?;
+        let left = export.bytes.saturating_sub(offset);
+        if left > PIECE_BYTES {
+            lock(&self.open).insert(number, Export { used: Instant::now(), ..export.clone() });
+        }
+        let mut piece = vec![0; left.min(PIECE_BYTES) as usize];
+        blocking(move || export.file.read_exact_at(&mut piece, offset).map(|()| piece)).await.map_err(Failure::refused)
+    }
+}
+
+impl Membership {
+    /// Copies a group with all that was acknowledged before this call.
+    pub(super) async fn export(&self, place: usize) -> Result<Exported, Failure> {
+        let group = self.led(place).map_err(|failure| match (failure, self.knowledge().not_upgraded()) {
+            (Failure::Later(_), older) if !older.is_empty() => {
+                Failure::Refused(format!("this waits until all nodes are upgraded; not yet: {}", list(older)))
+            }
+            (failure, _) => failure,
+        })?;
+        if lock(&self.exports.open).len() >= EXPORTS_MAX {
+            return Err(Failure::Later(format!("{EXPORTS_MAX} backups are under way")));
+        }
+        // A leader that was deposed without knowing it can't answer a read.
+        coordinator::get(&group, "").await?;
+        let export = random();
+        let path = self.exports.directory.join(export.to_string());
+        fs::create_dir_all(&self.exports.directory).map_err(Failure::refused)?;
+        group.export(&path).await.map_err(|error| match error {
+            BackupError::File { .. } => Failure::refused(error),
+            _ => Failure::later(error),
+        })?;
+        let open = move || {
+            let file = File::open(&path);
+            fs::remove_file(&path)?;
+            let mut file = file?;
+            io::Result::Ok((archive::copy(&mut file, &mut [io::sink()])?, Arc::new(file)))
+        };
+        let (archive::Sum { bytes, sha1 }, file) = blocking(open).await.map_err(Failure::refused)?;
+        lock(&self.exports.open).insert(export, Export { file, bytes, used: Instant::now() });
+        Ok(Exported { export, bytes, sha1 })
+    }
+}

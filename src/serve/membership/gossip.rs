@@ -1,0 +1,84 @@
+//! Asks the other nodes for their reports.
+
+use super::client::Client;
+use super::protocol::{Failure, Report, Request, Sender};
+use super::{Membership, TICK, lock};
+use raftyard::beacon::Address;
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+/// A node that takes longer for its report has none.
+const REPORT_MAX: Duration = Duration::from_secs(2);
+/// The pause between two reports grows by this with each node.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
+
+impl Membership {
+    /// Keeps a task for each address that is to be asked, for as long as the process runs.
+    pub(in crate::serve) async fn gossip(self: Arc<Self>) {
+        let mut tasks: HashMap<Address, JoinHandle<()>> = HashMap::new();
+        loop {
+            let wanted = self.addresses_to_ask();
+            for (address, task) in tasks.extract_if(|address, _| !wanted.contains(address)) {
+                task.abort();
+                self.knowledge().heard.remove(&address);
+            }
+            for address in wanted {
+                tasks.entry(address.clone()).or_insert_with(|| tokio::spawn(Arc::clone(&self).keep_asking(address)));
+            }
+            sleep(TICK).await;
+        }
+    }
+
+    fn addresses_to_ask(&self) -> HashSet<Address> {
+        let knowledge = self.knowledge();
+        let strangers = knowledge.announced.iter().filter(|(id, _)| !knowledge.addresses.contains_key(id));
+        let known = knowledge.addresses.iter().chain(strangers).map(|(_, ports)| &ports.clients);
+        let seeds = self.nodes.seeds.iter().filter(|_| knowledge.own.topology.is_none());
+        known.chain(seeds).filter(|address| **address != knowledge.own.identity.address.clients).cloned().collect()
+    }
+
+    async fn keep_asking(self: Arc<Self>, address: Address) {
+        let (mut client, mut last) = (self.client(address.clone()), None);
+        loop {
+            client.access = lock(&self.access).clone();
+            let answer = self.report_of(&mut client, last.take()).await;
+            last = answer.as_ref().ok().cloned();
+            self.knowledge().hear(address.clone(), answer);
+            let nodes = self.knowledge().addresses.len();
+            sleep(TICK + PAUSE_PER_NODE * nodes as u32).await;
+        }
+    }
+
+    pub(super) fn client(&self, address: Address) -> Client {
+        Client::new(address, lock(&self.access).clone())
+    }
+
+    /// Asks for a report. What is the same as in the `last` one is not sent again.
+    pub(super) async fn report_of(&self, client: &mut Client, last: Option<Report>) -> Result<Report, Failure> {
+        let Report { identity, node, topology, .. } = self.knowledge().own.clone();
+        let from = topology.map(|topology| Sender { uid: topology.uid, node, address: identity.address });
+        let known = last.as_ref().map(|last| last.serial);
+        let report: Report = client.ask(&Request::Report { from, known }, REPORT_MAX).await?;
+        let (theirs, ours) = (report.identity.cluster_id, identity.cluster_id);
+        match last.filter(|last| last.serial == report.serial) {
+            _ if theirs != ours => Err(Failure::Refused(format!("its cluster_id is {theirs}, not {ours}"))),
+            Some(Report { topology, leads, .. }) => Ok(Report { topology, leads, ..report }),
+            None => Ok(report),
+        }
+    }
+
+    /// This node's report.
+    pub(super) fn own_report(&self, from: Option<Sender>, known: Option<u64>) -> Report {
+        let mut knowledge = self.knowledge();
+        if let Some(sender) = from {
+            knowledge.meet(sender);
+        }
+        match knowledge.own.clone() {
+            report if Some(report.serial) == known => Report { topology: None, leads: Arc::default(), ..report },
+            report => report,
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! What a node has seen of its own groups and heard from the others, and what follows from it.
+
+use super::data_dir::Record;
+use super::protocol::{Failure, Identity, Lead, Report, Sender};
+use super::topology::{Id, LEVEL, NODES_MAX, NodeState, Topology};
+use super::{Phase, random};
+use crate::serve::nodes::{Nodes, Ports};
+use raftyard::beacon::Address;
+use raftyard::{GroupStatus, LogIndex, Member, PeerStatus, RoleName};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A member lags if it lacks what was committed up to this long ago.
+const LAG: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(super) struct Knowledge {
+    pub(super) own: Report,
+    /// See [`Record::created`].
+    pub(super) created: bool,
+    /// This node's replicas, by the index of their group.
+    pub(super) local: BTreeMap<usize, GroupStatus>,
+    /// The last answer from each address that is asked.
+    pub(super) heard: HashMap<Address, Result<Report, Failure>>,
+    /// Where the members are, or the founders while there are none.
+    pub(super) addresses: BTreeMap<Id, Ports>,
+    /// Where nodes that asked this one said they are.
+    pub(super) announced: BTreeMap<Id, Ports>,
+    /// The last level that each node was seen with.
+    levels: BTreeMap<Id, u32>,
+    /// The nodes that this node's groups hear from.
+    in_touch: BTreeSet<Id>,
+    /// The commit indexes of a moment ago.
+    committed: (Instant, BTreeMap<usize, LogIndex>),
+    pub(super) caught_up: bool,
+}
+
+/// Whether a member answers its leader and can follow the log.
+pub(in crate::serve) fn is_healthy(peer: &PeerStatus) -> bool {
+    peer.reachable && peer.down_for.is_none() && !peer.pending
+}
+
+impl Knowledge {
+    pub(super) fn new(identity: Identity, record: &Record) -> Knowledge {
+        let node = if record.topology.is_some() { record.node } else { identity.asked.unwrap_or(0) };
+        let (lagging, leads, topology) = (BTreeSet::new(), Arc::default(), record.topology.clone());
+        Knowledge {
+            own: Report { identity, node, phase: Phase::Loading, lagging, serial: random(), topology, leads },
+            created: record.created,
+            local: BTreeMap::new(),
+            heard: HashMap::new(),
+            addresses: BTreeMap::new(),
+            announced: BTreeMap::new(),
+            levels: BTreeMap::new(),
+            in_touch: BTreeSet::new(),
+            committed: (Instant::now(), BTreeMap::new()),
+            caught_up: false,
+        }
+    }
+
+    /// Brings a record up to date.
+    pub(super) fn fill(&self, record: &mut Record) {
+        if record.topology.is_none() {
+            record.asked = self.own.identity.asked;
+        }
+        (record.node, record.topology, record.created) = (self.own.node, self.own.topology.clone(), self.created);
+    }
+
+    pub(super) fn set_topology(&mut self, topology: Arc<Topology>) {
+        self.announced.retain(|id, _| topology.nodes.contains_key(id) && self.own.topology.is_some());
+        self.own.topology = Some(topology);
+        self.own.serial = random();
+    }
+
+    /// Takes a later topology of this cluster. One that removes this node counts as later: after a lost majority the
+    /// survivors go on from the epoch that they have.
+    pub(super) fn adopt(&mut self, other: &Arc<Topology>) {
+        let Some(own) = self.own.topology.as_ref().filter(|own| !own.removed.contains(&self.own.node)) else { return };
+        let is_later = other.epoch > own.epoch && other.removed.is_superset(&own.removed);
+        if (is_later || other.removed.contains(&self.own.node)) && own.is_related(other) {
+            self.set_topology(Arc::clone(other));
+        }
+    }
+
+    pub(super) fn hear(&mut self, address: Address, answer: Result<Report, Failure>) {
+        let id = self.addresses.iter().filter(|(_, ports)| ports.clients == address).map(|(id, _)| *id).next_back();
+        match &answer {
+            Ok(Report { topology: Some(topology), node, identity, .. }) => {
+                self.adopt(topology);
+                self.levels.extend(id.filter(|id| id == node).map(|id| (id, identity.level)));
+            }
+            Err(Failure::Older) => self.levels.extend(id.map(|id| (id, 1))),
+            _ => {}
+        }
+        self.heard.insert(address, answer);
+    }
+
+    pub(super) fn meet(&mut self, sender: Sender) {
+        let is_ours =
+            |own: &Arc<Topology>| own.epoch > 0 && own.uid == sender.uid && !own.removed.contains(&sender.node);
+        if self.own.topology.as_ref().is_none_or(is_ours) && self.announced.len() < 2 * NODES_MAX {
+            self.announced.insert(sender.node, sender.address);
+        }
+    }
+
+    /// Finds the address of each node. Returns whether one has changed.
+    pub(super) fn locate(&mut self, nodes: &Nodes) -> bool {
+        let topology = self.own.topology.as_ref();
+        let ids = topology.map_or_else(|| nodes.founders.clone(), |topology| topology.nodes.keys().copied().collect());
+        let find = |id: Id| {
+            let own = (id == self.own.node).then(|| self.own.identity.address.clone());
+            let announced = || topology.and(self.announced.get(&id).cloned());
+            let recorded = || topology?.nodes[&id].address.clone();
+            Some((
+                id,
+                own.or_else(|| nodes.listed(id)).or_else(announced).or_else(|| nodes.found(id)).or_else(recorded)?,
+            ))
+        };
+        let found = ids.into_iter().filter_map(find).collect();
+        std::mem::replace(&mut self.addresses, found) != self.addresses
+    }
+
+    /// What was last heard at a node's address, from whomever.
+    pub(super) fn answer(&self, id: Id) -> Option<Result<&Report, &Failure>> {
+        match &self.addresses.get(&id)?.clients {
+            address if *address == self.own.identity.address.clients => Some(Ok(&self.own)),
+            address => self.heard.get(address).map(Result::as_ref),
+        }
+    }
+
+    /// The report of a member.
+    pub(super) fn report(&self, id: Id) -> Option<&Report> {
+        let report = self.answer(id)?.ok().filter(|report| report.node == id)?;
+        self.own.topology.as_ref()?.is_related(report.topology.as_ref()?).then_some(report)
+    }
+
+    /// Whether a member serves. The groups know that, too, where there is no report: of an older version, or while a
+    /// password is being changed.
+    pub(super) fn is_up(&self, id: Id) -> bool {
+        match self.answer(id) {
+            Some(Ok(_)) => self.report(id).is_some_and(Report::serves),
+            Some(Err(Failure::Older)) => true,
+            _ => self.in_touch.contains(&id),
+        }
+    }
+
+    pub(super) fn level(&self, id: Id) -> Option<u32> {
+        if id == self.own.node { Some(LEVEL) } else { self.levels.get(&id).copied() }
+    }
+
+    /// The members that are not known to have this version's level. One that is down and being removed doesn't count.
+    pub(super) fn not_upgraded(&self) -> Vec<Id> {
+        let nodes = self.own.topology.iter().flat_map(|topology| &topology.nodes);
+        let behind = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < LEVEL);
+        behind.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
+    }
+
+    /// For each group, the leader of the highest term that has reported.
+    pub(super) fn leads(&self) -> Vec<Option<(&Report, &Lead)>> {
+        let Some(topology) = &self.own.topology else { return Vec::new() };
+        let mut leads: Vec<Option<(&Report, &Lead)>> = vec![None; topology.placement.len()];
+        for report in topology.nodes.keys().filter_map(|id| self.report(*id)).filter(|report| report.serves()) {
+            for lead in report.leads.iter() {
+                let known = leads.get_mut(lead.place);
+                if let Some(known) = known.filter(|known| known.is_none_or(|(_, known)| known.term < lead.term)) {
+                    *known = Some((report, lead));
+                }
+            }
+        }
+        leads
+    }
+
+    /// Takes in the status of this node's replicas.
+    pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>) {
+        let Some(slots) = self.own.topology.as_ref().map(|topology| topology.slots()) else { return };
+        self.local = statuses.into_iter().filter_map(|status| Some((slots.place_of(status.group)?, status))).collect();
+        self.own.lagging.clear();
+        self.in_touch.clear();
+        for (place, status) in &self.local {
+            self.in_touch.extend(status.leader.map(|leader| leader.0));
+            let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
+            for peer in status.peers.iter().filter(|peer| status.configuration.is_voter(peer.replica)) {
+                self.in_touch.extend(is_healthy(peer).then_some(peer.node.0));
+                self.own.lagging.extend((!is_healthy(peer) || peer.match_index < *committed).then_some(peer.node.0));
+            }
+        }
+        self.caught_up = self.caught_up || self.has_caught_up(usize::from(slots.groups()));
+        if self.committed.0.elapsed() >= LAG {
+            let indexes = self.local.iter().map(|(place, status)| (*place, status.commit_index));
+            self.committed = (Instant::now(), indexes.collect());
+        }
+        let led = self.local.iter().filter(|(_, status)| status.role == RoleName::Leader);
+        let leads: Vec<_> = led.map(|(place, status)| lead(*place, status)).collect();
+        if leads != *self.own.leads {
+            (self.own.leads, self.own.serial) = (Arc::new(leads), random());
+        }
+    }
+
+    /// Whether the cluster can rely on this node, so that another one may be stopped.
+    fn has_caught_up(&self, groups: usize) -> bool {
+        let follows = |(place, status): (&usize, &GroupStatus)| {
+            let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
+            status.leader.is_some() && status.applied_index >= *committed
+        };
+        let agrees = |id: &Id| {
+            self.answer(*id).is_some() && self.report(*id).is_none_or(|report| !report.lagging.contains(&self.own.node))
+        };
+        self.local.range(..groups).all(follows) && self.addresses.keys().all(agrees)
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        let has_leader = match self.local.is_empty() {
+            true => self.leads().iter().any(Option::is_some),
+            false => self.local.values().any(|status| status.leader.is_some()),
+        };
+        self.own.phase == Phase::Serving && self.caught_up && has_leader
+    }
+
+    /// The answer to a request for which the node would have to run.
+    pub(super) fn not_running(&self) -> Failure {
+        let serving = self.heard.iter().find(|(_, answer)| answer.as_ref().is_ok_and(Report::serves));
+        match (serving, &self.own.phase) {
+            (Some((address, _)), _) => Failure::Redirect(address.clone()),
+            (None, Phase::Waiting(reason)) => Failure::later(reason),
+            (None, _) => Failure::later("the node is starting or ending"),
+        }
+    }
+}
+
+fn lead(place: usize, status: &GroupStatus) -> Lead {
+    let configuration = &status.configuration;
+    let member = |member: &Member| (member.node.0, member.replica.0, configuration.is_voter(member.replica));
+    Lead {
+        place,
+        term: status.term.0,
+        members: configuration.members().iter().map(member).collect(),
+        highest: configuration.highest_replica().0,
+        committed: status.commit_index >= status.configuration_index && !configuration.is_joint(),
+    }
+}

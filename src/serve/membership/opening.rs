@@ -1,0 +1,266 @@
+//! From a data directory to a node that has its groups. All of this blocks.
+
+use super::admission::{self, Admission};
+use super::client::Access;
+use super::data_dir::{DataDir, Record};
+use super::exports::Exports;
+use super::knowledge::Knowledge;
+use super::protocol::{Founding, Identity};
+use super::topology::{Id, LEVEL, Topology, list};
+use super::{Membership, Phase, lock};
+use crate::serve::ServeError;
+use crate::serve::archive::{self, MANIFEST, Manifest};
+use crate::serve::nodes::Nodes;
+use crate::serve::options::Options;
+use crate::serve::slots::Slots;
+use raftyard::beacon::Directory;
+use raftyard::{
+    BackupError, Configuration, CreateGroupError, GroupConfig, Member, Node, NodeConfig, NodeId, NodeOptions,
+    OpenError, ReplicaId, SnapshotError,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// How far a start has come.
+pub(in crate::serve) enum Progress {
+    Done,
+    Waiting(String),
+    /// The node has to be closed, and admitted anew.
+    Again,
+}
+
+impl Membership {
+    /// Reads the data directory's record, and begins to ask the other nodes.
+    pub(in crate::serve) fn start(
+        options: &Options,
+        data_dir: DataDir,
+        nodes: Nodes,
+        access: Access,
+    ) -> Result<Arc<Membership>, ServeError> {
+        let (record, inherited) = data_dir.load()?;
+        check_settings(options, &nodes, &record)?;
+        let knowledge = Knowledge::new(identity(options, &nodes, &record)?, &record);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
+        let membership = Arc::new(Membership {
+            nodes,
+            resolver: Arc::new(Directory::fixed(BTreeMap::new()).map_err(ServeError::System)?),
+            exports: Exports::new(&data_dir.path),
+            data_dir,
+            inherited,
+            saved: record.into(),
+            knowledge: Mutex::new(knowledge),
+            access: Mutex::new(access),
+            node: Mutex::default(),
+            executor: runtime.handle().clone(),
+            looked: Instant::now().into(),
+            view: Mutex::default(),
+            own: Default::default(),
+            all_upgraded: Default::default(),
+        });
+        membership.publish();
+        let gossip = Arc::clone(&membership).gossip();
+        let thread = std::thread::Builder::new().name("membership".to_owned());
+        thread.spawn(move || runtime.block_on(gossip)).map_err(ServeError::System)?;
+        Ok(membership)
+    }
+
+    /// Gets this node an id under which it may be opened.
+    pub(in crate::serve) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
+        if self.inherited || self.topology().is_some() {
+            return Ok(Progress::Done);
+        }
+        let admission = admission::decide(&self.knowledge(), &self.nodes.seeds);
+        match admission {
+            Admission::Wait(reason) => return Ok(Progress::Waiting(reason)),
+            Admission::ByHandshake => {}
+            Admission::Member(node, topology) => {
+                self.data_dir.discard_logs()?;
+                // On disk before another node hears of it: a founder must not found twice.
+                let mut saved = self.saved.blocking_lock();
+                *saved =
+                    Record { node, asked: self.nodes.asked, topology: Some(Arc::clone(&topology)), ..saved.clone() };
+                self.data_dir.save(&saved)?;
+                let mut knowledge = self.knowledge();
+                knowledge.own.node = node;
+                knowledge.set_topology(topology);
+            }
+        }
+        Ok(Progress::Done)
+    }
+
+    /// The settings of the library's node.
+    pub(in crate::serve) fn node_config(&self, options: &Options) -> (NodeConfig, NodeOptions) {
+        let members = self.topology().map(|topology| topology.nodes.keys().copied().collect());
+        let members: BTreeSet<Id> = members.unwrap_or_else(|| self.nodes.founders.clone());
+        let (nowhere, ports) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), &self.nodes.ports);
+        let config = NodeConfig {
+            node: self.own(),
+            listen: SocketAddr::new(options.listen_ip(ports), ports.replication),
+            peers: members.into_iter().map(|id| (NodeId(id), nowhere)).collect(),
+            ..options.node.clone()
+        };
+        let mut further = NodeOptions::default();
+        further.resolver = Some(Arc::clone(&self.resolver) as _);
+        (config, further)
+    }
+
+    /// Finds the topology of a node that was opened without one: in a cluster that was founded at level 1.
+    pub(in crate::serve) fn imply(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
+        if self.topology().is_some() {
+            return Ok(Progress::Done);
+        }
+        let slots = check_groups(node, options, &self.nodes.founders)?;
+        if !self.inherited && slots.is_none() {
+            if !matches!(admission::decide(&self.knowledge(), &self.nodes.seeds), Admission::ByHandshake) {
+                return Ok(Progress::Again);
+            }
+            let peers = node.health().wait().map(|health| health.peers).unwrap_or_default();
+            let accepts = |id: Id| id == node.id().0 || peers.iter().any(|peer| peer.node.0 == id && peer.connected);
+            if let Some(id) = self.nodes.founders.iter().find(|id| !accepts(**id)) {
+                return Ok(Progress::Waiting(format!(
+                    "node {id} has not accepted this empty node; if its data is lost, upgrade all nodes and run `raftyard cluster replace {}`",
+                    node.id()
+                )));
+            }
+        }
+        let topology = Topology::implied(&self.nodes.founders, slots.unwrap_or(options.slots_of_new()));
+        self.knowledge().set_topology(Arc::new(topology));
+        Ok(Progress::Done)
+    }
+
+    /// Creates the groups that this node is a founder of, and answers for the node from now on.
+    pub(in crate::serve) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
+        let topology = self.topology().expect("it was admitted, or has implied one");
+        if !self.knowledge().created {
+            let created = self.create_groups(node, &topology)?;
+            self.knowledge().created = created;
+        }
+        // On a full disk the node serves all the same, and tries again.
+        if self.executor.block_on(self.save()).is_ok() && self.knowledge().created {
+            drop(fs::remove_dir_all(archive::staged(&self.data_dir.path)));
+        }
+        *lock(&self.node) = Arc::downgrade(node);
+        self.knowledge().caught_up = false;
+        self.executor.block_on(self.look());
+        Ok(topology.slots())
+    }
+
+    pub(in crate::serve) fn detach(&self) {
+        *lock(&self.node) = Default::default();
+        self.knowledge().observe(Vec::new());
+        self.set_phase(Phase::Loading);
+    }
+
+    /// Returns whether nothing is left to create.
+    fn create_groups(&self, node: &Node, topology: &Topology) -> Result<bool, ServeError> {
+        let restores = self.knowledge().own.identity.founding.backup.is_some();
+        let (mut configs, mut refused) = (Vec::new(), Vec::new());
+        for (place, nodes) in topology.initial.iter().enumerate().filter(|(_, nodes)| nodes.contains(&node.id().0)) {
+            let members = nodes.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
+            let (group, preferred_leader) = (topology.slots().group(place), Some(NodeId(nodes[0])));
+            let config = GroupConfig { group, configuration: Configuration::new(members)?, preferred_leader };
+            if !restores || place == topology.own_place() {
+                configs.push(config);
+                continue;
+            }
+            match node.import_group(config, archive::staged(&self.data_dir.path).join(archive::file_name(place))).wait()
+            {
+                Ok(()) | Err(BackupError::Snapshot(SnapshotError::HasState)) => {}
+                Err(BackupError::Create(error)) => refused.push((group, error)),
+                Err(error) => return Err(ServeError::Import(error)),
+            }
+        }
+        let failed = node.create_groups(configs).wait().err().into_iter().flat_map(|error| error.refused);
+        for (group, error) in failed.map(|failed| (failed.group, failed.error)).chain(refused) {
+            match error {
+                CreateGroupError::Exists(_) | CreateGroupError::Removed { .. } => {}
+                // The node joins these when their leaders name it.
+                CreateGroupError::UnknownNode { .. } | CreateGroupError::Forgetful { .. } => {}
+                CreateGroupError::DiskFull if topology.upgraded => return Ok(false),
+                error => return Err(ServeError::Create { group, error }),
+            }
+        }
+        Ok(true)
+    }
+}
+
+fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identity, ServeError> {
+    let staged = archive::staged(&options.node.data_dir);
+    let backup =
+        (staged.exists() && !record.created).then(|| File::open(staged.join(MANIFEST)).and_then(Manifest::read));
+    let backup = backup.transpose().map_err(ServeError::Staged)?;
+    let slots = backup.as_ref().map_or(options.slots_of_new(), Manifest::slots);
+    check_slots(options, slots)?;
+    Ok(Identity {
+        cluster_id: options.node.cluster,
+        asked: nodes.asked,
+        disk: record.disk,
+        address: nodes.ports.clone(),
+        zone: options.zone.clone(),
+        cores: options.node.cores,
+        core_port: options.core_port,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        level: LEVEL,
+        founding: Founding {
+            nodes: nodes.founders.clone(),
+            groups: slots.groups(),
+            replicas: options.replicas,
+            backup: backup.as_ref().map(Manifest::checksum),
+        },
+    })
+}
+
+fn check_slots(options: &Options, found: Slots) -> Result<(), ServeError> {
+    match options.slots {
+        Some(wanted) if wanted != found => Err(ServeError::Groups { wanted: wanted.groups(), found: found.groups() }),
+        _ => Ok(()),
+    }
+}
+
+/// Compares the settings with what the directory says.
+fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(), ServeError> {
+    let Some(topology) = &record.topology else { return Ok(()) };
+    if let Some(asked) = nodes.asked.filter(|asked| *asked != record.node && Some(*asked) != record.asked) {
+        let path = options.node.data_dir.clone();
+        return Err(OpenError::OtherNode { path, found: NodeId(record.node), expected: NodeId(asked) }.into());
+    }
+    if topology.removed.contains(&record.node) {
+        return Err(ServeError::Removed(NodeId(record.node)));
+    }
+    if nodes.founders.iter().any(|id| !topology.has_used(*id)) {
+        let differs = ServeError::Nodes { listed: list(&nodes.founders), found: list(topology.nodes.keys()) };
+        if topology.nodes.len() == 1 {
+            return Err(differs);
+        }
+        // They may have been added while this node was away.
+        tracing::warn!("{differs}");
+    }
+    if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
+        tracing::warn!(
+            "replicas = {replicas}: the cluster has {}; `raftyard cluster rebalance` changes that",
+            topology.replicas
+        );
+    }
+    check_slots(options, topology.slots())
+}
+
+/// Compares the settings with the groups in the log. Returns how these divide the slots, if there are any.
+fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result<Option<Slots>, ServeError> {
+    let statuses = node.statuses().wait()?;
+    let Some(first) = statuses.iter().map(|status| status.group).min() else {
+        return if listed.is_empty() { Err(ServeError::NotEmpty) } else { Ok(None) };
+    };
+    let slots = Slots::found(first).ok_or(ServeError::Foreign(first))?;
+    check_slots(options, slots)?;
+    let members = statuses.iter().flat_map(|status| status.configuration.members());
+    let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();
+    match found {
+        _ if listed.is_empty() => Err(ServeError::NotEmpty),
+        // Replicas that were lost by their disk know no members.
+        found if found.is_empty() || found == *listed => Ok(Some(slots)),
+        found => Err(ServeError::Nodes { listed: list(listed), found: list(found) }),
+    }
+}

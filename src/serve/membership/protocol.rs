@@ -1,0 +1,241 @@
+//! What nodes and the command line ask a node, as JSON behind the command `RAFTYARD` on its port for clients. Unknown
+//! fields are ignored, so a later version can add some.
+
+use super::Phase;
+use super::topology::{Id, NodeRecord, NodeState, Topology};
+use crate::serve::nodes::Ports;
+use raftyard::beacon::Address;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::serve) enum Request {
+    /// Answered with a [`Report`], which leaves out the large parts if its serial number is still `known`.
+    Report { from: Option<Sender>, known: Option<u64> },
+    /// Answered with a [`ClusterStatus`].
+    Status,
+    /// Answered with the epoch that has the change. Repeating it does no harm.
+    Change(Change),
+    /// Answered with the [`Replica`]s of this node.
+    Replicas,
+    /// Makes this node's replica the only member of its group.
+    Force { place: usize },
+    /// Creates a group anew and empty, with this node as its only member.
+    Recreate { place: usize },
+    /// Answered with [`Exported`], by the group's leader.
+    Export { place: usize },
+    /// Answered with the next bytes of an export.
+    Read { export: u64, offset: u64 },
+}
+
+/// The member that asks. This is how others learn its address.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct Sender {
+    pub(super) uid: u64,
+    pub(super) node: Id,
+    pub(super) address: Ports,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::serve) enum Change {
+    Add { address: String },
+    Replace { node: Id, address: Option<String> },
+    Remove { node: Id, replicas: Option<usize> },
+    Drain { node: Id, undo: bool },
+    Rebalance { replicas: Option<usize> },
+    Abandon { nodes: Vec<Id> },
+}
+
+/// Why a request was not answered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::serve) enum Failure {
+    #[error("{0}")]
+    Refused(String),
+    /// It may succeed soon.
+    #[error("{0}")]
+    Later(String),
+    #[error("the node at {0} is in charge of that")]
+    Redirect(Address),
+    #[error("it runs an older version: upgrade it, or ask another node")]
+    Older,
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+impl Failure {
+    pub(super) fn later(error: impl ToString) -> Failure {
+        Failure::Later(error.to_string())
+    }
+
+    pub(super) fn refused(error: impl ToString) -> Failure {
+        Failure::Refused(error.to_string())
+    }
+
+    /// As an error of the Redis protocol.
+    pub(super) fn line(&self) -> String {
+        let line = match self {
+            Failure::Later(text) => format!("TRYAGAIN {text}"),
+            Failure::Redirect(address) => format!("REDIRECT {address}"),
+            _ => format!("REFUSED {self}"),
+        };
+        line.replace(char::is_control, " ")
+    }
+
+    pub(super) fn parse(line: &str) -> Failure {
+        match line.split_once(' ').unwrap_or((line, "")) {
+            ("TRYAGAIN", text) => Failure::later(text),
+            ("REDIRECT", address) => address.parse().map_or_else(Failure::refused, Failure::Redirect),
+            ("REFUSED", text) => Failure::refused(text),
+            ("NOAUTH", _) => Failure::refused("the password is missing or wrong (RAFTYARD_PASSWORD, --password-file)"),
+            ("ERR", text) if text.starts_with("unknown command") => Failure::Older,
+            _ => Failure::Unreachable(line.to_owned()),
+        }
+    }
+}
+
+/// What never changes while a node runs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Identity {
+    pub(super) cluster_id: u64,
+    /// The id in its settings.
+    pub(super) asked: Option<Id>,
+    pub(super) disk: u64,
+    pub(super) address: Ports,
+    pub(super) zone: String,
+    pub(super) cores: u16,
+    pub(super) core_port: Option<u16>,
+    pub(super) version: String,
+    pub(super) level: u32,
+    pub(super) founding: Founding,
+}
+
+impl Identity {
+    pub(super) fn record(&self) -> NodeRecord {
+        let Identity { cores, level, disk, .. } = *self;
+        let (address, zone) = (Some(self.address.clone()), self.zone.clone());
+        NodeRecord { address, zone, cores, level, disk: Some(disk), state: NodeState::Active }
+    }
+}
+
+/// What the founders of a cluster must agree on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Founding {
+    /// Empty if this node only joins.
+    pub(super) nodes: BTreeSet<Id>,
+    pub(super) groups: u16,
+    pub(super) replicas: Option<usize>,
+    /// The checksum of the backup that the groups begin with.
+    pub(super) backup: Option<String>,
+}
+
+/// What a node says of itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Report {
+    pub(super) identity: Identity,
+    pub(super) node: Id,
+    pub(super) phase: Phase,
+    /// The nodes that are behind in a group that it leads.
+    pub(super) lagging: BTreeSet<Id>,
+    /// Changes with the two fields below.
+    pub(super) serial: u64,
+    pub(super) topology: Option<Arc<Topology>>,
+    pub(super) leads: Arc<Vec<Lead>>,
+}
+
+impl Report {
+    pub(super) fn epoch(&self) -> u64 {
+        self.topology.as_ref().map_or(0, |topology| topology.epoch)
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        matches!(self.phase, Phase::Serving | Phase::Leaving)
+    }
+}
+
+/// A group as its leader has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Lead {
+    pub(super) place: usize,
+    pub(super) term: u64,
+    /// Each member's node and replica id, and whether it votes.
+    pub(super) members: Vec<(Id, u64, bool)>,
+    pub(super) highest: u64,
+    /// Whether these members are committed, and not the middle of a change.
+    pub(super) committed: bool,
+}
+
+impl Lead {
+    pub(super) fn replica_on(&self, node: Id) -> Option<u64> {
+        self.members.iter().find(|(member, ..)| *member == node).map(|(_, replica, _)| *replica)
+    }
+
+    pub(super) fn voters(&self) -> impl Iterator<Item = Id> {
+        self.members.iter().filter(|(.., votes)| *votes).map(|(node, ..)| *node)
+    }
+
+    /// Whether its members are these nodes, and all vote.
+    pub(super) fn is_on(&self, nodes: &[Id]) -> bool {
+        let in_place = self.voters().filter(|node| nodes.contains(node)).count();
+        self.committed && in_place == nodes.len() && in_place == self.members.len()
+    }
+}
+
+/// The cluster as one node sees it. The numbers of troubled groups include the one that holds the topology.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct ClusterStatus {
+    pub(in crate::serve) epoch: u64,
+    pub(in crate::serve) groups: u16,
+    pub(in crate::serve) replicas: usize,
+    pub(in crate::serve) nodes: Vec<NodeStatus>,
+    pub(in crate::serve) removed: BTreeSet<Id>,
+    pub(in crate::serve) next_id: Id,
+    pub(in crate::serve) without_leader: usize,
+    /// Groups that are not yet on the nodes where they belong, or are led by a drained one.
+    pub(in crate::serve) moving: usize,
+    /// The nodes that newer features wait for.
+    pub(in crate::serve) not_upgraded: Vec<Id>,
+}
+
+impl ClusterStatus {
+    /// Whether all nodes that answer have this epoch.
+    pub(in crate::serve) fn has_spread(&self) -> bool {
+        self.nodes.iter().all(|node| node.epoch.is_none_or(|epoch| epoch == self.epoch))
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct NodeStatus {
+    pub(in crate::serve) id: Id,
+    pub(in crate::serve) address: Option<Ports>,
+    pub(in crate::serve) zone: String,
+    pub(in crate::serve) state: NodeState,
+    pub(in crate::serve) up: bool,
+    /// Why it gives no report, or doesn't serve.
+    pub(in crate::serve) trouble: Option<String>,
+    pub(in crate::serve) version: String,
+    pub(in crate::serve) epoch: Option<u64>,
+    pub(in crate::serve) groups: usize,
+    pub(in crate::serve) leads: usize,
+}
+
+/// A replica that knows its group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct Replica {
+    pub(in crate::serve) place: usize,
+    pub(in crate::serve) id: u64,
+    /// The term and the index of its last entry.
+    pub(in crate::serve) last: (u64, u64),
+    /// The replica ids of which a decision needs a majority: one set, or two amid a change.
+    pub(in crate::serve) voters: Vec<Vec<u64>>,
+}
+
+/// A copy of a group that is ready to be read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct Exported {
+    pub(in crate::serve) export: u64,
+    pub(in crate::serve) bytes: u64,
+    pub(in crate::serve) sha1: String,
+}

@@ -1,0 +1,100 @@
+//! Answers the command `RAFTYARD`.
+
+use super::protocol::{Failure, Replica, Request};
+use super::{Membership, status};
+use crate::serve::reply::Reply;
+use bytes::Bytes;
+use raftyard::{Configuration, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
+use serde::Serialize;
+use std::sync::Arc;
+
+fn json(answer: impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(&answer).expect("plain data")
+}
+
+/// Whether a replica has something that its group could go on from.
+fn has_state(status: &GroupStatus) -> bool {
+    status.role != RoleName::Lost && status.configuration.node_of(status.replica).is_some()
+}
+
+impl Membership {
+    /// Answers `RAFTYARD`, given the arguments after that word. On any executor.
+    pub(in crate::serve) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
+        let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
+            return Reply::error("REFUSED this version doesn't know that request: use its own `raftyard cluster`");
+        };
+        let this = Arc::clone(self);
+        let answer = self.executor.spawn(async move { this.handle(request).await }).await;
+        match answer.unwrap_or_else(|_| Err(Failure::later("the node ends"))) {
+            Ok(answer) => Reply::Value(answer.into()),
+            Err(failure) => Reply::error(failure.line()),
+        }
+    }
+
+    async fn handle(&self, request: Request) -> Result<Vec<u8>, Failure> {
+        match request {
+            Request::Report { from, known } => Ok(json(self.own_report(from, known))),
+            Request::Status => {
+                self.look().await;
+                let (_, topology) = self.running()?;
+                Ok(json(status::of_cluster(&self.knowledge(), &topology, &self.view())))
+            }
+            Request::Change(change) => self.change(change).await.map(json),
+            Request::Replicas => self.replicas().await.map(json),
+            Request::Force { place } => self.force(place).await.map(json),
+            Request::Recreate { place } => self.recreate(place).await.map(json),
+            Request::Export { place } => self.export(place).await.map(json),
+            Request::Read { export, offset } => self.exports.read(export, offset).await,
+        }
+    }
+
+    pub(super) fn group(&self, place: usize) -> Result<GroupHandle, Failure> {
+        let (node, topology) = self.running()?;
+        let group = (place < topology.placement.len()).then(|| node.group(topology.slots().group(place)));
+        group.ok_or_else(|| Failure::refused("there is no such group"))
+    }
+
+    async fn replicas(&self) -> Result<Vec<Replica>, Failure> {
+        let (statuses, slots) = self.running().map(|(node, topology)| (node.statuses(), topology.slots()))?;
+        let mut replicas = Vec::new();
+        for status in statuses.await.map_err(Failure::later)? {
+            if let Some(failure) = &status.failure.as_ref().filter(|_| status.role == RoleName::Failed) {
+                return Err(Failure::Refused(format!("group {} has failed there: {}", status.group, failure.reason)));
+            }
+            let Some(place) = slots.place_of(status.group).filter(|_| has_state(&status)) else { continue };
+            let last = self.group(place)?.last_position().await.map_err(Failure::later)?;
+            let (configuration, id) = (&status.configuration, |member: Member| member.replica.0);
+            let mut voters = vec![configuration.voters().map(id).collect()];
+            voters.extend(configuration.is_joint().then(|| configuration.outgoing().map(id).collect()));
+            replicas.push(Replica { place, id: status.replica.0, last: (last.term.0, last.index.0), voters });
+        }
+        Ok(replicas)
+    }
+
+    async fn force(&self, place: usize) -> Result<(), Failure> {
+        let group = self.group(place)?;
+        // An earlier attempt may have succeeded.
+        if group.status().await.map_err(Failure::later)?.leader.is_none() {
+            group.force_membership(Vec::new()).await.map_err(Failure::later)?;
+        }
+        Ok(())
+    }
+
+    async fn recreate(&self, place: usize) -> Result<(), Failure> {
+        let group = self.group(place)?;
+        if let Ok(status) = group.status().await {
+            if has_state(&status) || status.role == RoleName::Failed {
+                return Ok(());
+            }
+            let removed = self.running()?.0.remove_group_anyway(group.id());
+            removed.await.map_err(Failure::later)?;
+        }
+        let created = self.running().map(|(node, topology)| {
+            let founders = topology.initial[place].iter().max().map_or(0, |highest| *highest);
+            let replica = ReplicaId(founders.saturating_add(2 * topology.first_replica() + 1));
+            let configuration = Configuration::new(vec![Member { replica, node: node.id() }]).expect("one voter");
+            node.create_group(GroupConfig { group: group.id(), configuration, preferred_leader: None })
+        });
+        created?.await.map_err(Failure::refused)
+    }
+}

@@ -1,0 +1,55 @@
+//! The cluster as an operator is shown it.
+
+use super::knowledge::Knowledge;
+use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
+use super::topology::{Id, NodeRecord, NodeState, Topology};
+use super::{Phase, View};
+use raftyard::NodeId;
+
+pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View) -> ClusterStatus {
+    let (leads, not_upgraded) = (knowledge.leads(), knowledge.not_upgraded());
+    let is_active = |id: Id| topology.nodes.get(&id).is_some_and(|node| node.state == NodeState::Active);
+    let moving = leads.iter().flatten();
+    let moving =
+        moving.filter(|(report, lead)| !lead.is_on(&topology.placement[lead.place]) || !is_active(report.node));
+    // Nodes of level 1 don't create the group of the topology.
+    let topology_is_down = leads[topology.own_place()].is_none() && not_upgraded.is_empty();
+    // Without its leader's report nobody knows whether a group has arrived.
+    let unreported = view.groups.iter().zip(&leads).filter(|(group, lead)| group.leader.is_some() && lead.is_none());
+    ClusterStatus {
+        epoch: topology.epoch,
+        groups: topology.slots().groups(),
+        replicas: topology.replicas,
+        nodes: topology.nodes.iter().map(|(id, record)| of_node(knowledge, view, *id, record)).collect(),
+        removed: topology.removed.clone(),
+        next_id: topology.next_id(),
+        without_leader: view.groups.iter().filter(|group| group.leader.is_none()).count()
+            + usize::from(topology_is_down),
+        moving: moving.count() + if not_upgraded.is_empty() { unreported.count() } else { 0 },
+        not_upgraded,
+    }
+}
+
+fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> NodeStatus {
+    let report = knowledge.report(id);
+    let trouble = match knowledge.answer(id) {
+        None => Some("no answer yet".to_owned()),
+        Some(Err(Failure::Older)) => None,
+        Some(Err(failure)) => Some(failure.to_string()),
+        Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
+        Some(Ok(_)) if report.is_none() => Some("another node answers at its address".to_owned()),
+        Some(Ok(report)) => (!report.serves()).then(|| "it reads its logs".to_owned()),
+    };
+    NodeStatus {
+        id,
+        address: knowledge.addresses.get(&id).cloned(),
+        zone: record.zone.clone(),
+        state: record.state,
+        up: knowledge.is_up(id),
+        trouble,
+        version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
+        epoch: report.map(Report::epoch),
+        groups: view.groups.iter().filter(|group| group.members.iter().any(|(node, _)| node.0 == id)).count(),
+        leads: view.groups.iter().filter(|group| group.leader == Some(NodeId(id))).count(),
+    }
+}

@@ -1,0 +1,219 @@
+//! The topology of a cluster: its nodes, and which of them are to hold each group. Pure.
+
+use super::placement;
+use crate::serve::nodes::Ports;
+use crate::serve::slots::Slots;
+use raftyard::Configuration;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node's id.
+pub(in crate::serve) type Id = u64;
+
+/// What this version can do. Level 1 knows neither the topology nor the commands that came with it.
+pub(in crate::serve) const LEVEL: u32 = 2;
+/// Most nodes of a cluster: each asks every other for its report.
+pub(super) const NODES_MAX: usize = 256;
+const REPLICAS_DEFAULT: usize = 3;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::serve) struct Topology {
+    /// Random, and the same for all epochs from 1 on.
+    pub(super) uid: u64,
+    /// Rises by one with each change. Epoch 0 is implied by the list of a cluster that was founded at level 1.
+    pub(super) epoch: u64,
+    /// Whether the cluster began with epoch 0.
+    pub(super) upgraded: bool,
+    pub(super) replicas: usize,
+    pub(super) nodes: BTreeMap<Id, NodeRecord>,
+    /// Ids that are never used again.
+    pub(super) removed: BTreeSet<Id>,
+    /// The nodes of each group, its preferred leader first. The last group holds the topology.
+    pub(super) placement: Vec<Vec<Id>>,
+    /// The placement with which the founders create the groups.
+    pub(super) initial: Vec<Vec<Id>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NodeRecord {
+    pub(super) address: Option<Ports>,
+    pub(super) zone: String,
+    pub(super) cores: u16,
+    pub(super) level: u32,
+    /// The one empty directory that may take this id.
+    pub(super) disk: Option<u64>,
+    pub(super) state: NodeState,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::serve) enum NodeState {
+    #[default]
+    Active,
+    /// It leads nothing, and holds only copies that no other node can take.
+    Drained,
+    /// It is removed as soon as no group names it.
+    Leaving,
+}
+
+/// Ids for people: `1, 2, 3`.
+pub(in crate::serve) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
+    ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+impl Topology {
+    /// The first topology of a new cluster.
+    pub(super) fn found(uid: u64, nodes: BTreeMap<Id, NodeRecord>, slots: Slots, replicas: Option<usize>) -> Topology {
+        let replicas = replicas.unwrap_or(nodes.len().clamp(REPLICAS_DEFAULT, Configuration::MEMBERS_MAX));
+        let placement = placement::initial(&nodes, slots, replicas);
+        let (initial, removed) = (placement.clone(), BTreeSet::new());
+        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial }
+    }
+
+    /// The topology of a cluster that was founded at level 1: every node holds every group.
+    pub(super) fn implied(nodes: &BTreeSet<Id>, slots: Slots) -> Topology {
+        let nodes = nodes.iter().map(|id| (*id, NodeRecord::default())).collect();
+        Topology { epoch: 0, upgraded: true, ..Topology::found(0, nodes, slots, None) }
+    }
+
+    pub(in crate::serve) fn slots(&self) -> Slots {
+        Slots::new(self.own_place() as u16)
+    }
+
+    /// The index of the group that holds the topology, and the number of those that hold slots.
+    pub(super) fn own_place(&self) -> usize {
+        self.placement.len() - 1
+    }
+
+    /// Whether both are of one cluster.
+    pub(super) fn is_related(&self, other: &Topology) -> bool {
+        match self.epoch.min(other.epoch) {
+            0 => self.upgraded && other.upgraded && self.initial == other.initial,
+            _ => self.uid == other.uid,
+        }
+    }
+
+    /// Whether a node has this id, or had it.
+    pub(super) fn has_used(&self, id: Id) -> bool {
+        self.nodes.contains_key(&id) || self.removed.contains(&id)
+    }
+
+    pub(super) fn next_id(&self) -> Id {
+        let above = self.nodes.keys().chain(&self.removed).max().and_then(|highest| highest.checked_add(1));
+        (above.unwrap_or(1)..=Id::MAX).find(|id| !self.has_used(*id)).expect("there are fewer nodes than ids")
+    }
+
+    pub(super) fn id_of_disk(&self, disk: u64) -> Option<Id> {
+        self.nodes.iter().find(|(_, node)| node.disk == Some(disk)).map(|(id, _)| *id)
+    }
+
+    /// The lowest id of a replica that is created in this epoch. After a lost majority a group may not know its highest
+    /// one any more.
+    pub(super) fn first_replica(&self) -> u64 {
+        self.epoch * 1000
+    }
+
+    pub(super) fn node(&mut self, id: Id) -> Result<&mut NodeRecord, String> {
+        if self.removed.contains(&id) {
+            return Err(format!("node {id} was removed; `raftyard cluster add` takes in an empty node under a new id"));
+        }
+        let all = list(self.nodes.keys());
+        self.nodes.get_mut(&id).ok_or_else(|| format!("there is no node {id}; the nodes are {all}"))
+    }
+
+    /// Adds a node, under the id that it asks for if that was never used. It inherits the groups of the node that it replaces.
+    pub(super) fn add(&mut self, asked: Option<Id>, node: NodeRecord, replaces: Option<Id>) -> Result<(), String> {
+        if self.nodes.len() >= NODES_MAX && replaces.is_none() {
+            return Err(format!("a cluster has at most {NODES_MAX} nodes"));
+        }
+        let id = asked.filter(|id| !self.has_used(*id)).unwrap_or_else(|| self.next_id());
+        if let Some(old) = replaces {
+            self.node(old)?.state = NodeState::Leaving;
+            self.placement.iter_mut().flatten().filter(|member| **member == old).for_each(|member| *member = id);
+        }
+        self.nodes.insert(id, node);
+        self.rebalance(None)
+    }
+
+    /// Lets a node give its groups away. Refuses to lower the number of copies unless `replicas` says so.
+    pub(super) fn remove(&mut self, id: Id, replicas: Option<usize>) -> Result<(), String> {
+        if self.removed.contains(&id) || self.node(id)?.state == NodeState::Leaving {
+            return Ok(());
+        }
+        self.node(id)?.state = NodeState::Leaving;
+        self.rebalance(replicas)?;
+        match self.nodes.values().filter(|node| node.state != NodeState::Leaving).count() {
+            left if left < self.replicas => Err(format!(
+                "{left} nodes can't hold {} copies of each group: add a node first, or accept fewer with --replicas {left}",
+                self.replicas
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn drain(&mut self, id: Id, undo: bool) -> Result<(), String> {
+        let node = self.node(id)?;
+        if node.state == NodeState::Leaving {
+            return Err(format!("node {id} is being removed"));
+        }
+        node.state = if undo { NodeState::Active } else { NodeState::Drained };
+        self.rebalance(None)
+    }
+
+    /// Removes nodes at once, whatever they hold.
+    pub(super) fn abandon(&mut self, ids: &[Id]) -> Result<(), String> {
+        ids.iter().for_each(|id| self.retire(*id));
+        if self.nodes.values().all(|node| node.state != NodeState::Active) {
+            self.nodes.values_mut().for_each(|node| node.state = NodeState::Active);
+        }
+        self.rebalance(None)
+    }
+
+    /// Forgets all about a node but its id.
+    pub(super) fn retire(&mut self, id: Id) {
+        if self.nodes.remove(&id).is_some() {
+            self.removed.insert(id);
+        }
+    }
+
+    pub(super) fn rebalance(&mut self, replicas: Option<usize>) -> Result<(), String> {
+        if self.nodes.values().all(|node| node.state != NodeState::Active) {
+            return Err("no other node could take its groups: add one first".to_owned());
+        }
+        self.replicas = replicas.unwrap_or(self.replicas).clamp(1, Configuration::MEMBERS_MAX);
+        placement::rebalance(&mut self.placement, &self.nodes, self.replicas);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn trio() -> Topology {
+        Topology::implied(&[1, 2, 3].into(), Slots::new(16))
+    }
+
+    #[test]
+    fn a_replacement_gets_a_new_id_and_the_same_groups() {
+        let mut topology = trio();
+        topology.add(Some(3), NodeRecord::default(), Some(3)).expect("node 3 exists");
+        let renamed: Vec<_> = trio().placement.concat().into_iter().map(|id| if id == 3 { 4 } else { id }).collect();
+        assert_eq!(topology.placement.concat(), renamed);
+        topology.abandon(&[3, 4]).expect("two are left");
+        topology.add(Some(4), NodeRecord::default(), None).expect("room");
+        assert_eq!(list(topology.nodes.keys()), "1, 2, 5");
+    }
+
+    #[test]
+    fn copies_are_given_up_only_on_request() {
+        assert!(trio().remove(3, None).expect_err("two copies").ends_with("--replicas 2"));
+        assert!(trio().remove(7, None).expect_err("unknown").ends_with("the nodes are 1, 2, 3"));
+        let mut topology = trio();
+        topology.drain(3, false).expect("others can lead");
+        assert!(topology.placement.iter().all(|nodes| nodes.len() == 3 && nodes[0] != 3));
+        topology.remove(2, Some(2)).expect("asked for");
+        assert!(topology.placement.iter().all(|nodes| nodes == &[1, 3]));
+        topology.drain(1, false).expect_err("nobody would lead");
+    }
+}

@@ -1,0 +1,105 @@
+//! `raftyard backup`: reads each group from its leader.
+
+use super::OperatorError;
+use super::target::{Target, TargetArgs};
+use crate::cli::progress::Progress;
+use crate::numbers::thousands;
+use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
+use crate::serve::files;
+use crate::serve::membership::protocol::{Exported, Request};
+use std::fs::File;
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::{Instant, UNIX_EPOCH};
+
+/// How often a group is begun anew when its leader goes away.
+const ATTEMPTS_MAX: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct BackupArgs {
+    /// A new or empty directory, or - for a tar archive on standard output.
+    #[arg(value_name = "DIR")]
+    to: PathBuf,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
+    let target = &mut Target::new(&args.target)?;
+    let groups = target.status()?.groups;
+    let manifest =
+        if args.to == Path::new("-") { to_stdout(target, groups)? } else { to_directory(target, groups, &args.to)? };
+    Ok(writeln!(io::stderr(), "{groups} groups, {} bytes", thousands(manifest.bytes()))?)
+}
+
+fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Manifest, OperatorError> {
+    let failed = OperatorError::file(directory);
+    if !files::is_empty(directory) {
+        return Err(failed(io::Error::other("it is not empty: each backup needs a directory of its own")));
+    }
+    files::create_directory(directory).map_err(&failed)?;
+    let manifest = each_group(target, groups, |name, bytes| {
+        let mut file = File::create_new(directory.join(name)).map_err(&failed)?;
+        file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
+    })?;
+    manifest.write(directory).map_err(&failed)?;
+    Ok(manifest)
+}
+
+fn to_stdout(target: &mut Target, groups: u16) -> Result<Manifest, OperatorError> {
+    if io::stdout().is_terminal() {
+        return Err(OperatorError::Usage("standard output is a terminal: redirect it, or name a directory".to_owned()));
+    }
+    let mut tar = tar::Builder::new(BufWriter::new(io::stdout().lock()));
+    let mut append = |name: &str, bytes: &[u8]| {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
+        Ok(tar.append_data(&mut header, name, bytes)?)
+    };
+    let manifest = each_group(target, groups, &mut append)?;
+    append(MANIFEST, &manifest.json())?;
+    tar.into_inner()?.flush()?;
+    Ok(manifest)
+}
+
+/// A group is held in memory until it is complete, since a pipe can't take a failed attempt back.
+fn each_group(
+    target: &mut Target,
+    groups: u16,
+    mut write: impl FnMut(&str, &[u8]) -> Result<(), OperatorError>,
+) -> Result<Manifest, OperatorError> {
+    let (mut progress, mut sums) = (Progress::new(), Vec::new());
+    progress.phase("copying groups", groups.into());
+    for place in 0..usize::from(groups) {
+        let (bytes, sum) = fetch(target, place)?;
+        write(&archive::file_name(place), &bytes)?;
+        sums.push(sum);
+        progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
+    }
+    progress.clear();
+    Ok(Manifest::new(sums))
+}
+
+fn fetch(target: &mut Target, place: usize) -> Result<(Vec<u8>, Sum), OperatorError> {
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let exported = target.ask(&Request::Export { place })?;
+        let read = read(target, &exported);
+        if read.is_ok() || attempts.next().is_none() {
+            return read;
+        }
+    }
+}
+
+fn read(target: &mut Target, exported: &Exported) -> Result<(Vec<u8>, Sum), OperatorError> {
+    let mut bytes = Vec::new();
+    while (bytes.len() as u64) < exported.bytes {
+        bytes.extend(target.ask_for_bytes(&Request::Read { export: exported.export, offset: bytes.len() as u64 })?);
+    }
+    match archive::copy(&mut &bytes[..], &mut [io::sink()])? {
+        sum if sum.sha1 == exported.sha1 => Ok((bytes, sum)),
+        _ => Err(OperatorError::Refused("a group was damaged on its way".to_owned())),
+    }
+}

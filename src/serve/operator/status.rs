@@ -1,0 +1,59 @@
+//! `raftyard cluster status`.
+
+use super::OperatorError;
+use crate::cli::stdout::say;
+use crate::cli::table::Table;
+use crate::serve::membership::protocol::{ClusterStatus, NodeStatus};
+use crate::serve::membership::topology::{NodeState, list};
+
+pub(super) fn show(status: &ClusterStatus, json: bool) -> Result<(), OperatorError> {
+    say(&if json { serde_json::to_string_pretty(status).expect("plain data") + "\n" } else { table(status) })?;
+    let troubles = troubles(status);
+    if troubles.is_empty() { Ok(()) } else { Err(OperatorError::Unsettled(troubles.join("; "))) }
+}
+
+pub(super) fn table(status: &ClusterStatus) -> String {
+    let mut table = Table::new(["node", "address", "zone", "state", "version", "groups", "leads"]);
+    for node in &status.nodes {
+        let text = |text: &str| if text.is_empty() { "-".to_owned() } else { text.escape_debug().to_string() };
+        let address = node.address.as_ref().map(|ports| ports.clients.to_string()).unwrap_or_default();
+        let [groups, leads] = [node.groups, node.leads].map(|count| count.to_string());
+        table.row([
+            node.id.to_string(),
+            text(&address),
+            text(&node.zone),
+            state(node),
+            text(&node.version),
+            groups,
+            leads,
+        ]);
+    }
+    let ClusterStatus { groups, replicas, epoch, next_id, .. } = status;
+    let mut text = format!("{table}\ngroups {groups}, replicas {replicas}, epoch {epoch}, next id {next_id}\n");
+    if status.nodes.len() < *replicas {
+        text += &format!("each group has {} of its {replicas} copies until there are more nodes\n", status.nodes.len());
+    }
+    if !status.not_upgraded.is_empty() {
+        let older = list(&status.not_upgraded);
+        text += &format!("changes of nodes, backups and newer commands wait for the upgrade of node {older}\n");
+    }
+    text
+}
+
+fn state(node: &NodeStatus) -> String {
+    let health = if node.up { "up" } else { "down" };
+    match node.state {
+        NodeState::Active => health.to_owned(),
+        NodeState::Drained => format!("{health}, drained"),
+        NodeState::Leaving => format!("{health}, leaving"),
+    }
+}
+
+/// Empty if the cluster is whole and at rest.
+pub(super) fn troubles(status: &ClusterStatus) -> Vec<String> {
+    let groups = [(status.without_leader, "without a leader"), (status.moving, "to move")];
+    let groups =
+        groups.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("groups {what}: {count}"));
+    let nodes = status.nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.id, node.trouble.as_ref()?)));
+    groups.chain(nodes).collect()
+}

@@ -1,0 +1,125 @@
+//! The command line's way into a cluster.
+
+use super::OperatorError;
+use crate::serve::membership::client::{Access, Client};
+use crate::serve::membership::protocol::{ClusterStatus, Failure, Request};
+use crate::serve::nodes::client_address;
+use crate::serve::options::read_password;
+use crate::serve::tls;
+use raftyard::beacon::Address;
+use serde::de::DeserializeOwned;
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
+
+/// How long a request is repeated that may succeed soon: longer than elections take.
+const RETRY_MAX: Duration = Duration::from_secs(15);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// How long one answer may take, and one for which a group is written to a file.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+const EXPORT_MAX: Duration = Duration::from_secs(600);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TargetArgs {
+    /// Any node's address for clients; several are tried in turn.
+    #[arg(long, global = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = client_address)]
+    #[arg(default_value = "127.0.0.1:6379")]
+    target: Vec<Address>,
+    /// A file with the nodes' password [default: RAFTYARD_PASSWORD_FILE, or the text of RAFTYARD_PASSWORD].
+    #[arg(long, global = true, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Connects by TLS, and trusts this certificate authority.
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+}
+
+pub(super) struct Target {
+    client: Client,
+    /// The nodes to turn to when this one doesn't answer.
+    others: VecDeque<Address>,
+    access: Access,
+    runtime: Runtime,
+}
+
+impl Target {
+    pub(super) fn new(args: &TargetArgs) -> Result<Target, OperatorError> {
+        let variable =
+            |name| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+        let password = match args.password_file.clone().or_else(|| variable("RAFTYARD_PASSWORD_FILE").map(Into::into)) {
+            Some(path) => {
+                let refused = |allowed| OperatorError::Usage(format!("{}: allowed is {allowed}", path.display()));
+                Some(read_password(&path).map_err(refused)?)
+            }
+            None => variable("RAFTYARD_PASSWORD"),
+        };
+        let access = Access { password, tls: args.tls_ca.as_deref().map(tls::client_config).transpose()? };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let client = Client::new(args.target[0].clone(), access.clone());
+        Ok(Target { client, others: args.target[1..].iter().cloned().collect(), access, runtime })
+    }
+
+    pub(super) fn status(&mut self) -> Result<ClusterStatus, OperatorError> {
+        let status: ClusterStatus = self.ask(&Request::Status)?;
+        let up = status.nodes.iter().filter(|node| node.up);
+        self.others = up.filter_map(|node| Some(node.address.clone()?.clients)).collect();
+        Ok(status)
+    }
+
+    /// Asks whichever node is in charge.
+    pub(super) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, OperatorError> {
+        let (began, mut untried) = (Instant::now(), self.others.clone());
+        let mut pause = Duration::ZERO;
+        loop {
+            let failure = match self.ask_once(request) {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            let next = match &failure {
+                Failure::Unreachable(_) | Failure::Older => untried.pop_front(),
+                Failure::Redirect(address) if began.elapsed() < RETRY_MAX => {
+                    untried.push_back(self.client.address.clone());
+                    Some(address.clone())
+                }
+                Failure::Later(_) if began.elapsed() < RETRY_MAX => Some(self.client.address.clone()),
+                Failure::Refused(why) | Failure::Later(why) => return Err(OperatorError::Refused(why.clone())),
+                Failure::Redirect(_) => None,
+            };
+            self.turn_to(&next.ok_or_else(|| OperatorError::at(&self.client.address, &failure))?);
+            std::thread::sleep(std::mem::replace(&mut pause, RETRY_PAUSE));
+        }
+    }
+
+    /// Asks this node and no other.
+    pub(super) fn ask_node<T: DeserializeOwned>(
+        &mut self,
+        node: &Address,
+        request: &Request,
+    ) -> Result<T, OperatorError> {
+        self.turn_to(node);
+        let began = Instant::now();
+        loop {
+            match self.ask_once(request) {
+                Err(Failure::Later(_)) if began.elapsed() < RETRY_MAX => std::thread::sleep(RETRY_PAUSE),
+                answer => return answer.map_err(|failure| OperatorError::at(node, &failure)),
+            }
+        }
+    }
+
+    /// Asks the node that answered last.
+    pub(super) fn ask_for_bytes(&mut self, request: &Request) -> Result<Vec<u8>, OperatorError> {
+        let answer = self.runtime.block_on(self.client.ask_for_bytes(request, ANSWER_MAX));
+        answer.map_err(|failure| OperatorError::at(&self.client.address, &failure))
+    }
+
+    fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
+        let within = if matches!(request, Request::Export { .. }) { EXPORT_MAX } else { ANSWER_MAX };
+        self.runtime.block_on(self.client.ask(request, within))
+    }
+
+    fn turn_to(&mut self, address: &Address) {
+        if *address != self.client.address {
+            self.client = Client::new(address.clone(), self.access.clone());
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The life of the process: it is admitted to a cluster, opens its node, serves, hands over, and ends.
+
+use super::admin::{self, Admin};
+use super::commands::client::Store;
+use super::front::{self, Server};
+use super::machine::{Clocks, Machine};
+use super::membership::client::Access;
+use super::membership::{DataDir, Membership, Phase, Progress};
+use super::nodes::Nodes;
+use super::options::Options;
+use super::tls::Tls;
+use super::{ServeArgs, ServeError, leave};
+use crate::cli::interrupt::Signals;
+use crate::cli::voice::Voice;
+use raftyard::{CoreLost, Node};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often a node checks whether it can go on, or should end.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Open files of each core's executor and port.
+const DESCRIPTORS_PER_CORE: u64 = 16;
+
+struct Process<'a> {
+    args: &'a ServeArgs,
+    options: Options,
+    signals: Signals,
+    tls: Option<Tls>,
+    membership: Arc<Membership>,
+    server: Server,
+    admin: Admin,
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name)
+}
+
+/// Runs a node until it is asked to end, or is removed from its cluster.
+pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
+    let process = Process::start(args)?;
+    while process.wait_for(|| process.membership.admit())? {
+        match process.run_node() {
+            // The next start discards the replicas of the outdated data directory.
+            Err(ServeError::Lost(CoreLost::Outdated { .. })) => {}
+            ended => ended?,
+        }
+    }
+    if process.membership.is_removed() {
+        tracing::warn!("{}", ServeError::Removed(process.membership.own()));
+        process.membership.block_on(process.membership.save())?;
+    }
+    process.admin.check()?;
+    Ok(process.membership.nodes().shutdown()?)
+}
+
+impl Process<'_> {
+    fn start(args: &ServeArgs) -> Result<Process<'_>, ServeError> {
+        let signals = Signals::listen().map_err(ServeError::Signals)?;
+        let mut options = Options::read(args, variable)?;
+        admin::log::configure(&options);
+        let cluster = options.cluster(variable)?;
+        if options.node.data_dir.as_os_str().is_empty() {
+            let name = cluster.own().map_or(cluster.own_ports().clients.port().into(), |own| own.0);
+            options.node.data_dir = format!("raftyard-{name}").into();
+        }
+        if !DataDir::has_logs(&options.node.data_dir) {
+            options.check_identity(&cluster)?;
+        }
+        let tls = options.tls_dir.as_deref().map(Tls::load).transpose()?;
+        let directory = DataDir::open(&options.node.data_dir)?;
+        let nodes = Nodes::find(&options, cluster)?;
+        let ports: Vec<_> = [&nodes.ports].into_iter().chain(nodes.peers.values()).cloned().collect();
+        let listen = SocketAddr::new(options.listen_ip(&nodes.ports), nodes.ports.clients.port());
+        let membership =
+            Membership::start(&options, directory, nodes, access(&options, options.tls_clients, tls.as_ref()))?;
+        let server = Server::start(listen, &options, Arc::clone(&membership), tls.clone())?;
+        let admin = Admin::start(&options, &ports, Arc::clone(&membership), server.counters(), tls.clone())?;
+        Ok(Process { args, options, signals, tls, membership, server, admin })
+    }
+
+    /// Acts on signals. Returns whether the process is to go on.
+    fn poll(&self) -> bool {
+        if self.signals.take_reload()
+            && let Err(error) = self.reload()
+        {
+            tracing::error!("nothing was reloaded: {error}");
+        }
+        let has_failed = self.admin.check().is_err() || self.membership.nodes().has_ended();
+        !(self.signals.should_end() || self.membership.is_removed() || has_failed)
+    }
+
+    fn reload(&self) -> Result<(), ServeError> {
+        let options = Options::read(self.args, variable)?;
+        self.tls.iter().try_for_each(Tls::reload)?;
+        self.membership.set_access(access(&options, self.options.tls_clients, self.tls.as_ref()));
+        self.server.reload(&options);
+        self.admin.reload(&options);
+        Ok(())
+    }
+
+    /// Repeats a step of the start. Returns whether it was done. A node that waits answers on its port, and says why; one
+    /// that only reads its logs opens the port when it serves.
+    fn wait_for(&self, mut step: impl FnMut() -> Result<Progress, ServeError>) -> Result<bool, ServeError> {
+        while self.poll() {
+            match step()? {
+                Progress::Done => {
+                    self.membership.set_phase(Phase::Loading);
+                    return Ok(true);
+                }
+                Progress::Again => break,
+                Progress::Waiting(reason) => self.membership.set_phase(Phase::Waiting(reason)),
+            }
+            self.server.listen()?;
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(false)
+    }
+
+    fn run_node(&self) -> Result<(), ServeError> {
+        let (config, mut further) = self.membership.node_config(&self.options);
+        // A node that was given another id than it asked for needs a certificate for that.
+        let certify = || {
+            let Some(tls) = &self.tls else { return Ok(Progress::Done) };
+            match tls.reload().and_then(|()| tls.for_node(config.cluster, config.node, self.options.tls_peers)) {
+                Ok(tls) => further.tls = Some(tls),
+                Err(error) if self.membership.nodes().asked == Some(config.node.0) => return Err(error.into()),
+                Err(error) => return Ok(Progress::Waiting(error.to_string())),
+            }
+            Ok(Progress::Done)
+        };
+        if !self.wait_for(certify)? {
+            return Ok(());
+        }
+        let clocks = Arc::new(Clocks::new(config.node));
+        let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
+        let machines = move |group| Machine::with_clock(of_groups.of(group));
+        let mut node = Arc::new(Node::open_with_options(config, further, machines)?);
+        let served = allow_clients(&self.options, descriptors).and_then(|()| self.serve(&node, &clocks));
+        self.admin.detach();
+        self.membership.detach();
+        self.server.detach();
+        loop {
+            match Arc::try_unwrap(node) {
+                // What ended a core is the reason for whatever failed after it.
+                Ok(node) => return node.shutdown().map_err(ServeError::from).and(served),
+                Err(shared) => node = shared,
+            }
+            std::thread::yield_now();
+        }
+    }
+
+    fn serve(&self, node: &Arc<Node>, clocks: &Arc<Clocks>) -> Result<(), ServeError> {
+        let membership = &self.membership;
+        if !self.wait_for(|| membership.imply(node, &self.options))? {
+            return Ok(());
+        }
+        let slots = membership.attach(node)?;
+        let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), self.options.node.leases));
+        membership.set_phase(Phase::Serving);
+        self.server.attach(node, slots, store);
+        self.server.listen()?;
+        self.admin.attach(node);
+        Voice::new(io::stdout()).say(format!(
+            "node {} serves clients at {}\n",
+            node.id(),
+            membership.nodes().ports.clients
+        ));
+        let ends = async {
+            while self.poll() && !node.has_ended() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        membership.block_on(async {
+            tokio::select! {
+                () = ends => {}
+                () = membership.maintain(node) => {}
+            }
+            leave::leave(node, membership).await;
+        });
+        Ok(())
+    }
+}
+
+/// How this node reaches the others' ports for clients: they are set up like its own.
+fn access(options: &Options, tls_clients: bool, tls: Option<&Tls>) -> Access {
+    Access { password: options.password.clone(), tls: tls.filter(|_| tls_clients).map(Tls::client_config) }
+}
+
+/// Raises the limit for open files, so that every client connection can have one beside those of the node.
+fn allow_clients(options: &Options, of_node: u64) -> Result<(), ServeError> {
+    let limit = getrlimit(Resource::Nofile);
+    let wanted = options.limits.connections_max;
+    let needed =
+        of_node + (wanted + front::clients::RESERVE) as u64 + DESCRIPTORS_PER_CORE * u64::from(options.node.cores);
+    if let Some(limit) = limit.maximum.filter(|limit| *limit < needed) {
+        return Err(ServeError::Descriptors { wanted, needed, limit });
+    }
+    // As far as it goes: nodes may be added.
+    let raised = Rlimit { current: limit.maximum.or(limit.current.map(|current| current.max(needed))), ..limit };
+    setrlimit(Resource::Nofile, raised).map_err(|error| ServeError::System(error.into()))
+}
