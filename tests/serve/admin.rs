@@ -1,1 +1,149 @@
-//! The admin port.
+//! What an operator sees of a node: the admin port, the log, `raftyard status`, and what a supervisor is told.
+
+mod node;
+mod process;
+mod terminal;
+
+use crate::cluster::{Cluster, ask, eventually, free_ports};
+use node::{Single, get, metric, status};
+use serde_json::Value;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+/// Three nodes that don't run yet, and their admin ports.
+fn cluster() -> (Cluster, Vec<SocketAddr>) {
+    let (mut cluster, admins) = (Cluster::new(), free_ports(3));
+    for (flags, admin) in cluster.flags.iter_mut().zip(&admins) {
+        flags.push(format!("--admin={admin}"));
+    }
+    (cluster, admins)
+}
+
+#[test]
+fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
+    let (mut cluster, admins) = cluster();
+    let admin = admins[0];
+    let probes = || (get(admin, "/livez").0, get(admin, "/readyz").0);
+    let logged = |cluster: &Cluster, text| eventually(text, || cluster.log(0).contains(text));
+    cluster.start_all();
+    eventually("all is well", || probes() == (200, 200) && status(admin)["problems"][0].is_null());
+
+    // It keeps its connections.
+    cluster.signal(2, "STOP");
+    logged(&cluster, "node 3 is down");
+    eventually("its replicas are down", || metric(admin, r#"raftyard_replicas_down{peer="3"}"#) > Some(0.0));
+    eventually("it is down", || metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(0.0));
+    eventually("two nodes serve", || probes() == (200, 200));
+
+    cluster.kill(1);
+    logged(&cluster, "no majority is up for 16 groups");
+    eventually("it says why it is not ready", || get(admin, "/readyz").1.starts_with("not ready: no majority"));
+    assert_eq!(probes(), (200, 503));
+    assert_eq!(metric(admin, "raftyard_groups_without_majority"), Some(16.0));
+
+    cluster.signal(2, "CONT");
+    cluster.spawn(1);
+    logged(&cluster, "node 3 is back");
+    logged(&cluster, "every group has a majority again");
+    eventually("it is ready again", || probes() == (200, 200));
+}
+
+#[test]
+fn a_node_that_waits_for_its_peers_lives_and_is_not_ready() {
+    let (mut cluster, admins) = cluster();
+    cluster.spawn(0);
+    eventually("it says what is wrong", || status(admins[0])["problems"][0].is_object());
+    let codes = ["/", "/metrics", "/livez", "/readyz"].map(|path| get(admins[0], path).0);
+    assert_eq!(codes, [200, 200, 200, 503]);
+    let (code, _, complaint) = node::run(&["status", &admins[0].to_string()]);
+    assert_eq!((code, &*complaint), (Some(1), "raftyard status: the node is not ready\n"));
+}
+
+#[test]
+fn alerts_dashboard_and_manual_name_the_metrics_that_exist() {
+    const ALERTS: &str = include_str!("../../examples/monitoring/alerts.yml");
+    const DASHBOARD: &str = include_str!("../../examples/monitoring/dashboard.json");
+    const MANUAL: &str = include_str!("../../docs/monitoring.md");
+    let (mut cluster, admins) = cluster();
+    cluster.start_all();
+    eventually("the cores have answered", || status(admins[0])["cores"][0].is_object());
+    let metrics = get(admins[0], "/metrics").1;
+    serde_json::from_str::<Value>(DASHBOARD).expect("JSON");
+
+    for used in [ALERTS, &DASHBOARD.replace('\\', "")].iter().flat_map(|file| file.split("raftyard_").skip(1)) {
+        let (name, rest) = used.split_at(used.find(|letter| !matches!(letter, 'a'..='z' | '_')).expect("an end"));
+        let name = format!("raftyard_{name}");
+        let series: String = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(&name)).collect();
+        assert!(!series.is_empty(), "there is no {name}");
+        let Some((matchers, _)) = rest.strip_prefix('{').and_then(|rest| rest.split_once('}')) else { continue };
+        for (label, values) in matchers.split(',').filter_map(|matcher| matcher.split_once('=')) {
+            for value in values.trim_matches(['~', '"']).split('|').filter(|value| !value.starts_with('$')) {
+                assert!(series.contains(&format!("{label}={value:?}")), "{name} has no {label} {value}");
+            }
+        }
+    }
+    for (name, kind) in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE raftyard_")?.split_once(' ')) {
+        let suffix = if kind == "counter" { "_total" } else { "" };
+        assert!(MANUAL.contains(&format!("`{name}{suffix}`")), "the manual lacks {name}");
+    }
+}
+
+#[test]
+fn requests_are_counted_and_more_groups_make_no_more_series() {
+    let lines = [2, 200].map(|groups| {
+        let node = Single::start(&format!("groups = {groups}\ncores = 2"));
+        eventually("both cores are counted", || status(node.admin)["groups"]["led"].as_u64() >= Some(groups));
+        assert_eq!(node.ask("SET a 1\r\nSET a 2\r\nGET a\r\n"), "+OK\r\n+OK\r\n$1\r\n2\r\n");
+        assert_eq!(metric(node.admin, r#"raftyard_requests_total{kind="write",outcome="ok"}"#), Some(2.0));
+        assert_eq!(metric(node.admin, r#"raftyard_request_duration_seconds_count{kind="read"}"#), Some(1.0));
+        assert!(metric(node.admin, r#"raftyard_wal_write_duration_seconds_sum{core="0"}"#) > Some(0.0));
+        get(node.admin, "/metrics").1.lines().count()
+    });
+    assert_eq!(lines[0], lines[1]);
+}
+
+#[test]
+fn wrong_requests_and_idle_connections_keep_no_probe_out() {
+    let node = Single::start("");
+    let connect = || TcpStream::connect(node.admin).expect("it listens");
+    let _idle: Vec<_> = (0..100).map(|_| connect()).collect();
+    assert!(ask(connect(), b"POST /readyz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 405"));
+    assert!(ask(connect(), b"*1\r\n$4\r\nPING\r\n").starts_with("HTTP/1.1 400"));
+    assert_eq!((get(node.admin, "/nothing").0, get(node.admin, "/livez?verbose").0), (404, 200));
+}
+
+/// A free port for clients, and a listener on the default admin port that goes with it.
+fn default_ports() -> (SocketAddr, TcpListener) {
+    let pair = |_| {
+        let clients = free_ports(1)[0];
+        Some((clients, TcpListener::bind((clients.ip(), clients.port().checked_add(20_000)?)).ok()?))
+    };
+    (0..100).find_map(pair).expect("free ports")
+}
+
+#[test]
+fn the_default_admin_port_is_on_loopback_and_keeps_no_node_from_starting() {
+    let start = |clients, replication: SocketAddr, logged: &str| {
+        let mut node = Single::new();
+        (node.clients, node.replication) = (clients, replication.port());
+        node.spawn(node.command(""));
+        node.wait_for_line(logged);
+        eventually("it serves", || node.ask("SET a 1\r\n") == "+OK\r\n");
+    };
+    let (clients, taken) = default_ports();
+    start(clients, free_ports(1)[0], "Address already in use");
+    let admin = taken.local_addr().expect("an address");
+    drop(taken);
+    start(clients, free_ports(1)[0], &format!("http://{admin}"));
+    start(clients, admin, "the cluster needs port");
+    let high = (61_000..u16::MAX).find_map(|port| TcpListener::bind((clients.ip(), port)).ok()?.local_addr().ok());
+    start(high.expect("a free port"), free_ports(1)[0], "there is no port 20000 above");
+}
+
+#[test]
+fn an_admin_port_that_was_asked_for_must_be_free() {
+    let mut node = Single::new();
+    let _taken = TcpListener::bind(node.admin).expect("a free port");
+    node.spawn(node.command(&node.with_admin("")));
+    assert_eq!(node.exit_code(), Some(1));
+    assert!(node.log().starts_with("raftyard serve: admin = ") && node.log().lines().count() == 1, "{}", node.log());
+}

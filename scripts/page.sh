@@ -1,0 +1,15 @@
+#!/usr/bin/env bash
+# Checks the status page in a browser: three real nodes, and a node of 100,000 groups; dark and light, wide and narrow.
+# Needs Node.js, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
+# Usage: scripts/page.sh
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+out=$PWD/target/page
+CHROMIUM=${CHROMIUM:-$(command -v chromium)} || { echo "install chromium, or set CHROMIUM to a browser" >&2; exit 1; }
+mkdir -p "$out"
+[[ -d $out/node_modules ]] || npm install --silent --no-audit --prefix "$out" playwright-core@1.64.1
+
+cargo test --profile dev --locked --test serve --no-run
+PAGE_FILE=$out/large.html cargo test --profile dev --locked --bin raftyard a_hundred_thousand_groups -- --ignored --nocapture
+NODE_PATH=$out/node_modules node scripts/page.cjs "$CHROMIUM" target/debug/raftyard "$out"
