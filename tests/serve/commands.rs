@@ -1,1 +1,71 @@
 //! Commands and their replies.
+
+mod nodes;
+mod replies;
+mod time;
+
+use crate::cluster::eventually;
+use nodes::Nodes;
+use std::collections::BTreeSet;
+
+#[test]
+fn nothing_is_done_behind_a_refused_beginning() {
+    let nodes = Nodes::start(&[0], 1);
+    let mut client = nodes.leader().1;
+    let large = format!("set k {}", "x".repeat(9000));
+    for (requests, last) in [
+        (vec!["multi now", "set k 1", "exec"], "-EXECABORT"),
+        (vec!["multi", "flushall", "set k 1", "exec"], "-EXECABORT"),
+        (vec!["multi", &large, &large, &large, "exec"], "-EXECABORT"),
+        (vec!["watch k other", "multi", "set k 1", "exec"], "*-1"),
+        (vec!["select 1", "set k 1", "select 0"], "+OK"),
+        (vec!["lpush k 1"], "and no lists"),
+    ] {
+        let replies = client.ask_all(&requests);
+        assert!(replies.last().is_some_and(|reply| reply.contains(last)), "{replies:?}");
+        assert_eq!(client.ask("exists k"), ":0", "{replies:?}");
+    }
+}
+
+#[test]
+fn a_scan_finds_each_key_that_stays_once() {
+    let nodes = Nodes::start(&[0], 4);
+    let mut client = nodes.leader().1;
+    let mut missing: BTreeSet<_> = (0..200).flat_map(|n| [format!("key{n}"), format!("key{{tag}}{n}")]).collect();
+    client.ask_all(&missing.iter().map(|key| format!("set {key} 1")).collect::<Vec<_>>());
+    let mut cursor = "0".to_owned();
+    for step in 0.. {
+        let reply = client.ask(&format!("scan {cursor} match key*"));
+        let mut words = reply.split(' ').filter(|word| !word.starts_with(['*', '$']));
+        cursor = words.next().unwrap().to_owned();
+        let found: Vec<_> = words.inspect(|key| assert!(missing.remove(*key), "{key} again")).collect();
+        assert!(found.len() < 20, "{reply}");
+        client.ask_all(&[format!("del {}", found.first().unwrap_or(&"none")), format!("set other{{tag}}{step} 1")]);
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(missing, BTreeSet::new());
+}
+
+#[test]
+fn a_script_gives_the_same_on_all_replicas_and_after_a_restart() {
+    let mut nodes = Nodes::start(&[0, 0, 0], 1);
+    let script = "local t = {a = 1, b = 2, [0.5] = 3, [tostring({})] = tostring(pcall), now = redis.call('time')[2]} \
+                  for i = 1, 20 do pcall(function() t[{}] = i end) end \
+                  t.error = select(2, pcall(string.gsub, 'a', 'a', function() error({}) end)) \
+                  for name, value in pairs(t) do redis.call('hset', KEYS[1], tostring(name), value) end \
+                  return redis.call('hgetall', KEYS[1])";
+    let mut client = nodes.leader().1;
+    let written = client.ask(&format!("eval \"{script}\" 1 k"));
+    assert!(written.starts_with("*12 "), "{written}");
+    assert_eq!(client.ask("wait 2 0"), ":2");
+    for place in 0..3 {
+        assert_eq!(nodes.read(place, "hgetall k"), written);
+        nodes.kill(place);
+        nodes.spawn(place);
+        assert_eq!(nodes.read(place, "hgetall k"), written);
+    }
+    nodes.kill(2);
+    eventually("one replica has a write", || nodes.leader().1.ask("wait 2 200") == ":1");
+}

@@ -1,1 +1,231 @@
-//! Machines.
+//! A machine by itself, with times that the tests choose.
+
+use super::answer::{is_late, reply};
+use super::calls::{short_form, table};
+use super::command::{Draft, Operation, encode, tick};
+use super::keys::Time;
+use super::*;
+use crate::serve::reply::{OK, Reply};
+use redis_protocol::redis_keyslot;
+
+fn command(now: Time, words: &[&str]) -> Bytes {
+    let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
+    let spec = table::find(words[0]).unwrap();
+    let slot = spec.slot(&words).unwrap();
+    let long = || Draft::new(Operation::Call, slot, words.iter().copied(), None);
+    short_form(spec, slot, &words).unwrap().unwrap_or_else(long).stamp(now, 0)
+}
+
+fn line(now: Time, line: &str) -> Bytes {
+    command(now, &line.split(' ').collect::<Vec<_>>())
+}
+
+fn on_k(operation: Operation, now: Time, arguments: &[&[u8]]) -> Bytes {
+    encode(operation, redis_keyslot(b"k"), now, arguments.iter().copied())
+}
+
+#[track_caller]
+fn assert_refused(reply: Reply, words: &str) {
+    assert!(matches!(&reply, Reply::Error(said) if said.contains(words)), "{reply:?}");
+}
+
+fn rest_of(reading: &mut Reading, bytes_max: usize) -> Vec<u8> {
+    std::iter::from_fn(|| reading.next(bytes_max).unwrap()).flatten().collect()
+}
+
+fn restored(bytes: &[u8]) -> std::io::Result<Machine> {
+    let mut writing = Writing::new(None);
+    bytes.chunks(7).try_for_each(|piece| writing.write(piece))?;
+    writing.into_machine()
+}
+
+impl Machine {
+    fn ask(&mut self, now: Time, text: &str) -> Reply {
+        reply(self.change(&line(now, text), 0))
+    }
+
+    fn eval(&mut self, text: &str) -> Reply {
+        script::check(text.as_bytes()).unwrap();
+        reply(self.change(&command(1, &["eval", text, "1", "k"]), 0))
+    }
+
+    fn bytes(&self) -> Vec<u8> {
+        rest_of(&mut Reading::new(&self.keys), 1 << 20)
+    }
+}
+
+#[test]
+fn commands_of_earlier_versions_keep_their_operations() {
+    let number = u64::to_le_bytes;
+    for (text, operation, arguments) in [
+        ("set k v", Operation::Set, &[&b"k"[..], b"v"][..]),
+        ("set k v nx ex 2", Operation::SetNew, &[b"k", b"v", &number(2100)]),
+        ("set k v xx keepttl", Operation::SetOld, &[b"k", b"v", &number(0)]),
+        ("set k v get pxat 7", Operation::Exchange, &[b"k", b"v", &number(7)]),
+        ("psetex k 5 v", Operation::Set, &[b"k", b"v", &number(105)]),
+        ("decrby k -3", Operation::Add, &[b"k", &number(3)]),
+        ("pexpireat k -5", Operation::Expire, &[b"k", &number(1)]),
+        ("persist k", Operation::Expire, &[b"k", &number(u64::MAX)]),
+        ("ttl k", Operation::Remaining, &[b"k", &number(1000)]),
+    ] {
+        assert_eq!(line(100, text), on_k(operation, 100, arguments), "{text}");
+    }
+}
+
+#[test]
+fn the_log_alone_decides_when_a_key_is_gone() {
+    let m = &mut Machine::new();
+    m.ask(100, "set k 1 px 100");
+    assert_eq!(reply(m.read(&line(150, "pttl k"))), Reply::Integer(50));
+    assert!(is_late(&m.read(&line(200, "get k"))) && is_late(&m.read(&line(200, "type k"))));
+    assert_eq!(reply(m.read(&line(199, "get k"))), Reply::text("1"));
+    m.change(&tick(200), 0);
+    assert_eq!(m.read(&line(199, "get k")), Bytes::new(), "gone is gone");
+}
+
+#[test]
+fn keys_expire_at_once_and_are_taken_out_a_few_at_a_time() {
+    let m = &mut Machine::new();
+    // An earlier version whose clock was far ahead does no lasting harm.
+    m.change(&tick(Time::MAX / 2), 0);
+    (0..50).for_each(|key| assert_eq!(m.ask(100, &format!("set {key} v px 100")), OK));
+    m.change(&tick(200), 0);
+    m.change(&tick(150), 0);
+    assert!((0..50).all(|key| m.read(&line(0, &format!("get {key}"))).is_empty()));
+    assert_eq!(m.keys.count(), (18, 18));
+}
+
+#[test]
+fn no_value_and_no_answer_grows_without_end() {
+    let m = &mut Machine::new();
+    assert_eq!(m.ask(1, "setrange k 8388607 x"), Reply::Integer(8 << 20));
+    assert_refused(m.ask(1, "append k x"), "maximum allowed size");
+    assert_refused(m.ask(1, "setrange k 9223372036854775807 x"), "maximum allowed size");
+    assert_refused(m.ask(1, "mget k k k"), "fewer keys");
+    let (set, get) = (line(0, "hset {k}new a 1"), line(0, "getex k"));
+    let transaction = on_k(Operation::Transaction, 1, &[&[0; 8], &set, &get, &get, &get]);
+    assert_refused(reply(m.change(&transaction, 0)), "EXECABORT");
+    assert_eq!(m.keys.count(), (1, 0));
+}
+
+#[test]
+fn a_watch_is_in_the_snapshot_and_ends_when_its_key_expires() {
+    let m = &mut Machine::new();
+    m.ask(100, "set k 1 px 100");
+    m.change(&on_k(Operation::Watch, 100, &[b"k"]), 9);
+    let m = &mut restored(&m.bytes()).unwrap();
+    let exec = |now| on_k(Operation::Transaction, now, &[&1u64.to_le_bytes(), b"k", &9u64.to_le_bytes()]);
+    assert_eq!(reply(m.change(&exec(199), 10)), Reply::List(Vec::new()));
+    assert_eq!(reply(m.change(&exec(200), 11)), Reply::MissingList);
+}
+
+fn filled() -> Machine {
+    let mut m = Machine::new();
+    for n in 0..500 {
+        m.ask(77, &format!("set key{n} {n} px {}", 1000 + n));
+        m.ask(77, &format!("hset hash{} {n} v", n % 3));
+    }
+    m.ask(77, "expire hash1 5");
+    m
+}
+
+#[test]
+fn a_snapshot_is_the_machine_as_it_was_whatever_is_changed_meanwhile() {
+    for bytes_max in [1, 100, 1 << 20] {
+        let (mut m, mut same) = (filled(), filled());
+        let mut reading = Reading::new(&m.keys);
+        let mut bytes = reading.next(bytes_max).unwrap().unwrap().to_vec();
+        (0..500).for_each(|n| drop(m.ask(2000, &format!("hdel hash0 {n}"))));
+        bytes.extend(rest_of(&mut reading, bytes_max));
+        let mut copy = restored(&bytes).unwrap();
+        assert_eq!((&copy.keys.buckets, copy.keys.now, copy.keys.count()), (&same.keys.buckets, 77, (503, 501)));
+        for text in ["hset hash0 last v", "hkeys hash0", "hscan hash0 0"] {
+            assert_eq!(copy.ask(78, text), same.ask(78, text));
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_cut_or_changed_is_no_machine() {
+    let mut bytes = filled().bytes();
+    for cut in [0, 1, 5, bytes.len() - 1] {
+        restored(&bytes[..cut]).expect_err("its end is missing");
+    }
+    restored(&[&bytes[..], &[0]].concat()).expect_err("something stands behind it");
+    restored(&[&[9], &bytes[1..]].concat()).expect_err("another version");
+    *bytes.last_mut().unwrap() ^= 1;
+    restored(&bytes).expect_err("another number of keys");
+}
+
+#[test]
+fn a_snapshot_of_strings_has_the_bytes_of_earlier_versions() {
+    let m = &mut Machine::new();
+    m.ask(3, "hset k a 1");
+    assert_eq!(m.bytes()[0], 2);
+    m.ask(3, "set k vw px 2");
+    let key = b"\x01\xcd\0\x05\0\0\0\0\0\0\0\x01\0\0\0\x02\0\0\0kvw";
+    assert_eq!(m.bytes(), [&key[..], b"\xff\xff\x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0"].concat());
+}
+
+#[test]
+fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
+    let m = &mut Machine::new();
+    m.ask(1, "hset k a 1 b 2");
+    let before = m.bytes();
+    let writes = "redis.call('hdel', 'k', 'a') redis.call('hset', 'k', 'b', 3, 'c', 4) redis.call('expire', 'k', 9) \
+                  redis.call('set', 'k', 1) redis.call('hset', '{k}new', 'a', 1)";
+    for body in [
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "local function spin() while true do end end xpcall(spin, spin)",
+        "while true do pcall(redis.call, 'nothing') end",
+        "pcall(function() local s = 'x' while true do s = s .. s end end)",
+        "local s = ('x'):rep(1e6) while true do local _ = s .. s end",
+        "pcall(string.find, ('a'):rep(50), ('a*'):rep(50) .. 'b')",
+        "string.gsub(('a'):rep(1e5), '.', ('b'):rep(1e5))",
+        "string.rep('', 2e9)",
+        "table.insert({}, -2e9, 1)",
+        "for i = 1, 100 do redis.call('setrange', '{k}' .. i, 8e6, 'x') end",
+        "local t = {} for i = 1, 50 do t = {t, t} end cjson.encode(t)",
+        "local t = {} t[1] = t return t",
+    ] {
+        assert_refused(m.eval(&format!("{writes} {body}")), "too many steps or too much memory");
+        assert_eq!((&m.bytes(), m.keys.count()), (&before, (1, 0)), "{body}");
+    }
+}
+
+#[test]
+fn deep_recursion_is_an_error_and_many_arguments_are_none() {
+    let m = &mut Machine::new();
+    assert_refused(m.eval("local function f() return 1 + f() end f()"), "ERR");
+    assert_refused(m.eval("local function f() string.gsub('a', 'a', f) end f()"), "stack overflow");
+    assert_refused(m.eval("cjson.decode(('['):rep(1e5))"), "invalid JSON");
+    let many = "local t = {} for i = 1, 7000 do t[i] = 'f' .. i end return redis.call('hset', 'k', unpack(t))";
+    assert_eq!(m.eval(many), Reply::Integer(3500));
+}
+
+#[test]
+fn a_script_sees_nothing_that_differs_between_replicas() {
+    let m = &mut Machine::new();
+    for name in "os io debug package load loadstring dofile getfenv collectgarbage gcinfo newproxy coroutine".split(' ') {
+        assert_refused(m.eval(&format!("return {name}")), "nonexistent global");
+    }
+    for text in ["local t = {[{}] = 1}", "local t = {} t[pcall] = 1", "rawset({}, cjson.null, 1)"] {
+        assert_refused(m.eval(text), "can't be the key");
+    }
+    m.eval("string.left = 1 rawset(_G, 'left', 1)");
+    assert_eq!(m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"), Reply::text("nil"));
+    assert_eq!(m.eval("return tostring({}) .. tostring(next)"), Reply::text("tablefunction"));
+    let bytecode = mlua::Lua::new().load("return 1").into_function().unwrap().dump(true);
+    for text in [&bytecode[..], b"local __raftyard_key", b"end, function()"] {
+        script::check(text).expect_err("it would leave the sandbox");
+    }
+}
+
+/// Logs hold scripts, so one that just fits must fit in every later version, and one that doesn't must not.
+#[test]
+fn the_limit_of_steps_stays_where_it_is() {
+    let body = "redis.call('set', KEYS[1], cjson.encode({(tostring(i):gsub('%d', '%0.'))}))";
+    let fits = |rounds| Machine::new().eval(&format!("for i = 1, {rounds} do {body} end")) == Reply::Missing;
+    assert!(fits(3159) && !fits(3160));
+}
