@@ -1,6 +1,6 @@
 //! A request on its way to a group and back, on any executor. Plain reads and writes allocate nothing here.
 
-use super::store::Store;
+use super::store::{Store, is_brief};
 use crate::serve::machine::answer::{is_late, reply};
 use crate::serve::machine::clock::{Role, wall};
 use crate::serve::machine::command::{Draft, Operation, Tail};
@@ -166,8 +166,8 @@ impl Running {
         let failed = |failure| State::Task(Box::pin(std::future::ready(Err(failure))));
         Running(match (route, role) {
             (Route::Read(mode), _) => {
-                let mode = if store.leases && role == Role::Leader { ReadMode::Lease } else { mode };
-                State::Read { slot, answer: group.handle.read(mode, command.clone()), mode, query: command }
+                let first = if store.leases && role == Role::Leader { ReadMode::Lease } else { mode };
+                State::Read { slot, answer: group.handle.read(first, command.clone()), mode, query: command }
             }
             (_, Role::Leader) => {
                 let failure = if matches!(route, Route::Write) { Failure::Write } else { Failure::harmless };
@@ -184,23 +184,14 @@ impl Running {
             State::Proposed { slot, answer, failure } => {
                 ready!(Pin::new(answer).poll(context)).map_err(|error| failure(*slot, error))?.response
             }
-            State::Read { slot, answer, mode, query } => {
-                let outcome = ready!(Pin::new(&mut *answer).poll(context));
-                // Only the first attempt relies on the lease.
-                if *mode == ReadMode::Lease {
-                    *mode = ReadMode::Index;
-                }
-                if matches!(outcome, Err(ReadError::NoLease)) {
-                    *answer = store.group(*slot).handle.read(*mode, query.clone());
+            State::Read { slot, answer, mode, query } => match ready!(Pin::new(answer).poll(context)) {
+                Ok(answer) if !is_late(&answer.response) => answer.response,
+                Err(error) if !is_brief(error) => return Poll::Ready(Err(Failure::Read(*slot, error))),
+                _ => {
+                    self.0 = State::Task(Box::pin(read_again(Arc::clone(store), *slot, *mode, query.clone())));
                     return self.poll(store, context);
                 }
-                let answer = outcome.map_err(|error| Failure::Read(*slot, error))?;
-                if is_late(&answer.response) {
-                    self.0 = State::Task(Box::pin(read_late(Arc::clone(store), *slot, *mode, query.clone())));
-                    return self.poll(store, context);
-                }
-                answer.response
-            }
+            },
         };
         Poll::Ready(Ok(reply(response)))
     }
@@ -217,18 +208,22 @@ pub(super) async fn run(store: Arc<Store>, draft: Draft, route: Route) -> Outcom
     poll_fn(|context| running.poll(&store, context)).await
 }
 
-/// Repeats a read that met an expired key, until the log has come to that time and the key is gone for all.
-async fn read_late(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
+/// Repeats a read. If it meets an expired key, the log first has to come to that time, so that the key is gone for all.
+async fn read_again(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
     let group = store.group(slot);
     let mut reads = 0;
     loop {
-        let ticked = group.tick(1).await.is_some();
-        let answer = group.handle.read(mode, query.clone()).await.map_err(|error| Failure::Read(slot, error))?;
+        let answer = group.read(mode, query.clone()).await.map_err(|error| Failure::Read(slot, error))?;
         reads += 1;
-        let in_vain = ticked || reads == LATE_READS_MAX || !store.membership.all_upgraded();
-        if in_vain || !is_late(&answer.response) {
-            return Ok(reply(answer.response));
+        if !is_late(&answer) || reads == LATE_READS_MAX {
+            return Ok(reply(answer));
         }
-        Delay::new(LATE_INTERVAL).await;
+        if group.tick(1).await.is_none() {
+            // A leader of an earlier version logs the time only with a write.
+            if !store.membership.all_upgraded() {
+                return Ok(reply(answer));
+            }
+            Delay::new(LATE_INTERVAL).await;
+        }
     }
 }

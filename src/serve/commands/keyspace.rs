@@ -40,8 +40,8 @@ where
 
 async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Result<Reply, Refusal> {
     let query = encode(operation, 0, group.clock.lock().now(), arguments.iter().copied());
-    let answer = group.handle.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
-    match reply(answer.response) {
+    let answer = group.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
+    match reply(answer) {
         Reply::Error(refusal) => Err(refusal),
         reply => Ok(reply),
     }

@@ -9,6 +9,8 @@ use crate::serve::machine::command::tick;
 use crate::serve::machine::keys::{NEVER, Time};
 use crate::serve::membership::Membership;
 use crate::serve::slots::Slots;
+use bytes::Bytes;
+use futures_timer::Delay;
 use raftyard::{GroupHandle, Node, ReadError, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +24,9 @@ const TICKS_MAX: usize = 64;
 const IDLE_INTERVAL_MIN: Time = 1000;
 /// With many groups it is this much for each, so that a cluster logs 100 such ticks a second at most.
 const IDLE_INTERVAL_PER_GROUP: Time = 10;
+/// How often, and how many times, a read is repeated while leaders change. Some clients repeat nothing themselves.
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+const RETRIES_MAX: usize = 200;
 
 /// What the connections of a node share.
 #[derive(Debug)]
@@ -101,19 +106,40 @@ impl Store {
     }
 }
 
+/// Whether a read that relies on no lease may succeed in a moment.
+pub(super) fn is_brief(error: ReadError) -> bool {
+    matches!(error, ReadError::NoCommitYet | ReadError::LeaderChanged | ReadError::NoLease)
+}
+
 impl Group {
     pub(super) fn role(&self) -> Role {
         self.clock.lock().role
     }
 
+    /// Reads, and waits for a new leader to settle.
+    pub(super) async fn read(&self, mode: ReadMode, query: Bytes) -> Result<Bytes, ReadError> {
+        let mut retries = 0..RETRIES_MAX;
+        loop {
+            match self.handle.read(mode, query.clone()).await {
+                Err(error) if is_brief(error) && retries.next().is_some() => Delay::new(RETRY_INTERVAL).await,
+                outcome => return outcome.map(|answer| answer.response),
+            }
+        }
+    }
+
     /// Makes the clock of a new leader ready, or finds out why this node can't write to `slot`.
     pub(super) async fn take_over(&self, slot: u16, all_upgraded: bool) -> Result<(), Failure> {
-        let term = match &*self.clock.lock() {
-            clock if clock.role == Role::Leader => return Ok(()),
-            clock => clock.term,
+        let term = loop {
+            let term = match &*self.clock.lock() {
+                clock if clock.role == Role::Leader => return Ok(()),
+                clock => clock.term,
+            };
+            // After this read, all commands of earlier leaders are applied.
+            self.read(ReadMode::Index, tick(0)).await.map_err(|error| Failure::Read(slot, error))?;
+            if self.clock.lock().term == term {
+                break term;
+            }
         };
-        // After this read, all commands of earlier leaders are applied.
-        self.handle.read(ReadMode::Index, tick(0)).await.map_err(|error| Failure::Read(slot, error))?;
         let changed = Failure::Read(slot, ReadError::LeaderChanged);
         let in_term = || Some(self.clock.lock()).filter(|clock| clock.term == term && clock.role.leads());
         let mark = {
