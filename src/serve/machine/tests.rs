@@ -184,6 +184,7 @@ fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
         "pcall(string.find, ('a'):rep(50), ('a*'):rep(50) .. 'b')",
         "string.gsub(('a'):rep(1e5), '.', ('b'):rep(1e5))",
         "string.rep('', 2e9)",
+        "unpack({}, 2 ^ 31, 2 ^ 31 - 1)",
         "table.insert({}, -2e9, 1)",
         "for i = 1, 100 do redis.call('setrange', '{k}' .. i, 8e6, 'x') end",
         "local t = {} for i = 1, 50 do t = {t, t} end cjson.encode(t)",
@@ -207,14 +208,18 @@ fn deep_recursion_is_an_error_and_many_arguments_are_none() {
 #[test]
 fn a_script_sees_nothing_that_differs_between_replicas() {
     let m = &mut Machine::new();
-    for name in "os io debug package load loadstring dofile getfenv collectgarbage gcinfo newproxy coroutine".split(' ') {
+    for name in "os io debug package load loadstring dofile getfenv collectgarbage gcinfo newproxy coroutine".split(' ')
+    {
         assert_refused(m.eval(&format!("return {name}")), "nonexistent global");
     }
     for text in ["local t = {[{}] = 1}", "local t = {} t[pcall] = 1", "rawset({}, cjson.null, 1)"] {
         assert_refused(m.eval(text), "can't be the key");
     }
     m.eval("string.left = 1 rawset(_G, 'left', 1)");
-    assert_eq!(m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"), Reply::text("nil"));
+    assert_eq!(
+        m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"),
+        Reply::text("nil")
+    );
     assert_eq!(m.eval("return tostring({}) .. tostring(next)"), Reply::text("tablefunction"));
     let bytecode = mlua::Lua::new().load("return 1").into_function().unwrap().dump(true);
     for text in [&bytecode[..], b"local __raftyard_key", b"end, function()"] {

@@ -71,7 +71,10 @@ pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) ->
 }
 
 fn interpreter() -> Lua {
-    Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new()).expect("these libraries are safe")
+    let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())
+        .expect("these libraries are safe");
+    lua.gc_stop();
+    lua
 }
 
 fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
@@ -87,7 +90,6 @@ fn run(
 ) -> mlua::Result<Outcome> {
     budget.charge(START_STEPS + text.len() / 8)?;
     let lua = &interpreter();
-    lua.gc_stop();
     let line = Cell::new(0);
     lua.scope(|scope| {
         let host = lua.create_table()?;

@@ -26,9 +26,10 @@ local function size(value)
   return (type(value) == "table" or type(value) == "string") and #value or 0
 end
 
+-- Endless for a number that might overflow an int of C.
 local function magnitude(value)
   local number = tonumber(value) or 0
-  return number == number and abs(number) or 1 / 0
+  return abs(number) < 2 ^ 30 and abs(number) or 1 / 0
 end
 
 local function by_bytes(text)
@@ -36,13 +37,13 @@ local function by_bytes(text)
 end
 
 local function by_range(list, first, last)
+  if magnitude(first) + magnitude(last) == 1 / 0 then return 1 / 0 end
   return last and magnitude((tonumber(last) or 0) - (tonumber(first) or 1)) or size(list) + magnitude(first)
 end
 
 string.lower, string.upper = charged(string.lower, by_bytes), charged(string.upper, by_bytes)
 string.reverse = charged(string.reverse, by_bytes)
 string.rep = charged(string.rep, function(text, count)
-  -- C would make a large count of a very negative one.
   return (size(text) + 1) * magnitude(count) / 16
 end)
 table.remove = charged(table.remove, function(list, position)
