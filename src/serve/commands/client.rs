@@ -32,10 +32,16 @@ pub(in crate::serve) enum Plan {
 }
 
 impl Plan {
-    /// Sends a command to its group. One without keys needs no group, and runs at once.
+    /// Sends a command to its group. One without keys needs no group, and runs on this thread.
     pub(super) fn run(store: &Store, draft: Draft, route: Route, gathers: bool) -> Plan {
+        let run = |draft: Draft| reply(Machine::new().change(&draft.stamp(wall(), 0), 0));
         match draft.slot {
-            NO_SLOT => Plan::Reply(reply(Machine::new().change(&draft.stamp(wall(), 0), 0))),
+            // Others get their turn between the scripts of a pipeline.
+            NO_SLOT if gathers => Plan::Job(Job::alone(draft.bytes(), move |_| async move {
+                futures_lite::future::yield_now().await;
+                Ok(run(draft))
+            })),
+            NO_SLOT => Plan::Reply(run(draft)),
             _ => Plan::Job(Job::new(store, draft, route, gathers)),
         }
     }
