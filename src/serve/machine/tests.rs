@@ -215,6 +215,8 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
     for text in ["local t = {[{}] = 1}", "local t = {} t[pcall] = 1", "rawset({}, cjson.null, 1)"] {
         assert_refused(m.eval(text), "can't be the key");
     }
+    assert_refused(m.eval("redis.call('get', 'other')"), "same slot");
+    assert_refused(m.eval("string.upper()"), "ERR bad argument #1");
     m.eval("string.left = 1 rawset(_G, 'left', 1)");
     assert_eq!(
         m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"),

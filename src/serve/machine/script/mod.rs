@@ -19,6 +19,7 @@ use super::answer::{Outcome, Refusal};
 use super::calls::{Context, Words};
 use super::number::parse_integer;
 use mlua::chunk::ChunkMode;
+use mlua::debug::Debug;
 use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,9 +35,14 @@ const FRAMES_MAX: usize = 8;
 const OVER_LIMIT: &str =
     "ERR the script needs too many steps or too much memory, and changed nothing: do less at a time";
 
-/// Compiled without line numbers, so that errors name lines of the script only.
-static SANDBOX: LazyLock<Vec<u8>> =
-    LazyLock::new(|| compile(&interpreter(), include_bytes!("sandbox.lua")).expect("it is valid Lua").dump(true));
+/// The name of a script in errors.
+const NAME: &str = "@user_script";
+
+/// Compiled once.
+static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let lua = interpreter();
+    lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function().expect("it is valid Lua").dump(true)
+});
 
 /// The name by which clients call a script.
 pub(in crate::serve) fn digest(text: &[u8]) -> String {
@@ -78,7 +84,7 @@ fn interpreter() -> Lua {
 }
 
 fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
-    lua.load(text).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
+    lua.load(text).set_name(NAME).set_mode(ChunkMode::Text).into_function()
 }
 
 /// The outer error means that a limit was reached, the inner one is the script's own.
@@ -104,7 +110,9 @@ fn run(
         host.raw_set("gsub", scope.create_function(|lua, given| strings::replace(lua, budget, given))?)?;
         host.raw_set("null", Value::NULL)?;
         let note_line = scope.create_function(|lua, error: Value| {
-            let at = |level| lua.inspect_stack(level, |frame| frame.current_line())?.filter(|line| *line > 0);
+            let own_line =
+                |frame: &Debug<'_>| frame.current_line().filter(|_| frame.source().source.as_deref() == Some(NAME));
+            let at = |level| lua.inspect_stack(level, own_line)?;
             line.set((0..FRAMES_MAX).find_map(at).unwrap_or(1));
             Ok(error)
         })?;
@@ -119,7 +127,7 @@ fn run(
         let said = lua.coerce_string(catch(lua, budget, value)?)?.map(|said| said.to_string_lossy());
         let code = if has_code && said.is_some() { "" } else { "ERR " };
         let said = said.as_deref().unwrap_or("unknown error");
-        Ok(Err(format!("{code}{said} script: {}, on @user_script:{}.", digest(text), line.get()).into()))
+        Ok(Err(format!("{code}{said} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
     })
 }
 
@@ -134,6 +142,10 @@ fn catch(lua: &Lua, budget: &Budget, error: Value) -> mlua::Result<Value> {
     let error = match error {
         Value::Error(error) => Value::String(lua.create_string(message(&error))?),
         Value::Table(table) => Some(table.raw_get("err")?).filter(Value::is_string).unwrap_or(Value::Table(table)),
+        // The sandbox's lines mean nothing to a script, and move when that file is edited.
+        Value::String(text) if text.as_bytes().starts_with(b"sandbox:") => Value::String(
+            lua.create_string(text.as_bytes().splitn(2, |byte| *byte == b' ').last().unwrap_or_default())?,
+        ),
         other => other,
     };
     let out_of_memory = error.as_string().is_some_and(|text| text.as_bytes().starts_with(b"not enough memory"));
