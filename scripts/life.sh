@@ -1,0 +1,27 @@
+#!/usr/bin/env bash
+# The life of a cluster under load: nodes in network namespaces are upgraded, taken back, added, killed, emptied, drained and removed,
+# and the cluster is backed up and restored. Checks every acknowledged write, and prints how long each step kept clients waiting.
+# Needs root, iproute2 and Python. RAFTYARD and RAFTYARD_OLD name the two programs; by default this tree and the first release are built.
+# Usage: scripts/life.sh [--minutes 60] [--seed 1] [--ballast-mb 30]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+first_release=b7ac2c5
+work=$PWD/target/life
+mkdir -p "$work"
+
+if [[ -z ${RAFTYARD:-} ]]; then
+    cargo build --release --locked
+    RAFTYARD=target/release/raftyard
+fi
+if [[ -z ${RAFTYARD_OLD:-} ]]; then
+    git archive --prefix="$first_release/" "$first_release" | tar -x -C "$work"
+    cargo build --release --locked --manifest-path "$work/$first_release/Cargo.toml" --bin raftyard
+    RAFTYARD_OLD=$work/$first_release/target/release/raftyard
+fi
+[[ -x $work/venv/bin/pip ]] || python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check redis==8.2.1
+
+# The network and all processes end with the script.
+exec unshare --net --pid --fork --kill-child --mount-proc "$work/venv/bin/python" -B tests/life/life.py \
+    --new "$RAFTYARD" --old "$RAFTYARD_OLD" --work "$work" "$@"
