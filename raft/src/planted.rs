@@ -299,6 +299,11 @@ pub const BUGS: &[Bug] = &[
     Bug::EpochRepeated,
     Bug::WitnessAnswers,
     Bug::WitnessStays,
+    Bug::DrainedOnce,
+    Bug::DrainingNeverLeads,
+    Bug::HandedToDraining,
+    Bug::RetiredStaysConnected,
+    Bug::RetirementForgotten,
 ];
 
 /// Those that lives of a directory must have found (`storage/tests/moves.rs`, `storage/tests/redistribute.rs`).

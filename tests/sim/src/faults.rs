@@ -66,11 +66,6 @@ impl World {
                 self.hits.hit("all nodes down");
                 let power = self.rng.chance(50);
                 (0..self.nodes.len()).for_each(|node| self.crash(node, power));
-                if self.shape.restless {
-                    // Nodes that differ in it refuse each other.
-                    self.shape.entry_bytes_max = [4 << 10, 8 << 10, 16 << 10][self.rng.below(3) as usize];
-                    self.hits.hit("entry limit changed everywhere");
-                }
             }
             180..350 => self.reset_any(),
             350..500 => self.partition(node),

@@ -35,6 +35,7 @@ mod starting;
 mod tell;
 mod threads;
 mod traffic;
+mod turnover;
 mod world;
 
 pub use hits::{CLASSES, Hits};

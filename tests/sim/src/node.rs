@@ -53,8 +53,6 @@ pub(crate) struct Shape {
     pub(crate) late_writes: bool,
     /// Disks need room for what is written again.
     pub(crate) copies_on_write: bool,
-    /// The largest command, equal on all nodes: it changes while all are down.
-    pub(crate) entry_bytes_max: usize,
     /// Leaders go back to where they should be. That would mend much that a leader does wrong before anybody sees it.
     pub(crate) hands_back: bool,
     pub(crate) machines: Kind,
@@ -81,6 +79,7 @@ impl Shape {
             cores: if restless { 1 + rng.below(CORES_MAX) as u16 } else { 1 + rng.below(2) as u16 },
             segment_bytes: 256 << 10,
             batch_bytes_max: 16 << 10,
+            entry_bytes_max: 4 << 10,
             checkpoint_bytes: [64 << 10, 256 << 10, 1 << 20][rng.below(3) as usize],
         };
         let mut shape = Shape {
@@ -101,7 +100,6 @@ impl Shape {
             restless,
             late_writes: rng.chance(30),
             copies_on_write: rng.chance(30),
-            entry_bytes_max: 4 << 10,
             hands_back: rng.chance(50),
             machines: Kind {
                 durable: rng.chance(30),
@@ -179,7 +177,7 @@ impl Shape {
             raft: self.settings(),
             heartbeat_interval: Duration::from_millis(50),
             proposal_timeout: PROPOSAL_TIMEOUT,
-            entry_bytes_max: self.entry_bytes_max,
+            entry_bytes_max: options.entry_bytes_max,
             log_bytes_max: self.log_bytes_max.unwrap_or(defaults.log_bytes_max),
             frame_bytes_max: 64 << 10,
             send_buffer_bytes_max: 32 << 10,
@@ -194,7 +192,7 @@ impl Shape {
             checkpoint_bytes: options.checkpoint_bytes,
             batch_bytes_max: options.batch_bytes_max,
             zero_chunk_bytes: 16 << 10,
-            entry_bytes_max: self.entry_bytes_max,
+            entry_bytes_max: options.entry_bytes_max,
             initialised,
             promise: if self.leases { self.settings().promise_after_restart() } else { Duration::ZERO },
             ..WalConfig::new(wal).with_segment_bytes(options.segment_bytes)

@@ -69,6 +69,9 @@ impl World {
         }
         self.after(Duration::from_millis(300), Event::Fault);
         self.after(Duration::from_millis(400), Event::Operator);
+        if self.turns_over {
+            self.after(Duration::from_millis(500), Event::Turnover);
+        }
         self.run(Instant(0).after(STORM))?;
         self.end_storm()?;
         self.go_on_without_one()?;
@@ -88,10 +91,13 @@ impl World {
             // Somebody has only now read what its disk lost in the storm, and gets it from the others.
             self.wait_until_right(self.now.after(CALM))?;
         }
+        if self.turns_over {
+            self.judge_turnover()?;
+        }
         self.judge()
     }
 
-    fn wait_until_right(&mut self, end: Instant) -> Result<(), String> {
+    pub(crate) fn wait_until_right(&mut self, end: Instant) -> Result<(), String> {
         let mut last = Err("not looked at yet".to_owned());
         while last.is_err() && self.now < end {
             let until = self.now.after(Duration::from_millis(100));

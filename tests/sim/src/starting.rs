@@ -27,6 +27,7 @@ pub(crate) struct Options {
     pub(crate) cores: u16,
     pub(crate) segment_bytes: u64,
     pub(crate) batch_bytes_max: usize,
+    pub(crate) entry_bytes_max: usize,
     pub(crate) checkpoint_bytes: u64,
 }
 
@@ -36,6 +37,7 @@ impl Options {
         Options {
             segment_bytes: [256 << 10, 320 << 10, 512 << 10][rng.below(3) as usize],
             batch_bytes_max: [1 << 10, 4 << 10, 16 << 10, 64 << 10][rng.below(4) as usize],
+            entry_bytes_max: [4 << 10, 8 << 10, 16 << 10][rng.below(3) as usize],
             checkpoint_bytes: [16 << 10, 64 << 10, 256 << 10, 1 << 20][rng.below(4) as usize],
             ..self
         }
@@ -326,6 +328,7 @@ impl World {
         self.checks.restarted(node, found, honest)?;
         self.find_lone(node);
         self.after(TICK, Event::Tick { node, life });
+        self.instruct(node);
         self.furnish(node);
         self.turn_soon(node);
         Ok(())

@@ -37,6 +37,7 @@ impl World {
             }
             let to = self.net.connections[connection].ends[1 - side].node;
             self.tell_messages(node, to, frame);
+            self.turnover.note_frame(node, to, frame);
             self.watch(node, to, frame);
             self.move_with_snapshot(to, frame);
             if (wild && self.hold_vote_back(connection, 1 - side, frame))

@@ -13,6 +13,7 @@ use crate::operator::Operator;
 use crate::overtaken::Overtaking;
 use crate::returns::Watched;
 use crate::rng::Rng;
+use crate::turnover::Turnover;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
 use raftyard_runtime::core::jobs::Lane;
 use raftyard_runtime::core::port::{Input, LinkId, Notice, Output};
@@ -127,6 +128,8 @@ pub(crate) enum Event {
         group: GroupId,
         not_to: usize,
     },
+    /// Nodes come and go.
+    Turnover,
     Operator,
     Fault,
     Restart {
@@ -166,6 +169,9 @@ pub(crate) struct World {
     pub(crate) operator: Operator,
     pub(crate) hits: Hits,
     pub(crate) moves: Moves,
+    /// Whether nodes come and go in this schedule.
+    pub(crate) turns_over: bool,
+    pub(crate) turnover: Turnover,
     pub(crate) lone: LoneGroups,
     /// Of everything that happened, in order: two runs of one seed agree in it.
     pub(crate) trace: u64,
@@ -193,6 +199,8 @@ impl World {
         let mut world = World {
             clients: Clients::new(shape.clients, &mut rng),
             operator: Operator::default(),
+            turns_over: seed % 3 == 2 && shape.nodes > 1,
+            turnover: Turnover::default(),
             shape,
             now: Instant(1),
             rng,
@@ -307,6 +315,7 @@ impl World {
             Event::Campaign { node, group } => self.campaign(node, group),
             Event::HandOver { leader, group, not_to } => self.hand_over(leader, group, not_to),
             Event::Operator => self.operate(),
+            Event::Turnover => self.turn_over()?,
             Event::Fault => self.fault(),
             Event::Restart { node, life } if self.nodes[node].core.is_none() && self.nodes[node].life == life => {
                 self.start(node)?;
@@ -347,6 +356,7 @@ impl World {
             | Event::Campaign { .. }
             | Event::HandOver { .. }
             | Event::Operator
+            | Event::Turnover
             | Event::Fault
             | Event::Restart { .. }
             | Event::Revival { .. }
@@ -591,6 +601,7 @@ fn discriminant_of(event: &Event) -> u64 {
         Event::Mend => 19 << 8,
         Event::Campaign { node, .. } => 17 << 8 | *node as u64,
         Event::HandOver { leader, group, .. } => 26 << 8 | *leader as u64 | group.0 << 16,
+        Event::Turnover => 28 << 8,
         Event::Fault => 10 << 8,
         Event::Restart { node, .. } => 11 << 8 | *node as u64,
         Event::Operator => 12 << 8,

@@ -1,0 +1,192 @@
+//! Nodes that come and go. Amid the storm one is added, some are drained, and one is retired: it runs on, with its disk or an
+//! empty one, and tries to come back. When all has come right, what draining and retiring promise is judged.
+
+use crate::faults::CALM;
+use crate::net::kind;
+use crate::node::SimNode;
+use crate::world::{Event, TICK, World};
+use raftyard_raft::{GroupId, NodeId};
+use raftyard_runtime::core::port::Input;
+use raftyard_runtime::mail::Mail;
+use raftyard_runtime::wire::FrameKind;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long handing over, or an election among draining nodes, may take.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Longer than leaders wait before they hand back, and than a refused node waits before it dials again.
+const WATCHED: Duration = Duration::from_secs(6);
+
+#[derive(Debug, Default)]
+pub(crate) struct Turnover {
+    added: bool,
+    draining: BTreeSet<usize>,
+    retired: Option<usize>,
+    /// Every node has recorded the retirement by now, and is not told again at its start.
+    settled: bool,
+    /// A node that has talked to the retired one since.
+    talked: Option<usize>,
+}
+
+impl Turnover {
+    pub(crate) fn note_frame(&mut self, from: usize, to: usize, frame: &[u8]) {
+        if self.settled && self.retired == Some(to) && kind(frame) != FrameKind::Refusal as u8 {
+            self.talked = Some(from);
+        }
+    }
+}
+
+impl World {
+    /// The operator changes something about the nodes, and later something else.
+    pub(crate) fn turn_over(&mut self) -> Result<(), String> {
+        if !self.stormy {
+            self.drain_all(false);
+            return Ok(());
+        }
+        let node = self.rng.below(self.nodes.len() as u64) as usize;
+        match self.rng.below(10) {
+            0 | 1 => self.add_node()?,
+            2 | 3 => self.retire(self.nodes.iter().position(|node| node.lost).unwrap_or(node)),
+            _ => self.drain(node, !self.turnover.draining.contains(&node)),
+        }
+        let pause = self.rng.micros(20_000, 700_000);
+        self.after(pause, Event::Turnover);
+        Ok(())
+    }
+
+    /// A node starts of which no other has heard. The operator gives it replicas like any other.
+    fn add_node(&mut self) -> Result<(), String> {
+        // It would believe an emptied disk or an old copy, having met no other.
+        let misleads =
+            |(place, node): (usize, &SimNode)| node.rotten || node.lost && self.turnover.retired != Some(place);
+        if self.turnover.added || self.shape.names.is_none() || self.nodes.iter().enumerate().any(misleads) {
+            return Ok(());
+        }
+        self.hits.hit("node added");
+        self.turnover.added = true;
+        self.shape.spares += 1;
+        self.nodes.push(SimNode::new(NodeId(self.shape.all() as u64), &self.shape, &mut self.rng));
+        self.start(self.nodes.len() - 1)
+    }
+
+    /// Groups still name the node, and it may lead some. The operator replaces its replicas afterwards.
+    fn retire(&mut self, node: usize) {
+        let is_spared = self.nodes.iter().all(|node| !node.lost && !node.rotten) && self.can_lose(node);
+        if self.turnover.retired.is_some() || !(self.nodes[node].lost || is_spared) {
+            return;
+        }
+        self.hits.hit("node retired");
+        self.tell(|_| format!("node {} is retired", node + 1));
+        self.turnover.retired = Some(node);
+        self.nodes[node].lost = true;
+        (0..self.nodes.len()).for_each(|other| self.instruct(other));
+        if self.rng.chance(30) {
+            self.crash(node, true);
+            self.nodes[node].lose_disk(&self.shape, &mut self.rng);
+        }
+    }
+
+    fn drain(&mut self, node: usize, draining: bool) {
+        self.tell(|_| format!("node {} is draining: {draining}", node + 1));
+        self.turnover.draining.remove(&node);
+        self.turnover.draining.extend(draining.then_some(node));
+        self.notify_cores(node, || Mail::Drain { draining });
+    }
+
+    fn drain_all(&mut self, draining: bool) {
+        (0..self.nodes.len()).for_each(|node| self.drain(node, draining));
+    }
+
+    /// Tells a node what an application would after each start.
+    pub(crate) fn instruct(&mut self, node: usize) {
+        if let Some(retired) = self.turnover.retired.filter(|_| !self.turnover.settled) {
+            let retired = self.nodes[retired].id;
+            self.notify_cores(node, || Mail::Retire { node: retired });
+        }
+        if self.turnover.draining.contains(&node) {
+            self.drain(node, true);
+        }
+    }
+
+    fn notify_cores(&mut self, node: usize, mail: impl Fn() -> Mail) {
+        for core in 0..usize::from(self.nodes[node].options.cores) {
+            self.input(node, core, Input::Mail(mail()));
+        }
+    }
+
+    pub(crate) fn judge_turnover(&mut self) -> Result<(), String> {
+        let group = self.operator.any_group(&mut self.rng).expect("there is one from the beginning");
+        let (node, _) = self.leader(group).expect("everything came right");
+        if self.nodes.iter().any(|node| node.rotten) {
+            return Ok(());
+        } else if self.turnover.retired.is_some() {
+            self.judge_retirement(node)?;
+        } else {
+            self.judge_drain(node, group)?;
+        }
+        self.wait_until_right(self.now.after(CALM))
+    }
+
+    /// Nobody talks to the retired node, not even one that is restarted and not told again.
+    fn judge_retirement(&mut self, restarted: usize) -> Result<(), String> {
+        self.turnover.settled = true;
+        self.crash(restarted, true);
+        self.run(self.now.after(WATCHED))?;
+        self.hits.hit("retired node kept out");
+        self.turnover
+            .talked
+            .map_or(Ok(()), |node| Err(format!("node {} talks to a node that it has retired", node + 1)))
+    }
+
+    /// A draining node gives away what it leads, is handed nothing back, and passes on what is forced on it. When all nodes
+    /// are draining, leaders are still elected.
+    fn judge_drain(&mut self, node: usize, group: GroupId) -> Result<(), String> {
+        let is_drained = |world: &World| world.is_drained(node) && world.all_have_leaders();
+        self.drain(node, true);
+        self.wait_for("a draining node hands over", is_drained)?;
+        let end = self.now.after(WATCHED);
+        while self.now < end {
+            self.run(self.now.after(TICK))?;
+            if !self.is_drained(node) {
+                return Err(format!("node {} is draining, and got a leadership back", node + 1));
+            }
+        }
+        if let Some((leader, _)) = self.leader(group) {
+            self.transfer_to(group, leader, node);
+        }
+        self.run(self.now.after(Duration::from_millis(500)))?;
+        self.wait_for("a draining node passes a leadership on", is_drained)?;
+        self.hits.hit("node drained");
+        self.drain_all(true);
+        if let Some((leader, _)) = self.leader(group) {
+            self.crash(leader, false);
+        }
+        self.wait_for("draining nodes elect a leader", World::all_have_leaders)?;
+        self.drain_all(false);
+        Ok(())
+    }
+
+    /// Whether a node leads no group that another could lead.
+    fn is_drained(&self, node: usize) -> bool {
+        self.operator.groups().into_iter().all(|group| {
+            let Some((_, raft)) = self.leader(group).filter(|(leader, _)| *leader == node) else { return true };
+            let mut others = raft.configuration().voters().filter(|voter| voter.replica != raft.replica());
+            others.all(|voter| self.shape.is_witness(voter.node, group))
+        })
+    }
+
+    fn all_have_leaders(&self) -> bool {
+        self.operator.groups().into_iter().all(|group| self.leader(group).is_some())
+    }
+
+    fn wait_for(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
+        let end = self.now.after(PATIENCE);
+        while !holds(self) {
+            if self.now >= end {
+                return Err(format!("not within {PATIENCE:?}: {what}"));
+            }
+            self.run(self.now.after(TICK))?;
+        }
+        Ok(())
+    }
+}
