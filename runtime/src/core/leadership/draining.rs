@@ -22,6 +22,8 @@ const VISITED_MAX: Slot = 4096;
 const LAG_MAX: u64 = 4096;
 /// Election time-outs for which a member that did not take over is not asked again.
 const RETRY_AFTER: u32 = 5;
+/// Election time-outs that the others get to elect one of themselves: their first try may fail.
+const ABSTAIN_FOR: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct Draining {
@@ -130,7 +132,7 @@ impl Draining {
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
 
-    /// Whether a replica that would campaign now leaves the election to the others. It does for one election time-out.
+    /// Whether a replica that would campaign now leaves the election to the others. It does for `ABSTAIN_FOR`.
     pub(super) fn abstains(&mut self, host: &Host, slot: Slot) -> bool {
         let (raft, now) = (&host.groups[slot].raft, host.cx.now);
         if self.reluctance == Reluctance::Willing || raft.role() != Role::Follower || raft.is_alone() {
@@ -140,7 +142,7 @@ impl Draining {
         if *term != raft.term() {
             (*term, *since) = (raft.term(), now);
         }
-        now.since(*since) < host.cx.settings.election_timeout_max || planted(Bug::DrainingNeverLeads)
+        now.since(*since) < host.cx.settings.election_timeout_max * ABSTAIN_FOR || planted(Bug::DrainingNeverLeads)
     }
 }
 
