@@ -132,7 +132,9 @@ impl World {
         let asked = if self.rng.chance(habit.writes) && !hushed {
             let operation = self.clients.next_operation;
             self.clients.next_operation += 1;
-            let padding = if self.rng.chance(3) { 3_000 } else { self.rng.below(100) };
+            // More than other nodes may take from their own clients.
+            let large = self.nodes[node].options.entry_bytes_max as u64 - 1_096;
+            let padding = if self.rng.chance(3) { large } else { self.rng.below(100) };
             let (reply, receiver) = oneshot::channel();
             let data = command(operation, key, padding as usize);
             let id = self.clients.history.begin(now, client as u64, register, Op::Write(operation));
