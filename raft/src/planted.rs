@@ -218,6 +218,8 @@ pub enum Bug {
     RetiredStaysConnected = 164,
     /// A restart forgets that a node was retired.
     RetirementForgotten = 165,
+    /// A node that was given a copy of its disk from its last run is taken for who it was.
+    LiveCopyBelieved = 166,
 }
 } // bugs!
 
@@ -304,6 +306,7 @@ pub const BUGS: &[Bug] = &[
     Bug::HandedToDraining,
     Bug::RetiredStaysConnected,
     Bug::RetirementForgotten,
+    Bug::LiveCopyBelieved,
 ];
 
 /// Those that lives of a directory must have found (`storage/tests/moves.rs`, `storage/tests/redistribute.rs`).

@@ -13,7 +13,7 @@
 use crate::aligned::AlignedBuf;
 use crate::format::field::{checksum_around, is_zero, put};
 use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, IoError};
-use crate::wal::{StoreId, is_no_room};
+use crate::wal::{BatchSeq, StoreId, is_no_room};
 use crate::whole;
 use raftyard_raft::NodeId;
 
@@ -141,6 +141,40 @@ impl Lineage {
             Some(0) => self.start.boot != met.boot,
             Some(back) => self.names.contradict(back, met.boot),
         }
+    }
+}
+
+/// How far a node's first log had come during one of its starts. That log is never removed and its batches are numbered
+/// without a break, so every later start finds at least as many, unless it runs on a copy that was made before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogMark {
+    /// The number of the start; 0 if nothing is known.
+    pub start: u64,
+    /// A batch that was durable; 0 if nothing is known.
+    pub batch: BatchSeq,
+}
+
+impl LogMark {
+    /// Whether a start that found its log at this mark lacks what an earlier one had written.
+    #[must_use]
+    pub fn lacks(self, earlier: LogMark) -> bool {
+        // A directory that has given up its replicas since has nothing more to give up.
+        let follows =
+            earlier.start > 0 && self.start > earlier.start && self.start / GIVEN_UP == earlier.start / GIVEN_UP;
+        follows && self.batch.0 > 0 && self.batch < earlier.batch
+    }
+
+    /// The bytes.
+    #[must_use]
+    pub fn encode(self) -> [u8; 16] {
+        (u128::from(self.batch.0) << 64 | u128::from(self.start)).to_le_bytes()
+    }
+
+    /// Reads the bytes. Too few mean that nothing is known.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> LogMark {
+        let both = bytes.first_chunk().copied().map_or(0, u128::from_le_bytes);
+        LogMark { start: both as u64, batch: BatchSeq((both >> 64) as u64) }
     }
 }
 

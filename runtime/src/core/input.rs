@@ -294,7 +294,7 @@ impl Core {
         if welcome.node != node {
             return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
         }
-        let known = match self.host.identify(node, welcome.store, introduction.of(welcome.boot), link) {
+        let known = match self.host.check_peer(node, welcome.store, welcome.boot, introduction, link) {
             Identity::Known => true,
             Identity::Recording => false,
             Identity::Busy => return Err(LinkError::Busy { node }),
@@ -375,7 +375,7 @@ impl Core {
         let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
         let from = Sender { node: hello.node, keeps_promises };
         self.host.links.introduce(link, hello.core, hello.purpose);
-        let identity = self.host.identify(hello.node, hello.store, introduction.of(hello.boot), link);
+        let identity = self.host.check_peer(hello.node, hello.store, hello.boot, introduction, link);
         if matches!(identity, Identity::Known | Identity::Recording)
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {

@@ -143,7 +143,7 @@ impl Core {
             host: Host {
                 groups: Groups::with_capacity(recovered.groups.len()),
                 log: Log::new(wal, now),
-                links: Links::new(&config, &recovered.peers),
+                links: Links::new(&config, &recovered.peers, recovered.first_log_end),
                 heartbeats: Heartbeats::new(config.boot, now),
                 cx: Context::new(config, machines, seed, now),
             },

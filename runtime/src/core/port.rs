@@ -7,6 +7,7 @@ use crate::wire::HeartbeatPart;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
 use raftyard_storage::io::{IoId, IoOp, IoResult};
+use raftyard_storage::starts::LogMark;
 use std::collections::VecDeque;
 use std::fmt;
 
@@ -59,6 +60,8 @@ pub enum Aggregate {
         from: Sender,
         /// One for each core that sent a heartbeat.
         parts: Vec<HeartbeatPart>,
+        /// How far that node's first log has come.
+        mark: LogMark,
         /// When they arrived, by the clock that all cores of a node share.
         at: Instant,
     },
@@ -208,7 +211,7 @@ pub enum Notice {
     /// The driver must record this there ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)); the next
     /// start then discards what can't be relied on.
     #[error(
-        "core {}: data_dir is an older copy: another node has met start {met} of this one. What it acknowledged since is missing; \
+        "core {}: data_dir is an older copy: another node has seen this one further on (start {met}). What it acknowledged since is missing; \
          start it again, and the other nodes refill its replicas", core.0
     )]
     Outdated {

@@ -67,7 +67,7 @@ impl TestHost {
         let mut host = Host {
             groups: Groups::default(),
             log: Log::new(wal, now),
-            links: Links::new(&config, &[]),
+            links: Links::new(&config, &[], Default::default()),
             heartbeats: Heartbeats::new(config.boot, now),
             cx: Context::new(config, Arc::new(|_| Memory::default()), 11, now),
         };

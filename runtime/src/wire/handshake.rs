@@ -5,7 +5,7 @@ use super::frame::{FrameError, WIRE_VERSION, WIRE_VERSION_NEWEST};
 use crate::core::port::CoreId;
 use raftyard_raft::NodeId;
 use raftyard_storage::starts::{Lineage, Names};
-use raftyard_storage::wal::StoreId;
+use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// What a connection is used for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -76,6 +76,8 @@ pub struct Introduction {
     pub start: u64,
     /// The names of this start and of those before it.
     pub names: Names,
+    /// The last batch of the node's first log when this start had opened it; 0 if that is not known.
+    pub opened_at: BatchSeq,
 }
 
 /// Why a core refuses a connection.
@@ -110,7 +112,7 @@ pub enum Refusal {
     Store,
     /// The dialling node runs on an older copy of its data directory, as all its starts up to this number do.
     #[error(
-        "it has met a start of this node, up to {0}, of which this data directory knows nothing: it is an older copy, and what this \
+        "it has seen this node further on than its data directory is (start {0}): that is an older copy, and what this \
          node acknowledged since is missing. Its replicas are given up, and the other nodes refill them"
     )]
     Outdated(u64),
@@ -133,8 +135,8 @@ pub enum Refusal {
 impl Introduction {
     /// What this build sends.
     #[must_use]
-    pub const fn new(start: u64, names: Names) -> Introduction {
-        Introduction { speaks: WIRE_VERSION_NEWEST, start, names }
+    pub const fn new(start: u64, names: Names, opened_at: BatchSeq) -> Introduction {
+        Introduction { speaks: WIRE_VERSION_NEWEST, start, names, opened_at }
     }
 
     /// The starts of the node that sent this, in a process with the name `boot`; `None` if its starts are not numbered.
@@ -149,6 +151,7 @@ impl Introduction {
         let mut out = vec![self.speaks];
         put(&mut out, &self.start.to_le_bytes());
         put(&mut out, &self.names.encode());
+        put(&mut out, &self.opened_at.0.to_le_bytes());
         out
     }
 
@@ -158,11 +161,13 @@ impl Introduction {
     /// The payload is neither empty nor long enough.
     pub fn read(mut payload: &[u8]) -> Result<Introduction, FrameError> {
         if payload.is_empty() {
-            return Ok(Introduction { speaks: WIRE_VERSION, start: 0, names: Names::UNKNOWN });
+            return Ok(Introduction { speaks: WIRE_VERSION, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) });
         }
         let [speaks] = take(&mut payload)?;
         let start = u64::from_le_bytes(take(&mut payload)?);
-        Ok(Introduction { speaks, start, names: Names::decode(payload) })
+        let mut rest = payload.get(Names::BYTES..).unwrap_or_default();
+        let opened_at = BatchSeq(take(&mut rest).map_or(0, u64::from_le_bytes));
+        Ok(Introduction { speaks, start, names: Names::decode(payload), opened_at })
     }
 }
 
@@ -385,10 +390,16 @@ mod tests {
 
     #[test]
     fn who_says_nothing_speaks_version_5_and_later_ones_may_say_more() {
-        assert_eq!(Introduction::read(&[]), Ok(Introduction { speaks: 5, start: 0, names: Names::UNKNOWN }));
-        let introduction = Introduction::new(0x0102, Names::UNKNOWN.and(0x0304).and(0x0506));
+        assert_eq!(
+            Introduction::read(&[]),
+            Ok(Introduction { speaks: 5, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) })
+        );
+        let introduction = Introduction::new(0x0102, Names::UNKNOWN.and(0x0304).and(0x0506), BatchSeq(7));
         let mut bytes = introduction.encode();
-        assert_eq!(hex(&bytes), format!("06 0201000000000000 0605 0403 {}", "00".repeat(92)).replace(' ', ""));
+        assert_eq!(
+            hex(&bytes),
+            format!("06 0201000000000000 0605 0403 {} 0700000000000000", "00".repeat(92)).replace(' ', "")
+        );
         bytes.push(9);
         assert_eq!(Introduction::read(&bytes), Ok(introduction));
         assert!(Introduction::read(&bytes[..8]).is_err());

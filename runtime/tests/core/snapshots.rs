@@ -133,7 +133,7 @@ pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
 /// The same, and which start of its directory this is; `before`: the names of those before it, the last one last.
 pub(crate) fn hello_of_start(number: u64, before: &[u64], boot: u64) -> Vec<u8> {
     let names = before.iter().fold(Names::UNKNOWN, |names, boot| names.and(*boot)).and(boot);
-    let payload = Introduction::new(number, names).encode();
+    let payload = Introduction::new(number, names, Default::default()).encode();
     frame(FrameKind::Hello, &payload, |body| Hello { boot, ..introduction(Purpose::Messages) }.write(body))
 }
 

@@ -10,7 +10,7 @@ use raftyard_storage::starts::Starts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What was copied while the node was down.
+/// What was copied of a node.
 pub(crate) struct Copy {
     disk: SimDisk,
     machines: Machines,
@@ -23,6 +23,8 @@ pub(crate) struct Copy {
 
 /// How long after they met a start the others know it for good.
 const SETTLED: Duration = Duration::from_millis(100);
+/// Enough for more batches than a crash can leave in doubt.
+const WRITES_AFTER_COPY: usize = 12;
 
 impl World {
     /// A node is down. Somebody may make a copy of its disk now.
@@ -47,14 +49,30 @@ impl World {
         let whole = self.nodes.iter().all(|node| !node.lost && !node.rotten);
         let older = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.life < self.nodes[node].life);
         if whole && older && self.is_met(node) && self.can_lose(node) {
-            self.crash(node, true);
-            self.hits.hit("old copy put back");
-            self.nodes[node].put_back();
-            self.checks.put_back(node);
-            // Nobody else has anything of these.
-            self.lone_groups_of(node).into_iter().for_each(|group| self.checks.begin_anew(group));
-            self.tell(|_| format!("node {} gets the old copy of its disk", node + 1));
+            self.restore(node);
         }
+    }
+
+    /// A node is copied while it runs, takes more writes, and gets the copy. Its peers know how far it had come, as long as
+    /// none of them is restarted: so this is for the calm.
+    pub(crate) fn judge_live_copy(&mut self, node: usize) -> Result<(), String> {
+        self.nodes[node].copy = Some(self.nodes[node].copied());
+        (0..WRITES_AFTER_COPY).try_for_each(|_| self.write_to_all(self.nodes.len()))?;
+        self.run(self.now.after(Duration::from_millis(500)))?;
+        let before = self.hits.of("old copy found out");
+        self.restore(node);
+        self.hits.hit("live copy put back");
+        self.wait_for("a copy of a running node is noticed", |world| world.hits.of("old copy found out") > before)
+    }
+
+    fn restore(&mut self, node: usize) {
+        self.crash(node, true);
+        self.hits.hit("old copy put back");
+        self.nodes[node].put_back();
+        self.checks.put_back(node);
+        // Nobody else has anything of these.
+        self.lone_groups_of(node).into_iter().for_each(|group| self.checks.begin_anew(group));
+        self.tell(|_| format!("node {} gets the old copy of its disk", node + 1));
     }
 
     /// Whether all others have met this start of a node, so that each of them would know an older one.

@@ -32,6 +32,7 @@ pub const CLASSES: &[&str] = &[
     "node back with an empty disk",
     "old copy put back",
     "old copy found out",
+    "live copy put back",
     "empty disk refused",
     "lost node replaced",
     "node added",

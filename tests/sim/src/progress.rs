@@ -45,11 +45,11 @@ impl World {
         if dies { self.start(away) } else { Ok(()) }
     }
 
-    fn write_to_all(&mut self, away: usize) -> Result<(), String> {
+    pub(crate) fn write_to_all(&mut self, away: usize) -> Result<(), String> {
         let end = self.now.after(PROGRESS);
         let mut waiting: BTreeMap<GroupId, Answers> =
             self.operator.groups().into_iter().map(|group| (group, Answers::new())).collect();
-        let mut operation = FIRST_OPERATION;
+        let mut operation = FIRST_OPERATION + self.now.0;
         while let Some((group, _)) = waiting.first_key_value() {
             if self.now >= end {
                 return Err(format!(

@@ -71,8 +71,7 @@ impl World {
 
     /// Groups still name the node, and it may lead some. The operator replaces its replicas afterwards.
     fn retire(&mut self, node: usize) {
-        let is_spared = self.nodes.iter().all(|node| !node.lost && !node.rotten) && self.can_lose(node);
-        if self.turnover.retired.is_some() || !(self.nodes[node].lost || is_spared) {
+        if self.turnover.retired.is_some() || !(self.nodes[node].lost || self.can_spare(node)) {
             return;
         }
         self.hits.hit("node retired");
@@ -84,6 +83,10 @@ impl World {
             self.crash(node, true);
             self.nodes[node].lose_disk(&self.shape, &mut self.rng);
         }
+    }
+
+    fn can_spare(&self, node: usize) -> bool {
+        self.nodes.iter().all(|node| !node.lost && !node.rotten) && self.can_lose(node)
     }
 
     fn drain(&mut self, node: usize, draining: bool) {
@@ -121,6 +124,8 @@ impl World {
             return Ok(());
         } else if self.turnover.retired.is_some() {
             self.judge_retirement(node)?;
+        } else if self.rng.chance(30) && self.nodes[node].options.cores == 1 && self.can_spare(node) {
+            self.judge_live_copy(node)?;
         } else {
             self.judge_drain(node, group)?;
         }
@@ -179,7 +184,7 @@ impl World {
         self.operator.groups().into_iter().all(|group| self.leader(group).is_some())
     }
 
-    fn wait_for(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
+    pub(crate) fn wait_for(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
         let end = self.now.after(PATIENCE);
         while !holds(self) {
             if self.now >= end {

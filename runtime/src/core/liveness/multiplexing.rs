@@ -14,6 +14,7 @@ use crate::core::port::{Aggregate, CoreId, LinkId, Output};
 use crate::core::transport::links::{LinkError, MULTIPLEXER};
 use crate::wire::{Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{Instant, Sender};
+use raftyard_storage::starts::LogMark;
 use std::collections::BTreeMap;
 
 impl Host {
@@ -66,14 +67,17 @@ impl Host {
             by_node.entry(part.node).or_default().push(part);
         }
         for (node, parts) in by_node {
-            self.links.send_heartbeats_to(node, &parts);
+            self.links.send_heartbeats_to(node, self.log_mark(), &parts);
         }
     }
 
     pub(in crate::core) fn handle_aggregate(&mut self, now: Instant, aggregate: Aggregate) {
         match aggregate {
             Aggregate::Said(parts) => self.heartbeats.submitted.extend(parts),
-            Aggregate::Heard { link, from, parts, .. } => self.receive_heartbeats(now, link, from, parts),
+            Aggregate::Heard { link, from, parts, mark, .. } => {
+                self.note_mark(from.node, mark);
+                self.receive_heartbeats(now, link, from, parts);
+            }
             Aggregate::Carried => self.heartbeats.unmultiplexed = 0,
         }
     }
@@ -89,6 +93,8 @@ impl Host {
         if frame.kind != FrameKind::Heartbeats {
             return Err(LinkError::OutOfPlace(frame.kind));
         }
+        let mark = LogMark::decode(frame.payload);
+        self.note_mark(from.node, mark);
         let mut by_core = BTreeMap::<CoreId, Vec<HeartbeatPart>>::new();
         for part in HeartbeatPart::read_all(from.node, frame.body)? {
             by_core.entry(part.to).or_default().push(part);
@@ -97,7 +103,7 @@ impl Host {
             if core == self.cx.config.core {
                 self.receive_heartbeats(now, link, from, parts);
             } else if core.0 < self.cx.config.cores {
-                let aggregate = Aggregate::Heard { link, from, parts, at: now };
+                let aggregate = Aggregate::Heard { link, from, parts, mark, at: now };
                 self.cx.outputs.push_back(Output::Aggregate { core, aggregate });
             }
         }

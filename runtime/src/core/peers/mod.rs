@@ -11,7 +11,7 @@ use crate::core::host::Host;
 use crate::core::port::{CoreId, Output};
 use crate::mail::Mail;
 use raftyard_raft::NodeId;
-use raftyard_storage::starts::PeerStart;
+use raftyard_storage::starts::{LogMark, PeerStart};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// Election time-outs between two looks for nodes to forget.
@@ -28,6 +28,8 @@ pub(in crate::core) struct Peer {
     pub(super) store: Option<(StoreId, BatchSeq)>,
     /// The last start of it that was seen, likewise.
     pub(super) start: Option<(PeerStart, BatchSeq)>,
+    /// How far its first log has come, by its heartbeats. This is not recorded.
+    pub(super) mark: LogMark,
     /// It has let this process in, so it knows no other directory of this node, and no later start.
     pub(super) has_welcomed: bool,
 }
@@ -168,7 +170,7 @@ mod tests {
         let has = |node| node == NodeId(9);
         let config = CoreConfig { directory: Directory(Some(Arc::new(has))), ..CoreConfig::default() };
         let mut host = TestHost::new();
-        host.links = Links::new(&config, &[(NodeId(9), StoreId(5))]);
+        host.links = Links::new(&config, &[(NodeId(9), StoreId(5))], Default::default());
         host.cx.config.directory = config.directory;
         assert!(host.meet(NodeId(9)) && !host.meet(NodeId(8)));
         assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(1)), Identity::Foreign));

@@ -9,20 +9,63 @@
 //! that it shares with other nodes ([`raftyard_storage::redistribute::forget`]), and their leaders replace them
 //! (`recreation`).
 //!
-//! **What this does not detect**: a copy of a running node, if no later start of that node was seen; starts on a full disk
+//! A copy of a running node has that node's last start. It shows by its first log ([`LogMark`]): heartbeats say how far
+//! that is durable, and the handshake says where a start found it. A durable batch survives every crash, so only a node that
+//! has lost writes is refused for this.
+//!
+//! **What this does not detect**: a copy of a running node whose first log has hardly grown since, or whose peers were all
+//! restarted after they last heard it; starts on a full disk
 //! where each write needs new room (btrfs, ext4 that journals data), which have no number; and a copy that was started
 //! [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a later start. A group whose only replica was on the node when the copy was made is kept, even if others joined it later,
 //! since no other node may have its data.
 
+use super::Peer;
+use super::handshake::Identity;
 use crate::core::host::Host;
-use crate::core::port::{CoreId, Output};
+use crate::core::port::{CoreId, LinkId, Output};
 use crate::mail::Mail;
+use crate::wire::Introduction;
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_storage::starts::{Lineage, PeerStart};
-use raftyard_storage::wal::BatchSeq;
+use raftyard_storage::io::WriteMode;
+use raftyard_storage::starts::{Lineage, LogMark, PeerStart};
+use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
+
+/// Batches by which a mark lags. Damage to the newest ones looks like a torn write, and must not cost a node all its replicas.
+const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
 
 impl Host {
+    /// What the first core sends with the heartbeats of its node.
+    pub(in crate::core) fn log_mark(&self) -> LogMark {
+        let wal = &self.log.wal;
+        let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.released().0 };
+        LogMark { start: self.cx.config.start, batch: BatchSeq(durable.saturating_sub(MARK_LAG)) }
+    }
+
+    pub(in crate::core) fn note_mark(&mut self, node: NodeId, mark: LogMark) {
+        if let Some(peer) = self.links.peers.get_mut(&node) {
+            peer.mark = peer.mark.max(mark);
+        }
+    }
+
+    /// Like [`identify`](Host::identify), after a look at how far the peer's log is.
+    pub(in crate::core) fn check_peer(
+        &mut self,
+        node: NodeId,
+        store: StoreId,
+        boot: u64,
+        introduction: Introduction,
+        link: LinkId,
+    ) -> Identity {
+        let found = LogMark { start: introduction.start, batch: introduction.opened_at };
+        let lineage = introduction.of(boot);
+        let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
+        if self.links.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
+            return Identity::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
+        }
+        self.identify(node, store, lineage, link)
+    }
+
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
     pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
         let (met, _) = self.links.peers.get(&node)?.start?;
@@ -74,11 +117,8 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::peers::handshake::Identity;
-    use crate::core::port::LinkId;
     use crate::core::testing::TestHost;
     use raftyard_storage::starts::Names;
-    use raftyard_storage::wal::StoreId;
 
     fn meet(host: &mut TestHost, number: u64, boot: u64) -> Identity {
         let lineage = Lineage::new(number, boot, Names::UNKNOWN);

@@ -19,7 +19,7 @@ use crate::wire::{
     finish_frame, format_descriptor, start_frame,
 };
 use raftyard_raft::{GroupId, Instant, Message, NodeId, Sender};
-use raftyard_storage::starts::PeerStart;
+use raftyard_storage::starts::{LogMark, PeerStart};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -122,7 +122,7 @@ pub(in crate::core) struct Links {
 }
 
 impl Links {
-    pub(in crate::core) fn new(config: &CoreConfig, known: &[(NodeId, StoreId)]) -> Links {
+    pub(in crate::core) fn new(config: &CoreConfig, known: &[(NodeId, StoreId)], opened_at: BatchSeq) -> Links {
         let mut remembered: BTreeMap<NodeId, Peer> = BTreeMap::new();
         for (node, store) in known {
             match PeerStart::recorded(*node, *store) {
@@ -162,7 +162,7 @@ impl Links {
             dialled: 0,
             moved: FxHashMap::default(),
             hello,
-            introduction: Introduction::new(config.start, config.names).encode(),
+            introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             send_buffer_bytes_max: config.send_buffer_bytes_max,
             frame_bytes_max: config.frame_bytes_max,
             format: format_descriptor(),
@@ -272,21 +272,21 @@ impl Links {
 
     /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped while the
     /// connection is still sending the last ones: the next interval repeats them.
-    pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, parts: &[HeartbeatPart]) {
+    pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
         let Some(&place) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
         let out = &mut self.out[place];
         if !matches!(out.state, Dialled::Up { .. }) || !out.buffer.is_empty() {
             return;
         }
-        let mut body = Vec::new();
+        let (mark, mut body) = (mark.encode(), Vec::new());
         for part in parts {
-            if !body.is_empty() && HEADER_BYTES + body.len() + part.bytes() > self.frame_bytes_max {
-                put_frame(out, FrameKind::Heartbeats, &[], &body);
+            if !body.is_empty() && HEADER_BYTES + mark.len() + body.len() + part.bytes() > self.frame_bytes_max {
+                put_frame(out, FrameKind::Heartbeats, &mark, &body);
                 body.clear();
             }
             part.write(&mut body);
         }
-        put_frame(out, FrameKind::Heartbeats, &[], &body);
+        put_frame(out, FrameKind::Heartbeats, &mark, &body);
     }
 
     /// The cores that messages can be sent to now.

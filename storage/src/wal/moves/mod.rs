@@ -110,7 +110,9 @@ impl Wal {
     /// What this log knows of the places of groups, for [`Settled::compare`].
     #[must_use]
     pub fn places(&self) -> Places {
-        self.index.places(self.config.wal).doubted(self.checkpoints.are_held())
+        let mut places = self.index.places(self.config.wal).doubted(self.checkpoints.are_held());
+        places.end = self.released();
+        places
     }
 
     /// Records in which log a group is that this one does not have.

@@ -9,7 +9,7 @@
 //! Reads no disk and changes no log; [`Wal::settle_moves`](crate::wal::Wal::settle_moves) brings each log in line with
 //! the outcome.
 
-use crate::format::StoreId;
+use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::starts::PeerStart;
 use crate::wal::index::{Away, Index, MovedGroup, Whereabouts};
@@ -30,6 +30,8 @@ pub struct Places {
     doubtful: bool,
     /// The stores of other nodes.
     peers: Vec<(NodeId, StoreId)>,
+    /// The log's last durable batch.
+    pub(super) end: BatchSeq,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +80,7 @@ pub struct Settled {
     /// The stores of other nodes, and their last starts that a core has met. Cores exchange these, but the node may
     /// have ended before every log had them.
     peers: BTreeMap<NodeId, StoreId>,
+    pub(super) first_log_end: BatchSeq,
 }
 
 impl Index {
@@ -101,7 +104,7 @@ impl Index {
 impl Places {
     fn new(wal: WalId, mut known: Vec<Known>) -> Places {
         known.sort_unstable();
-        Places { wal, known, doubtful: false, peers: Vec::new() }
+        Places { wal, known, doubtful: false, peers: Vec::new(), end: BatchSeq(0) }
     }
 
     pub(super) fn doubted(self, doubtful: bool) -> Places {
@@ -241,6 +244,7 @@ impl Settled {
             }
         }
         let outcomes = groups.into_iter().filter_map(|(group, known)| Some((group, known.outcome(group, logs)?)));
+        let first_log_end = logs.iter().find(|log| log.wal == WalId(0)).map_or(BatchSeq(0), |log| log.end);
         let mut peers = BTreeMap::new();
         for (node, store) in logs.iter().flat_map(|log| &log.peers) {
             let known = peers.entry(*node).or_insert(*store);
@@ -249,7 +253,7 @@ impl Settled {
             }
         }
         let logs = logs.iter().map(|log| log.wal.0.saturating_add(1)).max().unwrap_or_default();
-        Settled { groups: outcomes.collect(), logs, peers }
+        Settled { groups: outcomes.collect(), logs, peers, first_log_end }
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = (NodeId, StoreId)> {

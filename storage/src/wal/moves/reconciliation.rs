@@ -31,6 +31,7 @@ impl Wal {
         let mut here = self.reconcile_copies(disk, settled)?;
         self.remove_stale(disk, recovered, settled)?;
         self.record_outcomes(disk, settled, home)?;
+        recovered.first_log_end = settled.first_log_end;
         self.inherit_peers(disk, &mut recovered.peers, settled)?;
         self.flush(disk)?;
         let lost = self.remember(disk, settled)?;

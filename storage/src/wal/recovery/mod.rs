@@ -37,6 +37,8 @@ pub struct Recovered {
     pub moves: Vec<MovedGroup>,
     /// The batches that were durable and are lost.
     pub damage: Vec<Damage>,
+    /// The last durable batch of the node's first log, once the logs are [`Settled`](super::Settled); 0 before.
+    pub first_log_end: BatchSeq,
     /// What was read.
     pub stats: RecoveryStats,
 }
@@ -300,7 +302,7 @@ fn finish(
     groups.sort_unstable_by_key(|g| g.group);
     let peers = index.peers.iter().map(|(node, store)| (*node, *store)).collect();
     let (promise, moves) = (index.promise, index.moves());
-    let recovered = Recovered { groups, peers, promise, moves, damage: walk.damage, stats };
+    let recovered = Recovered { groups, peers, promise, moves, damage: walk.damage, first_log_end: BatchSeq(0), stats };
     let numbers = chain.iter().map(|link| link.header.number);
     let read = numbers.filter(|number| walk.end.is_some_and(|end| *number <= end.segment)).collect();
     Ok(Reading {

@@ -6,7 +6,7 @@ use raftyard_raft::{Body, LogIndex, ReplicaId, Term};
 /// The second core of node 1, which has one connection to node 2; and that one.
 fn links() -> (Links, VecDeque<Output>, LinkId) {
     let config = CoreConfig { core: CoreId(1), cores: 2, peers: vec![NodeId(2)], ..CoreConfig::default() };
-    let (mut links, mut outputs) = (Links::new(&config, &[]), VecDeque::new());
+    let (mut links, mut outputs) = (Links::new(&config, &[], Default::default()), VecDeque::new());
     links.dial_all(Instant(0), &mut outputs);
     let link = dialled(&mut outputs).expect("it dials at once");
     (links, outputs, link)
