@@ -12,7 +12,7 @@
 
 use super::budget::Budget;
 use super::permits::Permit;
-use super::saving::{TURN_BYTES_MAX, empty_envelope, envelope};
+use super::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, empty_envelope, envelope};
 use super::sending::{INSTALL_TIMEOUTS, REMINDERS, WINDOW_CHUNKS};
 use super::streams::Sink;
 use crate::core::config::CoreConfig;
@@ -317,17 +317,16 @@ impl Snapshots {
         chunk: SnapshotChunk,
         data: &[u8],
     ) {
-        let chunk_bytes_max = host.chunk_bytes_max();
         let Some(place) = self.receiving.find(link, chunk.transfer) else { return };
         let incoming = &mut self.receiving.incoming[place];
         if chunk.offset < incoming.received || incoming.without_data {
             return;
         }
-        let bytes_max = WINDOW_CHUNKS * chunk_bytes_max as u64;
+        let bytes_max = WINDOW_CHUNKS * CHUNK_BYTES_MAX as u64;
         let ahead = incoming.received - incoming.taken().unwrap_or(incoming.received);
         // What is imported comes in pieces of any size, and the next one when this is taken.
         let in_window = ahead < bytes_max || incoming.sender.node == host.cx.config.node;
-        let fits = (1..=chunk_bytes_max).contains(&data.len()) && in_window;
+        let fits = (1..=CHUNK_BYTES_MAX).contains(&data.len()) && in_window;
         if chunk.offset > incoming.received || incoming.complete || !fits {
             return self.fail_receiving(host, place);
         }
@@ -342,7 +341,8 @@ impl Snapshots {
         incoming.checksum = crc32c::crc32c_append(incoming.checksum, data);
         incoming.progress_at = now;
         if let Some(log) = &mut incoming.log {
-            log.waiting.push_back(Bytes::copy_from_slice(data));
+            // The sender's log may take larger ones than this.
+            log.waiting.extend(data.chunks(host.chunk_bytes_max()).map(Bytes::copy_from_slice));
         }
     }
 
@@ -728,6 +728,15 @@ mod tests {
         let (said, held) = end(&mut snapshots, &mut host, link, b"onetwo");
         assert_eq!((&said[..], &held[..]), (&[Said::Taken(6), Said::Done][..], &b"onetwo"[..]));
         assert_eq!(host.groups[0].raft.applied(), LogIndex(10));
+    }
+
+    #[test]
+    fn a_sender_may_have_larger_chunks_than_this_node() {
+        let (mut snapshots, mut host) = follower(1);
+        host.cx.config.entry_bytes_max = 2;
+        let link = begin(&mut snapshots, &mut host, 1, 2, 1);
+        piece(&mut snapshots, &mut host, link, 0, b"state");
+        assert_eq!(end(&mut snapshots, &mut host, link, b"state").1, "state");
     }
 
     #[test]

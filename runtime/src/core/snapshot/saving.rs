@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// Bytes of snapshots recorded in one turn. They share the batch with callers' proposals.
 pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
 /// Bytes of the largest chunk, in the log and on the wire.
-const CHUNK_BYTES_MAX: usize = 64 << 10;
+pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
 const VERSION: u8 = 1;
 /// The version of an envelope without a machine's bytes behind it.
 const EMPTY: u8 = 2;
