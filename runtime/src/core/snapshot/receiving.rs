@@ -221,65 +221,11 @@ impl Snapshots {
         sender: Sender,
         begin: &SnapshotBegin,
     ) -> Result<Incoming, Said> {
-        let position = begin.base.position;
-        let Some(&slot) = host.groups.index.get(&begin.group) else {
-            host.cx.counters.messages_without_group += 1;
-            return Err(Said::Failed);
-        };
-        // A snapshot of an earlier leader must not end the transfer of a later one.
-        let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
-        let newest = terms.max().max(Some(host.groups[slot].raft.term()));
         // What is imported has no leader; its term is that of its last entry.
         let imported = sender.node == host.cx.config.node;
-        if !imported && self.receiving.has_from(slot, host.cx.config.node) {
-            // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
-            return Err(Said::Busy);
-        }
-        let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
-        if !late {
-            self.end_receiving_of(host, slot);
-        }
-        let raft = &host.groups[slot].raft;
-        if !host.groups[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
-            return Err(Said::Failed);
-        }
-        if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
-            host.cx.counters.messages_refused += 1;
-            return Err(Said::Failed);
-        }
-        if has(raft, position) || begin.term < raft.term() && !imported {
-            // The replica needs no snapshot, and its own answer tells the leader.
-            host.notify_protocol(now, sender, slot, begin);
-            return Err(Said::Done);
-        }
-        if late {
-            return Err(Said::Failed);
-        }
-        let snapshots_max = host.cx.config.snapshots_max;
-        if self.receiving.incoming.len() >= snapshots_max
-            && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
-        {
-            // Its sender may never come back.
-            self.fail_receiving(host, place);
-        }
-        let permit = if imported { None } else { host.cx.config.snapshots_in.take() };
-        let full = self.receiving.incoming.len() >= snapshots_max || permit.is_none() && !imported;
-        let group = &mut host.groups[slot];
-        if full || group.kept.reset_due || host.log.wal.is_full() {
-            return Err(Said::Busy);
-        }
-        let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &host.cx.jobs)?)));
-        let (in_memory, sink) = match opened {
-            Ok(opened) => opened,
-            Err(failed) => {
-                self.fail(host, slot, failed);
-                return Err(Said::Failed);
-            }
-        };
-        let Some(sink) = sink else {
-            tracing::warn!(group = %begin.group, "this replica needs a snapshot, and its state machine takes none");
-            return Err(Said::Failed);
-        };
+        let slot = self.check_begin(host, now, sender, begin, imported)?;
+        let permit = self.make_room(host, slot, imported)?;
+        let (in_memory, sink) = self.open_sink(host, slot)?;
         if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log takes one snapshot a group at a time, and the received one goes further.
             let saving = self.saving.swap_remove(place);
@@ -307,6 +253,79 @@ impl Snapshots {
             without_data,
             progress_at,
         })
+    }
+
+    /// Finds the replica that needs this snapshot, and ends an older transfer to it.
+    fn check_begin(
+        &mut self,
+        host: &mut Host,
+        now: Instant,
+        sender: Sender,
+        begin: &SnapshotBegin,
+        imported: bool,
+    ) -> Result<Slot, Said> {
+        let position = begin.base.position;
+        let Some(&slot) = host.groups.index.get(&begin.group) else {
+            host.cx.counters.messages_without_group += 1;
+            return Err(Said::Failed);
+        };
+        // A snapshot of an earlier leader must not end the transfer of a later one.
+        let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
+        let newest = terms.max().max(Some(host.groups[slot].raft.term()));
+        if !imported && self.receiving.has_from(slot, host.cx.config.node) {
+            // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
+            return Err(Said::Busy);
+        }
+        let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
+        if !late {
+            self.end_receiving_of(host, slot);
+        }
+        let raft = &host.groups[slot].raft;
+        if !host.groups[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
+            return Err(Said::Failed);
+        }
+        if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
+            host.cx.counters.messages_refused += 1;
+            return Err(Said::Failed);
+        }
+        if has(raft, position) || begin.term < raft.term() && !imported {
+            // The replica needs no snapshot, and its own answer tells the leader.
+            host.notify_protocol(now, sender, slot, begin);
+            return Err(Said::Done);
+        }
+        if late { Err(Said::Failed) } else { Ok(slot) }
+    }
+
+    /// Finds room for another transfer. An import needs no permit.
+    fn make_room(&mut self, host: &mut Host, slot: Slot, imported: bool) -> Result<Option<Permit>, Said> {
+        let snapshots_max = host.cx.config.snapshots_max;
+        if self.receiving.incoming.len() >= snapshots_max
+            && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
+        {
+            // Its sender may never come back.
+            self.fail_receiving(host, place);
+        }
+        let permit = if imported { None } else { host.cx.config.snapshots_in.take() };
+        let full = self.receiving.incoming.len() >= snapshots_max || permit.is_none() && !imported;
+        if full || host.groups[slot].kept.reset_due || host.log.wal.is_full() { Err(Said::Busy) } else { Ok(permit) }
+    }
+
+    /// Returns whether the replica's machine is in memory, and its sink.
+    fn open_sink(&mut self, host: &mut Host, slot: Slot) -> Result<(bool, Sink), Said> {
+        let group = &mut host.groups[slot];
+        let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &host.cx.jobs)?)));
+        let (in_memory, sink) = match opened {
+            Ok(opened) => opened,
+            Err(failed) => {
+                self.fail(host, slot, failed);
+                return Err(Said::Failed);
+            }
+        };
+        let Some(sink) = sink else {
+            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, and its state machine takes none");
+            return Err(Said::Failed);
+        };
+        Ok((in_memory, sink))
     }
 
     pub(in crate::core) fn handle_snapshot_chunk(
