@@ -1,0 +1,156 @@
+//! Decides whether a snapshot that a sender announces is received.
+
+use super::{InLog, Incoming, has};
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use crate::core::port::LinkId;
+use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::permits::Permit;
+use crate::core::snapshot::saving::envelope;
+use crate::core::snapshot::streams::Sink;
+use crate::wire::{Said, SnapshotBegin};
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{DiskLoss, Instant, LogIndex, Sender};
+use std::collections::VecDeque;
+
+impl Snapshots {
+    pub(in crate::core) fn handle_snapshot_begin(
+        &mut self,
+        host: &mut Host,
+        now: Instant,
+        link: LinkId,
+        sender: Sender,
+        begin: SnapshotBegin,
+    ) {
+        let same = |incoming: &Incoming| {
+            (incoming.sender.node, incoming.begin.transfer, incoming.begin.group)
+                == (sender.node, begin.transfer, begin.group)
+        };
+        if let Some(place) = self.receiving.incoming.iter().position(same) {
+            // Its connection broke. What the sender was told may have been lost with it.
+            let incoming = &mut self.receiving.incoming[place];
+            (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
+            let taken = incoming.told;
+            return self.answer_snapshot(host, place, Said::Taken(taken));
+        }
+        match self.begin_receiving(host, now, link, sender, &begin) {
+            Ok(incoming) => self.receiving.incoming.push(incoming),
+            Err(said) => self.send_final_answer(host, sender, begin, said),
+        }
+    }
+
+    pub(in crate::core::snapshot) fn begin_receiving(
+        &mut self,
+        host: &mut Host,
+        now: Instant,
+        link: LinkId,
+        sender: Sender,
+        begin: &SnapshotBegin,
+    ) -> Result<Incoming, Said> {
+        // What is imported has no leader; its term is that of its last entry.
+        let imported = sender.node == host.cx.config.node;
+        let slot = self.check_begin(host, now, sender, begin, imported)?;
+        let permit = self.make_room(host, slot, imported)?;
+        let (in_memory, sink) = self.open_sink(host, slot)?;
+        if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
+            // The log takes one snapshot a group at a time, and the received one goes further.
+            let saving = self.saving.swap_remove(place);
+            host.end_saving(saving, crate::mail::CompactError::Overtaken);
+        }
+        let head = envelope(&begin.base);
+        let envelope_bytes = head.len() as u64;
+        let log = in_memory.then(|| InLog { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
+        let (link, begin, members_in) = (Some(link), begin.clone(), None);
+        let without_data = host.groups[slot].is_witness && !imported;
+        let (received, told, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
+        Ok(Incoming {
+            slot,
+            link,
+            sender,
+            begin,
+            sink,
+            _permit: permit,
+            received,
+            told,
+            checksum,
+            log,
+            members_in,
+            complete,
+            without_data,
+            progress_at,
+        })
+    }
+
+    /// Finds the replica that needs this snapshot, and ends an older transfer to it.
+    fn check_begin(
+        &mut self,
+        host: &mut Host,
+        now: Instant,
+        sender: Sender,
+        begin: &SnapshotBegin,
+        imported: bool,
+    ) -> Result<Slot, Said> {
+        let position = begin.base.position;
+        let Some(&slot) = host.groups.index.get(&begin.group) else {
+            host.cx.counters.messages_without_group += 1;
+            return Err(Said::Failed);
+        };
+        // A snapshot of an earlier leader must not end the transfer of a later one.
+        let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
+        let newest = terms.max().max(Some(host.groups[slot].raft.term()));
+        if !imported && self.receiving.has_from(slot, host.cx.config.node) {
+            // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
+            return Err(Said::Busy);
+        }
+        let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
+        if !late {
+            self.end_receiving_of(host, slot);
+        }
+        let raft = &host.groups[slot].raft;
+        if !host.groups[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
+            return Err(Said::Failed);
+        }
+        if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
+            host.cx.counters.messages_refused += 1;
+            return Err(Said::Failed);
+        }
+        if has(raft, position) || begin.term < raft.term() && !imported {
+            // The replica needs no snapshot, and its own answer tells the leader.
+            host.notify_protocol(now, sender, slot, begin);
+            return Err(Said::Done);
+        }
+        if late { Err(Said::Failed) } else { Ok(slot) }
+    }
+
+    /// Finds room for another transfer. An import needs no permit.
+    fn make_room(&mut self, host: &mut Host, slot: Slot, imported: bool) -> Result<Option<Permit>, Said> {
+        let snapshots_max = host.cx.config.snapshots_max;
+        if self.receiving.incoming.len() >= snapshots_max
+            && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
+        {
+            // Its sender may never come back.
+            self.fail_receiving(host, place);
+        }
+        let permit = if imported { None } else { host.cx.config.snapshots_in.take() };
+        let full = self.receiving.incoming.len() >= snapshots_max || permit.is_none() && !imported;
+        if full || host.groups[slot].kept.reset_due || host.log.wal.is_full() { Err(Said::Busy) } else { Ok(permit) }
+    }
+
+    /// Returns whether the replica's machine is in memory, and its sink.
+    fn open_sink(&mut self, host: &mut Host, slot: Slot) -> Result<(bool, Sink), Said> {
+        let group = &mut host.groups[slot];
+        let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &host.cx.jobs)?)));
+        let (in_memory, sink) = match opened {
+            Ok(opened) => opened,
+            Err(failed) => {
+                self.fail(host, slot, failed);
+                return Err(Said::Failed);
+            }
+        };
+        let Some(sink) = sink else {
+            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, and its state machine takes none");
+            return Err(Said::Failed);
+        };
+        Ok((in_memory, sink))
+    }
+}

@@ -1,0 +1,86 @@
+//! Sends the frames of one transfer, as far as its window and the budget allow.
+
+use super::{Outgoing, WINDOW_CHUNKS};
+use crate::core::group::machine::{MachineFailed, contain};
+use crate::core::host::Host;
+use crate::core::port::LinkId;
+use crate::core::snapshot::budget::Budget;
+use crate::wire::{FrameKind, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
+use bytes::Bytes;
+
+impl Host {
+    pub(super) fn begin_transfer(&mut self, link: LinkId, begin: &SnapshotBegin) {
+        let mut body = Vec::new();
+        begin.write(&mut body);
+        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &[], &body);
+    }
+
+    /// Goes on with a transfer whose connection broke, if there is another one: says again what the peer may not have heard.
+    pub(super) fn resume(&mut self, out: &mut Outgoing) {
+        if out.link.is_some() {
+            return;
+        }
+        let Some(link) = self.links.snapshot_link(out.receiver.node, out.begin.group) else { return };
+        out.link = Some(link);
+        self.cx.counters.snapshots_resumed += 1;
+        self.begin_transfer(link, &out.begin);
+        let mut offset = out.unacked_at;
+        for chunk in &out.unacked {
+            self.send_chunk(link, out.begin.transfer, offset, chunk);
+            offset += chunk.len() as u64;
+        }
+        if out.ended {
+            self.end_transfer(link, &out.end());
+        }
+    }
+
+    fn send_chunk(&mut self, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
+        let mut body = Vec::new();
+        SnapshotChunk { transfer, offset }.write(&mut body);
+        self.links.send_snapshot(link, FrameKind::SnapshotChunk, chunk, &body);
+    }
+
+    fn end_transfer(&mut self, link: LinkId, end: &SnapshotEnd) {
+        let mut body = Vec::new();
+        end.write(&mut body);
+        self.links.send_snapshot(link, FrameKind::SnapshotEnd, &[], &body);
+    }
+
+    /// Sends what the peer has room for. Returns whether it would be more with a larger budget.
+    pub(super) fn send_more(&mut self, out: &mut Outgoing, budget: &mut Budget) -> Result<bool, MachineFailed> {
+        let (chunk_bytes_max, rate) = (self.chunk_bytes_max(), self.cx.config.snapshot_bytes_per_second);
+        let Some(link) = out.link else { return Ok(false) };
+        while !out.ended && out.sent < out.taken + WINDOW_CHUNKS * chunk_bytes_max as u64 {
+            if budget.left(self.cx.now, rate) == 0 {
+                return Ok(true);
+            }
+            if out.rest.is_empty() {
+                match contain(|| out.source.next(chunk_bytes_max))? {
+                    None => {
+                        out.ended = true;
+                        self.end_transfer(link, &out.end());
+                        break;
+                    }
+                    // The machine has no chunk ready now.
+                    Some(chunk) if chunk.is_empty() => break,
+                    Some(chunk) => out.rest = chunk,
+                }
+            }
+            let chunk = out.rest.split_to(out.rest.len().min(chunk_bytes_max));
+            self.send_chunk(link, out.begin.transfer, out.sent, &chunk);
+            budget.spend(chunk.len() as u64);
+            out.sent += chunk.len() as u64;
+            out.checksum = crc32c::crc32c_append(out.checksum, &chunk);
+            out.unacked.push_back(chunk);
+        }
+        Ok(false)
+    }
+
+    /// Notifies the peer that no more chunks will follow.
+    pub(super) fn abort(&mut self, out: &Outgoing) {
+        let Some(link) = out.link else { return };
+        let mut body = Vec::new();
+        out.begin.transfer.write(&mut body);
+        self.links.send_snapshot(link, FrameKind::SnapshotAbort, &[], &body);
+    }
+}
