@@ -4,6 +4,7 @@
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,7 +18,8 @@ pub enum PreflightError {
     Uring(#[from] ProbeError),
     /// The limit for locked memory is too low.
     #[error(
-        "at most {limit} bytes may be locked (ulimit -l), this node needs {needed}; raise it (LimitMEMLOCK in a unit)"
+        "at most {limit} bytes may be locked (ulimit -l) by all processes of this user, and this node needs {needed}; \
+         raise it (LimitMEMLOCK in a unit)"
     )]
     Memlock {
         /// The limit in bytes.
@@ -75,8 +77,8 @@ pub enum PreflightError {
 
 /// The executor of a core requires this limit, however little memory it locks.
 const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
-/// Memory that a core locks: the executor's registered buffers, in each of its three rings.
-const MEMLOCK_BYTES_PER_CORE: u64 = 3 * 64 * 1024;
+/// Memory that the rings of a core lock, with those of an executor. The executor's registered buffers are optional.
+const MEMLOCK_BYTES_PER_CORE: u64 = 192 * 1024;
 
 /// Files that a process has open besides those of its cores.
 const DESCRIPTORS: u64 = 128;
@@ -93,14 +95,22 @@ pub(crate) struct DataDirLock {
 
 /// Checks the limits that the kernel sets for this process.
 pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
-    let needed = memlock_needed(cores);
-    if let Some(limit) = getrlimit(Resource::Memlock).current
-        && limit < needed
-    {
-        return Err(PreflightError::Memlock { limit, needed });
-    }
+    allow_locked_memory(cores)?;
     allow_descriptors(cores)?;
     Ok(probe()?)
+}
+
+/// Raises the limit for locked memory as far as it goes: the rings of the user's other processes count against it, too.
+fn allow_locked_memory(cores: u16) -> Result<(), PreflightError> {
+    let maximum = getrlimit(Resource::Memlock).maximum;
+    // If a sandbox forbids this, the present limit may still do.
+    let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
+    let is_exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
+    let needed = MEMLOCK_BYTES_MIN.max(if is_exempt { 0 } else { u64::from(cores) * MEMLOCK_BYTES_PER_CORE });
+    match getrlimit(Resource::Memlock).current {
+        Some(limit) if limit < needed => Err(PreflightError::Memlock { limit, needed }),
+        _ => Ok(()),
+    }
 }
 
 /// Most files that a process has open with a node of `cores` cores, besides its own.
@@ -176,10 +186,6 @@ pub(crate) fn take_directory(path: &Path) -> Result<DataDirLock, PreflightError>
         tracing::warn!("data_dir = {}: {doubt}", path.display());
     }
     Ok(lock)
-}
-
-fn memlock_needed(cores: u16) -> u64 {
-    MEMLOCK_BYTES_MIN.max(u64::from(cores) * MEMLOCK_BYTES_PER_CORE)
 }
 
 /// Creates a directory and makes its own entry durable, so that a durable log can't vanish with its directory. An

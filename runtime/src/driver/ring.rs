@@ -5,6 +5,7 @@
 use super::socket;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
 use io_uring::{IoUring, opcode, squeue};
+use raftyard_storage::device::explain_ring_error;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
@@ -84,7 +85,8 @@ impl Ring {
     /// Creates a ring that wakes when `bell` rings. Only the thread that creates it may use it.
     pub(super) fn new(bell: BorrowedFd<'_>) -> io::Result<Ring> {
         // Completions are processed when this thread asks for them, instead of interrupting it.
-        let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_cqsize(4096).build(ENTRIES)?;
+        let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_cqsize(4096).build(ENTRIES);
+        let ring = ring.map_err(explain_ring_error)?;
         let bell = bell.try_clone_to_owned()?;
         let mut ring = Ring {
             ring,

@@ -16,6 +16,7 @@ use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Mail, Task, Unavailable};
 use glommio::io::BufferedFile;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use raftyard_storage::device::explain_ring_error;
 use rustc_hash::FxHashMap;
 use rustix::event::{EventfdFlags, eventfd};
 use std::cell::{Cell, RefCell};
@@ -99,7 +100,11 @@ fn file_of(eventfd: OwnedFd) -> BufferedFile {
 
 fn executor(name: &str) -> io::Result<LocalExecutor> {
     let builder = LocalExecutorBuilder::new(Placement::Unbound).name(name);
-    builder.io_memory(EXECUTOR_IO_BYTES).preempt_timer(PREEMPTION).make().map_err(io::Error::from)
+    builder
+        .io_memory(EXECUTOR_IO_BYTES)
+        .preempt_timer(PREEMPTION)
+        .make()
+        .map_err(|error| explain_ring_error(error.into()))
 }
 
 /// The executor of a core that engines are on.

@@ -20,7 +20,7 @@ mod readonly;
 mod request;
 
 pub use directory::{DirectoryError, check_durable, check_log_directory, doubt};
-pub use probe::{ProbeError, probe};
+pub use probe::{ProbeError, explain_ring_error, probe};
 pub use raw::{RAW_DEPTH_MAX, RawFile, RawFileError, RawWrites};
 pub use readonly::ReadOnlyDisk;
 
@@ -80,7 +80,7 @@ impl UringDisk {
     /// What the system said: no such directory, io_uring blocked, too little locked memory (see [`probe`]).
     pub fn open(root: PathBuf, entries: u32) -> io::Result<UringDisk> {
         // No setup flags: woken by an eventfd at a low queue depth, the plain ring needs the fewest system calls.
-        let ring = IoUring::new(entries.max(8))?;
+        let ring = IoUring::new(entries.max(8)).map_err(explain_ring_error)?;
         let fixed = FixedBuffers::new(&ring);
         let in_flight_max = ring.params().sq_entries() as usize / ENTRIES_PER_OPERATION;
         Ok(UringDisk {

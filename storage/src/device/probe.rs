@@ -12,7 +12,7 @@ pub enum ProbeError {
     )]
     Blocked(io::Error),
     /// Too little memory may be locked.
-    #[error("io_uring may not lock enough memory ({0}); raise the memlock limit (ulimit -l)")]
+    #[error("io_uring may not lock enough memory ({0}): all processes of this user together may lock {limit} (ulimit -l); raise it (LimitMEMLOCK in a unit)", limit = memlock_limit())]
     Memlock(io::Error),
     /// The kernel lacks an operation.
     #[error("this kernel's io_uring has no {operation}; Linux 6.1 or later is needed")]
@@ -55,6 +55,22 @@ pub fn probe() -> Result<(), ProbeError> {
         Some((_, operation)) => Err(ProbeError::TooOld { operation }),
         None => Ok(()),
     }
+}
+
+/// Adds the limit for locked memory to an error from setting up a ring, if that is the likely cause. The kernel counts the
+/// rings of all processes of a user, so no check beforehand can tell whether there is enough.
+#[must_use]
+pub fn explain_ring_error(error: io::Error) -> io::Error {
+    match error.kind() {
+        kind @ io::ErrorKind::OutOfMemory => io::Error::new(kind, ProbeError::Memlock(error)),
+        _ => error,
+    }
+}
+
+fn memlock_limit() -> String {
+    let limits = std::fs::read_to_string("/proc/self/limits").unwrap_or_default();
+    let soft = limits.lines().find_map(|line| line.strip_prefix("Max locked memory")?.split_whitespace().next());
+    soft.map_or("a limited amount".to_owned(), |soft| format!("{soft} bytes"))
 }
 
 fn classify(error: io::Error) -> ProbeError {
