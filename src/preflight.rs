@@ -85,6 +85,10 @@ const DESCRIPTORS: u64 = 128;
 /// Most files that a core has open: accepted and dialled connections, rings, segments.
 const DESCRIPTORS_PER_CORE: u64 = 512;
 
+/// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709). A vendor may have
+/// patched one, so this is a warning.
+const HANGING_KERNELS: [&str; 4] = ["6.1.115", "6.6.57", "6.6.58", "6.6.59"];
+
 const LOCK_FILE: &str = "lock";
 
 /// A lock on the data directory. It is released when this is dropped, and also when the process crashes.
@@ -97,7 +101,16 @@ pub(crate) struct DataDirLock {
 pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
     allow_locked_memory(cores)?;
     allow_descriptors(cores)?;
+    let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
+    if let Some(version) = hanging_kernel(&format!("{} {}", read("osrelease"), read("version"))) {
+        tracing::warn!("Linux {version} can leave processes that use io_uring hanging for good: update the kernel");
+    }
     Ok(probe()?)
+}
+
+/// Looks for one of [`HANGING_KERNELS`] in what `uname -rv` prints. Debian has the upstream version only in the second part.
+fn hanging_kernel(uname: &str) -> Option<&str> {
+    uname.split(|c: char| c != '.' && !c.is_ascii_digit()).find(|version| HANGING_KERNELS.contains(version))
 }
 
 /// Raises the limit for locked memory as far as it goes: the rings of the user's other processes count against it, too.
@@ -232,7 +245,14 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
 
 #[cfg(test)]
 mod tests {
-    use super::make_durably;
+    use super::{hanging_kernel, make_durably};
+
+    #[test]
+    fn a_kernel_that_hangs_is_recognised_under_a_vendors_name() {
+        assert_eq!(hanging_kernel("6.6.58-gentoo #1 SMP"), Some("6.6.58"));
+        assert_eq!(hanging_kernel("6.1.0-27-amd64 #1 SMP Debian 6.1.115-1"), Some("6.1.115"));
+        assert_eq!(hanging_kernel("6.6.5 16.6.57 6.6.60"), None);
+    }
 
     #[test]
     fn a_directory_is_made_with_those_above_it_or_taken_as_it_is() {
