@@ -5,8 +5,11 @@ mod awaiting;
 mod dropped;
 mod joining;
 mod limits;
+mod peers;
 #[cfg(feature = "executor")]
 mod tasks;
+#[cfg(feature = "tls")]
+mod tls;
 
 use raftyard::{
     Commands, Configuration, CoreLost, CreateGroupError, GroupConfig, GroupHandle, GroupId, Limit, Member, Node,
