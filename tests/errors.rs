@@ -63,6 +63,11 @@ errors!(OF_THE_LIBRARY:
     raftyard::errors::WalFailure,
 );
 
+#[cfg(feature = "tls")]
+errors!(OF_TLS: raftyard::CertificateError);
+#[cfg(not(feature = "tls"))]
+const OF_TLS: &[&str] = &["raftyard::CertificateError"];
+
 #[cfg(feature = "beacon")]
 errors!(OF_THE_BEACON:
     raftyard::beacon::AddressError,
@@ -85,7 +90,10 @@ errors!(OF_THE_BEACON:
 fn every_error_of_the_library_is_checked() {
     let exported = include_str!("../src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
-        assert!(OF_THE_LIBRARY.contains(&&*format!("raftyard::{error}")), "{error} is not on the list");
+        assert!(
+            [OF_THE_LIBRARY, OF_TLS].concat().contains(&&*format!("raftyard::{error}")),
+            "{error} is not on the list"
+        );
     }
 }
 

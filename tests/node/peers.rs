@@ -43,7 +43,7 @@ fn a_node_with_low_limits_takes_a_command_larger_than_its_segments_and_passes_it
         };
         let node = Node::open(config, echo).expect("it starts");
         // It exists after a restart.
-        drop(node.create_group(group_config(group.0, 3)).wait());
+        let _ = node.create_group(group_config(group.0, 3)).wait();
         node
     };
     let (nodes, began) = ([1, 2].map(open), Instant::now());

@@ -1,4 +1,5 @@
 //! TLS between nodes: who gets in, and what the others learn.
+#![allow(deprecated, reason = "the only provider in this build is the one that the node uses")]
 
 use crate::{config, echo, free_addresses, group_config, propose, temp_dir};
 use raftyard::{CoreId, Node, NodeConfig, NodeId, NodeOptions, NodeTls, TlsMode};
@@ -61,7 +62,7 @@ impl Pair {
         let config = NodeConfig { segment_bytes: 16 << 20, entry_bytes_max: 8 << 20, ..config };
         let node = Node::open_with_options(config, options, echo)?;
         // It exists after a restart.
-        drop(node.create_group(group_config(1, 2)).wait());
+        let _ = node.create_group(group_config(1, 2)).wait();
         Ok(node)
     }
 }

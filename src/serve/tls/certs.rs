@@ -33,7 +33,7 @@ pub(crate) struct CertsArgs {
     #[arg(long, conflicts_with = "nodes")]
     any_node: bool,
     /// The cluster's id
-    #[arg(long, value_name = "ID", default_value_t = 1)]
+    #[arg(long, visible_alias = "cluster-id", value_name = "ID", default_value_t = 1)]
     cluster: u64,
     /// The names and IP addresses by which clients reach these nodes, besides loopback
     #[arg(long, visible_alias = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = host)]

@@ -1,12 +1,12 @@
 //! Puts a complete snapshot in the place of a state machine and its log.
 
-use super::{Incoming, Installing, has, note_installed, reminder_interval};
+use super::{Incoming, Installing, note_installed, reminder_interval};
 use crate::core::group::deadlines::Slot;
 use crate::core::group::machine::MachineFailed;
 use crate::core::group::notes::Kept;
 use crate::core::host::Host;
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::saving::{empty_envelope, envelope};
+use crate::core::snapshot::saving::empty_envelope;
 use crate::core::snapshot::streams::Sink;
 use crate::wire::{Said, SnapshotAnswer};
 use raftyard_raft::planted::{Bug, planted};
