@@ -24,6 +24,8 @@ mod thread;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod turn;
+#[cfg(feature = "executor")]
+mod watchdog;
 
 use crate::core::port::CoreId;
 use crate::core::{CoreConfig, OpenError};
