@@ -1,5 +1,10 @@
 //! `raftyard bench` as its users run it: a short run, what it leaves behind, and what it refuses.
 
+#[cfg(feature = "serve")]
+#[path = "../../src/bench/ports.rs"]
+mod ports;
+#[cfg(feature = "serve")]
+mod served;
 mod target;
 
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! `--target`: running nodes, and mocks of nodes that misbehave.
+//! `--target` against mocks of nodes, also of those that misbehave.
 
 use crate::{number, refusal, report_of, run, scratch};
 use std::collections::HashMap;
