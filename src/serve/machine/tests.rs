@@ -185,6 +185,7 @@ fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
         "string.gsub(('a'):rep(1e5), '.', ('b'):rep(1e5))",
         "string.rep('', 2e9)",
         "unpack({}, 2 ^ 31, 2 ^ 31 - 1)",
+        "local s = string.char(0):rep(900) for i = 1, 1e4 do local _ = s < s end",
         "table.insert({}, -2e9, 1)",
         "for i = 1, 100 do redis.call('setrange', '{k}' .. i, 8e6, 'x') end",
         "local t = {} for i = 1, 50 do t = {t, t} end cjson.encode(t)",
@@ -201,8 +202,8 @@ fn deep_recursion_is_an_error_and_many_arguments_are_none() {
     assert_refused(m.eval("local function f() return 1 + f() end f()"), "ERR");
     assert_refused(m.eval("local function f() string.gsub('a', 'a', f) end f()"), "stack overflow");
     assert_refused(m.eval("cjson.decode(('['):rep(1e5))"), "invalid JSON");
-    let many = "local t = {} for i = 1, 7000 do t[i] = 'f' .. i end return redis.call('hset', 'k', unpack(t))";
-    assert_eq!(m.eval(many), Reply::Integer(3500));
+    let many = "return #redis.call('hmget', 'k', ('f'):rep(7000):byte(1, -1))";
+    assert_eq!(m.eval(many), Reply::Integer(7000));
 }
 
 #[test]
@@ -234,5 +235,5 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
 fn the_limit_of_steps_stays_where_it_is() {
     let body = "redis.call('set', KEYS[1], cjson.encode({(tostring(i):gsub('%d', '%0.'))}))";
     let fits = |rounds| Machine::new().eval(&format!("for i = 1, {rounds} do {body} end")) == Reply::Missing;
-    assert!(fits(3159) && !fits(3160));
+    assert!(fits(1645) && !fits(1646));
 }

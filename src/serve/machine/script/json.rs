@@ -44,6 +44,8 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
+        // A table that was emptied is as slow to go through as before.
+        self.budget.charge(self.budget.instruction_steps() / 8)?;
         let (mut count, mut length) = (0, Some(0));
         table.for_each(|key: Value, _: Value| {
             count += 1;
@@ -152,7 +154,7 @@ impl<'de> Visitor<'de> for Decoder<'_> {
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Parsed<Value, E> {
-        self.check(self.lua.create_string(text).map(Value::String))
+        self.check(self.budget.string(self.lua, text.as_bytes()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Parsed<Value, A::Error> {

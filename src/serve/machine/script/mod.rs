@@ -55,7 +55,7 @@ pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
     }
     let lua = interpreter();
-    let compiled = compile(&lua, text).and_then(|_| compile(&lua, &source::guard_keys(text)?));
+    let compiled = compile(&lua, text).and_then(|_| compile(&lua, &source::guard(text)?));
     compiled.map(drop).map_err(|error| format!("ERR Error compiling script (new function): {}", message(&error)).into())
 }
 
@@ -116,10 +116,11 @@ fn run(
             line.set((0..FRAMES_MAX).find_map(at).unwrap_or(1));
             Ok(error)
         })?;
-        let script = compile(lua, &source::guard_keys(text)?)?;
+        let script = compile(lua, &source::guard(text)?)?;
         let start: Function = lua.load(&SANDBOX[..]).set_mode(ChunkMode::Binary).call((host, script, note_line))?;
         budget.enforce(lua)?;
-        let (done, value): (bool, Value) = start.call((sequence(lua, keys)?, sequence(lua, arguments)?))?;
+        let (done, value): (bool, Value) =
+            start.call((sequence(lua, budget, keys)?, sequence(lua, budget, arguments)?))?;
         if done {
             return redis::answer(budget, value, 0).map(Ok);
         }
@@ -131,9 +132,9 @@ fn run(
     })
 }
 
-fn sequence(lua: &Lua, words: Words<'_>) -> mlua::Result<Table> {
+fn sequence(lua: &Lua, budget: &Budget, words: Words<'_>) -> mlua::Result<Table> {
     let table = lua.create_table_with_capacity(words.len(), 0)?;
-    words.iter().try_for_each(|word| table.raw_push(lua.create_string(word)?))?;
+    words.iter().try_for_each(|word| table.raw_push(budget.string(lua, word)?))?;
     Ok(table)
 }
 

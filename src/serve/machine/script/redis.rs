@@ -96,7 +96,7 @@ fn value(lua: &Lua, budget: &Budget, reply: Reply) -> Result<Value> {
         Reply::Status(text) => named("ok", &text),
         Reply::Error(text) => named("err", text.as_bytes()),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
-        Reply::Value(text) => lua.create_string(text).map(Value::String),
+        Reply::Value(text) => budget.string(lua, &text),
         Reply::Pairs(pairs) => value(lua, budget, Reply::List(pairs.into_iter().flat_map(<[_; 2]>::from).collect())),
         Reply::List(items) => {
             let table = lua.create_table_with_capacity(items.len(), 0)?;

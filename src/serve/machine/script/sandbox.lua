@@ -14,6 +14,13 @@ local function guard(key)
   return key
 end
 
+local meter = setmetatable({}, {
+  __concat = function(_, value)
+    if type(value) == "string" then charge(#value) end
+    return value
+  end,
+})
+
 -- A function in C counts as one instruction, so those that loop pay beforehand.
 local function charged(original, cost)
   return function(...)
@@ -66,13 +73,22 @@ function table.concat(list, separator, first, last)
 end
 
 function string.format(...)
+  charge(16 * select("#", ...))
   return paid(format(...))
+end
+
+function table.maxn(list)
+  local highest = 0
+  for key in next, list do
+    if type(key) == "number" then highest = max(highest, key) end
+  end
+  return highest
 end
 
 function table.sort(list, less)
   sort(list, function(one, other)
     if less then return less(one, other) end
-    return one < other
+    return one < meter .. other
   end)
 end
 
@@ -156,6 +172,6 @@ globals._G = setmetatable({}, {
 
 return function(keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
-  local done, value = xpcall(setfenv(script, globals._G)(guard), note_line)
+  local done, value = xpcall(setfenv(script, globals._G)(guard, meter), note_line)
   return done, value
 end

@@ -1,22 +1,26 @@
-//! Keeps tables and functions from being the keys of a table.
+//! Adds two checks to the text of a script, for which Lua has no hooks.
 //!
-//! Lua hashes them by their addresses, which then decide the order of `pairs`, the length of a table with holes and when
-//! a table grows. It has no hook for that, so each `[key]` of a script becomes `[guard(key)]`.
+//! - `[key]` becomes `[guard(key)]`. Tables and functions are hashed by their addresses, which would decide the order of
+//!   `pairs`, the length of a table with holes and when a table grows.
+//! - `a < b` becomes `a < meter .. b`, which pays for a string and yields `b`. Comparing is by far the slowest that one
+//!   instruction can do. `..` binds just tighter than `<`, so its operand is all of `b`.
 
 use mlua::{Error, Result};
 
-const GUARD: &[u8] = b"__raftyard_key";
+const RESERVED: &[u8] = b"__raftyard";
 
-/// Turns a valid script into a chunk that takes the guard and returns the script as a function. Lines keep their numbers.
-pub(super) fn guard_keys(mut text: &[u8]) -> Result<Vec<u8>> {
-    let mut guarded = [b"local ", GUARD, b" = ... return function(...) "].concat();
+/// Turns a valid script into a chunk that takes guard and meter, and returns the script as a function. Lines keep their
+/// numbers.
+pub(super) fn guard(mut text: &[u8]) -> Result<Vec<u8>> {
+    let mut guarded = b"local __raftyard_guard, __raftyard_meter = ... return function(...) ".to_vec();
     while !text.is_empty() {
-        if text.starts_with(GUARD) {
-            return Err(Error::runtime(format!("the name {} is reserved", GUARD.escape_ascii())));
+        if text.starts_with(RESERVED) {
+            return Err(Error::runtime(format!("the name {} is reserved", RESERVED.escape_ascii())));
         }
         let (token, rest) = text.split_at(token_length(text).min(text.len()));
         match token {
-            b"[" => guarded.extend([b"[", GUARD, b"("].concat()),
+            b"[" => guarded.extend(b"[__raftyard_guard("),
+            [b'<' | b'>', ..] => guarded.extend([token, b" __raftyard_meter .. "].concat()),
             b"]" => guarded.extend(b")]"),
             _ => guarded.extend(token),
         }
@@ -26,12 +30,13 @@ pub(super) fn guard_keys(mut text: &[u8]) -> Result<Vec<u8>> {
     Ok(guarded)
 }
 
-/// The length of the string or comment at the beginning; otherwise one.
+/// The length of the string, comment or comparison at the beginning; otherwise one.
 fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {
             2 + long_length(rest).unwrap_or_else(|| rest.iter().take_while(|byte| !b"\r\n".contains(byte)).count())
         }
+        [b'<' | b'>', b'=', ..] => 2,
         [quote @ (b'"' | b'\''), ..] => {
             let mut end = 1;
             while let Some(byte) = text.get(end).filter(|byte| *byte != quote) {
