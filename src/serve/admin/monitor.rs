@@ -131,7 +131,7 @@ impl Monitor {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.membership.is_ready() && self.check_live().is_ok()
+        self.membership.is_ready() && self.failed_log().is_none() && self.silence() <= problems::ANSWER_MAX
     }
 
     /// Fails only if a new start would help: not while the node loads, nor for what is wrong with other nodes.

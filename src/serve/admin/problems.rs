@@ -6,7 +6,7 @@ use super::tables::count;
 use std::time::Duration;
 
 /// How long the cores may take to report their health.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// A kind of problem.
 pub(super) struct Kind {
