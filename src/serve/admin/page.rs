@@ -18,7 +18,7 @@ const HEAD: &str = r#"<!doctype html>
 <script src="page.js" defer></script>"#;
 
 const FOOT: &str = r#"<footer>Rates and latencies are those of the last ten seconds on this node.
-Lagging and down replicas are counted in the groups that it leads.
+Lagging and down replicas are counted in the groups that it leads. One group holds the topology, and no slots.
 <a href="status.json">status.json</a> <a href="metrics">metrics</a></footer>
 </html>"#;
 
