@@ -30,7 +30,7 @@ class Tally:
 
 def connect(hosts: list[str]) -> RedisCluster:
     """A client that follows redirects and repeats nothing else, so that every error is seen."""
-    nodes = [ClusterNode(host, PORT) for host in hosts]
+    nodes = [ClusterNode(host, PORT) for host in hosts]  # type: ignore[no-untyped-call]
     return RedisCluster(startup_nodes=nodes, protocol=2, socket_timeout=10, retry=Retry(NoBackoff(), 0))
 
 
