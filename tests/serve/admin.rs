@@ -25,7 +25,7 @@ fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
     let probes = || (get(admin, "/livez").0, get(admin, "/readyz").0);
     let logged = |cluster: &Cluster, text| eventually(text, || cluster.log(0).contains(text));
     cluster.start_all();
-    eventually("all is well", || probes() == (200, 200) && status(admin)["problems"][0].is_null());
+    eventually("all is well", || probes() == (200, 200) && metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(1.0));
 
     // It keeps its connections.
     cluster.signal(2, "STOP");

@@ -23,7 +23,7 @@ const EXIT: &str = "raftyard::exit";
 /// Its `info` lines are shown by default. Those of the library are about single groups, and are not.
 const SERVER: &str = "raftyard::serve";
 /// Targets that answer an operator's action, or limit their lines themselves.
-const UNLIMITED: [&str; 4] = [EXIT, SERVER, "raftyard::serve::admin::journal", module_path!()];
+const UNLIMITED: [&str; 4] = [EXIT, "raftyard::serve::process", "raftyard::serve::admin::journal", module_path!()];
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static JSON: AtomicBool = AtomicBool::new(false);

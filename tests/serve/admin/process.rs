@@ -16,8 +16,10 @@ fn sighup_reloads_and_never_ends_a_node() {
     let mut node = Single::start("");
     node.wait_for_line(concat!("started node=1 version=\"", env!("CARGO_PKG_VERSION")));
     node.write_settings("log_format = 'nonsense'");
-    node.signal(Signal::HUP);
-    node.wait_for_line("human or json");
+    for times in 1..=2 {
+        node.signal(Signal::HUP);
+        eventually("each attempt is answered", || node.log().matches("human or json").count() == times);
+    }
     node.write_settings("log_format = 'json'");
     node.signal(Signal::HUP);
     node.wait_for_line(r#""message":"reloaded"#);
