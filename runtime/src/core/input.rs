@@ -432,7 +432,7 @@ impl Core {
         };
         if !self.host.cx.complaints.is_new(now, &complaint) {
             tracing::debug!(%link, "{complaint}");
-        } else if refused {
+        } else if refused && !error.is_retirement() {
             self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(complaint)));
         } else {
             tracing::warn!("{complaint}");

@@ -23,6 +23,17 @@ pub(in crate::core) enum LinkError {
     Crowded { node: NodeId },
 }
 
+impl LinkError {
+    /// Whether one end has retired the other. That is part of every orderly removal, so it is no error.
+    pub(in crate::core) const fn is_retirement(self) -> bool {
+        matches!(
+            self,
+            LinkError::Refused { refusal: Refusal::Retired, .. }
+                | LinkError::RefusedBy { refusal: Refusal::Retired, .. }
+        )
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
