@@ -308,6 +308,15 @@ impl Starts {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_later_start_with_fewer_batches_is_a_copy() {
+        let mark = |start, batch| LogMark::decode(&LogMark { start, batch: BatchSeq(batch) }.encode());
+        assert!(mark(4, 99).lacks(mark(3, 100)));
+        for (start, batch) in [(4, 100), (3, 1), (4, 0), (0, 1), (GIVEN_UP, 1)] {
+            assert!(!mark(start, batch).lacks(mark(3, 100)), "start {start}, batch {batch}");
+        }
+    }
     use crate::sim::{FaultTarget, SimDisk};
 
     #[test]

@@ -86,6 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_ring_without_memory_names_the_limit() {
+        let said = |errno| explain_ring_error(io::Error::from_raw_os_error(errno)).to_string();
+        assert!(said(libc::ENOMEM).contains("bytes (ulimit -l)") && !said(libc::EMFILE).contains("ulimit -l"));
+    }
+
+    #[test]
     fn refusals_are_told_apart() {
         let classified = |errno| classify(io::Error::from_raw_os_error(errno));
         assert!(matches!(classified(libc::EPERM), ProbeError::Blocked(_)));
