@@ -11,7 +11,7 @@ use crate::core::placement::preferred_leaders;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, FrameKind, Reluctance};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Term};
+use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, Role, Term};
 use rustc_hash::FxHashMap;
 
 /// Transfers under way at a time.
@@ -130,6 +130,15 @@ impl Draining {
             .filter(|(peer, reluctance)| *reluctance < self.reluctance && can_lead(peer))
             .min_by_key(|(_, reluctance)| *reluctance)
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
+    }
+
+    /// For a pre-vote to a core that doesn't want to lead: the same with the highest priority. A replica that refused it for
+    /// being the better leader, and then abstained, would hold up the election.
+    #[inline]
+    pub(in crate::core) fn favour_candidate<'a>(&self, message: &Message<'a>) -> Option<Message<'a>> {
+        let Body::PreVote { last, .. } = message.body else { return None };
+        let body = Body::PreVote { last, priority: u8::MAX };
+        (self.reluctance != Reluctance::Willing).then_some(Message { body, ..*message })
     }
 
     /// Whether a replica that would campaign now leaves the election to the others. It does for `ABSTAIN_FOR`.
