@@ -1,12 +1,12 @@
 //! Nodes that come and go, lost disks and majorities, backups.
 
-use crate::cluster::{Cluster, ask, eventually, try_client};
-use redis::Commands;
+use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 
-const KEYS: usize = 200;
+/// Enough for each of the 16 groups to have some.
+const KEYS: usize = 100;
 
 impl Cluster {
     /// Runs a command of the program in the cluster's folder.
@@ -31,23 +31,35 @@ impl Cluster {
         status["nodes"].as_array().expect("nodes").iter().filter_map(held).collect()
     }
 
+    /// Sends a command for each key, all at once, until it is answered. A client library would wait for a sync after each
+    /// write, and for a dead node as long as it has retries.
+    fn for_each_key(&self, place: usize, command: impl Fn(usize) -> String + Sync, check: impl Fn(usize, &str) + Sync) {
+        let send = |to: &str, key| Some(ask(TcpStream::connect(to).ok()?, command(key).as_bytes()));
+        let answer = |key| match send(&self.addresses[place].to_string(), key)? {
+            said if said.starts_with("-MOVED") => send(said.split_whitespace().last()?, key),
+            said => Some(said),
+        };
+        let is_done =
+            |key| answer(key).filter(|said| said.starts_with(['+', '$'])).map(|said| check(key, &said)).is_some();
+        let mut left: Vec<usize> = (0..KEYS).collect();
+        eventually("all keys are served", || {
+            std::thread::scope(|scope| {
+                let asked: Vec<_> =
+                    left.drain(..).map(|key| scope.spawn(move || (!is_done(key)).then_some(key))).collect();
+                left.extend(asked.into_iter().filter_map(|thread| thread.join().expect("the right answer")));
+            });
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            left.is_empty()
+        });
+    }
+
     fn fill(&self) {
-        let mut client = self.client();
-        (0..KEYS).for_each(|key| client.set(key, key).expect("written"));
+        self.for_each_key(0, |key| format!("SET {key} {key}\r\n"), |_, said| assert_eq!(said, "+OK\r\n"));
     }
 
     fn assert_full(&self, place: usize) {
-        let mut key = 0;
-        eventually("all keys are read", || {
-            let Ok(mut client) = try_client(&[self.addresses[place]]) else { return false };
-            while key < KEYS
-                && let Ok(value) = client.get::<_, Option<usize>>(key)
-            {
-                assert_eq!(value, Some(key));
-                key += 1;
-            }
-            key == KEYS
-        });
+        let check = |key, said: &str| assert!(said.ends_with(&format!("\n{key}\r\n")), "{key}: {said}");
+        self.for_each_key(place, |key| format!("GET {key}\r\n"), check);
     }
 
     fn empty(&mut self, place: usize) {
