@@ -1,5 +1,7 @@
 //! Nodes that come and go, lost disks and majorities, backups.
 
+mod founding;
+
 use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
 use std::net::TcpStream;

@@ -68,6 +68,8 @@ pub(super) struct Membership {
     data_dir: DataDir,
     /// Whether the logs were there before this version first saw the directory.
     inherited: bool,
+    /// Whether there are logs that may hold groups. A node of level 1 writes them whatever the record says.
+    may_have_groups: AtomicBool,
     /// What the data directory has.
     saved: tokio::sync::Mutex<Record>,
     knowledge: Mutex<Knowledge>,

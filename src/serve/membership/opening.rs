@@ -21,6 +21,7 @@ use raftyard::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
@@ -48,6 +49,7 @@ impl Membership {
             nodes,
             resolver: Arc::new(Directory::fixed(BTreeMap::new()).map_err(ServeError::System)?),
             exports: Exports::new(&data_dir.path),
+            may_have_groups: DataDir::has_logs(&data_dir.path).into(),
             data_dir,
             inherited,
             saved: record.into(),
@@ -69,8 +71,11 @@ impl Membership {
 
     /// Gets this node an id under which it may be opened.
     pub(in crate::serve) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
-        if self.inherited || self.topology().is_some() {
+        if self.topology().is_some() {
             return Ok(Progress::Done);
+        }
+        if self.may_have_groups.load(Ordering::Relaxed) {
+            return if self.nodes.founders.is_empty() { Err(ServeError::NotEmpty) } else { Ok(Progress::Done) };
         }
         let admission = admission::decide(&self.knowledge(), &self.nodes.seeds);
         match admission {
@@ -114,6 +119,7 @@ impl Membership {
         }
         let slots = check_groups(node, options, &self.nodes.founders)?;
         if !self.inherited && slots.is_none() {
+            self.may_have_groups.store(false, Ordering::Relaxed);
             if !matches!(admission::decide(&self.knowledge(), &self.nodes.seeds), Admission::ByHandshake) {
                 return Ok(Progress::Again);
             }
@@ -251,14 +257,13 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
 fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result<Option<Slots>, ServeError> {
     let statuses = node.statuses().wait()?;
     let Some(first) = statuses.iter().map(|status| status.group).min() else {
-        return if listed.is_empty() { Err(ServeError::NotEmpty) } else { Ok(None) };
+        return Ok(None);
     };
     let slots = Slots::found(first).ok_or(ServeError::Foreign(first))?;
     check_slots(options, slots)?;
     let members = statuses.iter().flat_map(|status| status.configuration.members());
     let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();
     match found {
-        _ if listed.is_empty() => Err(ServeError::NotEmpty),
         // Replicas that were lost by their disk know no members.
         found if found.is_empty() || found == *listed => Ok(Some(slots)),
         found => Err(ServeError::Nodes { listed: list(listed), found: list(found) }),
