@@ -97,9 +97,10 @@ fn next_step(status: &GroupStatus, wanted: &[Id], can_add: impl Fn(Id) -> bool) 
     }
     let surplus = configuration.voters().filter(|voter| !is_wanted(voter));
     let surplus = surplus.min_by_key(|voter| (is_well(voter), voter.replica == status.replica))?;
-    // A good copy is given up only if enough good ones are left.
+    // A good copy is given up only if enough good ones are left, and these are a majority.
     let left = configuration.voters().filter(|voter| *voter != surplus && (is_well(voter) || !is_well(&surplus)));
-    if left.count() < wanted.len() {
+    let majority = (configuration.voters().count() - 1) / 2 + 1;
+    if left.count() < wanted.len().max(majority) {
         None
     } else if surplus.replica == status.replica {
         wanted.iter().filter_map(voter_on).find(is_well).map(|voter| Step::Transfer(voter.node.0))
@@ -153,6 +154,12 @@ mod tests {
         assert_eq!(step(&[1, 2, 3, 4], 2, &[1, 2, 4]), None);
         assert_eq!(step(&[1, 2, 3, 4, 5], 3, &[1, 4, 5]), remove(3));
         assert_eq!(step(&[1, 2, 3, 4], 0, &[4, 2, 3]), Some(Step::Transfer(4)));
+    }
+
+    #[test]
+    fn fewer_copies_never_cost_the_majority() {
+        assert_eq!(step(&[1, 2, 3], 3, &[3]), None);
+        assert_eq!(step(&[1, 2], 0, &[1]), Some(Step::Change(MemberChange::Remove(ReplicaId(2)))));
     }
 
     #[test]
