@@ -170,7 +170,7 @@ impl Process<'_> {
             membership.nodes().ports.clients
         ));
         let ends = async {
-            while self.poll() && !node.has_ended() {
+            while self.poll() && !node.has_ended() && membership.objection().is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

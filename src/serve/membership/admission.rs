@@ -39,10 +39,24 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
     }
 }
 
+/// Why a lone node must not serve. It had nobody to ask before it founded its cluster, so it learns only afterwards that
+/// another one has a member at its address.
+pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
+    let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone())?;
+    let claims = knowledge.heard.values().flatten().filter_map(|report| {
+        let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;
+        Some((report.identity.address.clients.to_string(), other.id_at(&knowledge.own.identity.address)?))
+    });
+    let (member, id) = claims.min()?;
+    Some(format!(
+        "the cluster of {member} has its node {id} at this address, with other data: put that back, or start empty with \
+         --join {member} and run `raftyard cluster replace {id}`; to stay alone, remove node {id} there"
+    ))
+}
+
 fn not_member(own: &Identity, topology: &Topology) -> String {
-    let at_address = topology.nodes.iter().rfind(|(_, node)| node.address.as_ref() == Some(&own.address));
     let by_id = own.asked.filter(|id| own.founding.nodes.contains(id) && topology.nodes.contains_key(id));
-    match at_address.map(|(id, _)| *id).or(by_id) {
+    match topology.id_at(&own.address).or(by_id) {
         _ if own.founding.backup.is_some() => {
             "this node is to restore a backup, and its peers have a cluster already: restore on all of them".to_owned()
         }

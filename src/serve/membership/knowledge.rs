@@ -68,7 +68,8 @@ impl Knowledge {
     }
 
     pub(super) fn set_topology(&mut self, topology: Arc<Topology>) {
-        self.announced.retain(|id, _| topology.nodes.contains_key(id) && self.own.topology.is_some());
+        let were_ours = self.own.topology.as_ref().is_some_and(|own| !own.was_always_alone());
+        self.announced.retain(|id, _| were_ours && topology.nodes.contains_key(id));
         self.own.topology = Some(topology);
         self.own.serial = random();
     }
@@ -99,7 +100,9 @@ impl Knowledge {
     pub(super) fn meet(&mut self, sender: Sender) {
         let is_ours =
             |own: &Arc<Topology>| own.epoch > 0 && own.uid == sender.uid && !own.removed.contains(&sender.node);
-        if self.own.topology.as_ref().is_none_or(is_ours) && self.announced.len() < 2 * NODES_MAX {
+        if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || own.was_always_alone())
+            && self.announced.len() < 2 * NODES_MAX
+        {
             self.announced.insert(sender.node, sender.address);
         }
     }

@@ -72,7 +72,7 @@ impl Membership {
     /// Gets this node an id under which it may be opened.
     pub(in crate::serve) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
-            return Ok(Progress::Done);
+            return Ok(self.objection().map_or(Progress::Done, Progress::Waiting));
         }
         if self.may_have_groups.load(Ordering::Relaxed) {
             return if self.nodes.founders.is_empty() { Err(ServeError::NotEmpty) } else { Ok(Progress::Done) };
@@ -94,6 +94,11 @@ impl Membership {
             }
         }
         Ok(Progress::Done)
+    }
+
+    /// Why this node must not serve although it has a topology.
+    pub(in crate::serve) fn objection(&self) -> Option<String> {
+        admission::objection(&self.knowledge())
     }
 
     /// The settings of the library's node.

@@ -93,6 +93,16 @@ impl Topology {
         }
     }
 
+    /// Whether the cluster has never had a second node.
+    pub(super) fn was_always_alone(&self) -> bool {
+        self.nodes.len() == 1 && self.removed.is_empty()
+    }
+
+    /// The latest member at an address.
+    pub(super) fn id_at(&self, address: &Ports) -> Option<Id> {
+        self.nodes.iter().rfind(|(_, node)| node.address.as_ref() == Some(address)).map(|(id, _)| *id)
+    }
+
     /// Whether a node has this id, or had it.
     pub(super) fn has_used(&self, id: Id) -> bool {
         self.nodes.contains_key(&id) || self.removed.contains(&id)

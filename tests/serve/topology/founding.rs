@@ -27,3 +27,20 @@ fn data_beside_the_record_of_an_empty_directory_is_kept() {
     cluster.spawn(0);
     cluster.assert_full(0);
 }
+
+#[test]
+fn an_emptied_founder_does_not_serve_beside_the_cluster_that_grew_from_it() {
+    let mut cluster = lone();
+    cluster.spawn(0);
+    cluster.fill();
+    let joined = [cluster.spawn_joining(), cluster.spawn_joining()];
+    joined.iter().for_each(|address| drop(cluster.operate(0, &format!("add {address}"), 0)));
+    cluster.empty(0);
+    cluster.spawn(0);
+    cluster.refuses(0, "raftyard cluster replace 1");
+    cluster.empty(0);
+    cluster.flags[0].push(format!("--join={}", joined[0]));
+    cluster.spawn(0);
+    cluster.operate(3, "replace 1", 0);
+    cluster.assert_full(0);
+}
