@@ -12,6 +12,10 @@ use crate::serve::slots::Slots;
 use raftyard::beacon::Address;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How long founders wait for a call from a node that is not in their list.
+const CALL_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) enum Admission {
     Member(Id, Arc<Topology>),
@@ -88,9 +92,13 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         if let Some(setting) = difference(&own.founding, &report.identity.founding) {
             return Err(format!("node {id} and this one differ in {setting}: make that the same on all"));
         }
+        if let Some(member) = report.called_by.as_ref().filter(|_| first == knowledge.own.node) {
+            let member = &member.clients;
+            return Err(format!("the node at {member} remembers a cluster; if it is gone for good, restart node {id}"));
+        }
         nodes.insert(id, report.identity.record());
     }
-    if first != knowledge.own.node {
+    if first != knowledge.own.node || (nodes.len() > 1 && knowledge.started.elapsed() < CALL_WAIT) {
         return Err(format!("all nodes are empty, and node {first} has not founded the cluster yet"));
     }
     let topology = Topology::found(random(), nodes, Slots::new(own.founding.groups), own.founding.replicas);

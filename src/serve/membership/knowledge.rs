@@ -34,6 +34,7 @@ pub(super) struct Knowledge {
     /// The commit indexes of a moment ago.
     committed: (Instant, BTreeMap<usize, LogIndex>),
     pub(super) caught_up: bool,
+    pub(super) started: Instant,
 }
 
 /// Whether a member answers its leader and can follow the log.
@@ -46,7 +47,16 @@ impl Knowledge {
         let node = if record.topology.is_some() { record.node } else { identity.asked.unwrap_or(0) };
         let (lagging, leads, topology) = (BTreeSet::new(), Arc::default(), record.topology.clone());
         Knowledge {
-            own: Report { identity, node, phase: Phase::Loading, lagging, serial: random(), topology, leads },
+            own: Report {
+                identity,
+                node,
+                phase: Phase::Loading,
+                lagging,
+                called_by: None,
+                serial: random(),
+                topology,
+                leads,
+            },
             created: record.created,
             local: BTreeMap::new(),
             heard: HashMap::new(),
@@ -56,6 +66,7 @@ impl Knowledge {
             in_touch: BTreeSet::new(),
             committed: (Instant::now(), BTreeMap::new()),
             caught_up: false,
+            started: Instant::now(),
         }
     }
 
@@ -98,6 +109,9 @@ impl Knowledge {
     }
 
     pub(super) fn meet(&mut self, sender: Sender) {
+        if self.own.topology.is_none() {
+            self.own.called_by = Some(sender.address.clone());
+        }
         let is_ours =
             |own: &Arc<Topology>| own.epoch > 0 && own.uid == sender.uid && !own.removed.contains(&sender.node);
         if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || own.was_always_alone())

@@ -139,6 +139,8 @@ pub(super) struct Report {
     pub(super) phase: Phase,
     /// The nodes that are behind in a group that it leads.
     pub(super) lagging: BTreeSet<Id>,
+    /// The address of a member that has asked this node while it was empty.
+    pub(super) called_by: Option<Ports>,
     /// Changes with the two fields below.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,

@@ -44,3 +44,19 @@ fn an_emptied_founder_does_not_serve_beside_the_cluster_that_grew_from_it() {
     cluster.operate(3, "replace 1", 0);
     cluster.assert_full(0);
 }
+
+#[test]
+fn emptied_founders_wait_for_a_call_from_a_node_that_was_added() {
+    let mut cluster = Cluster::start();
+    let fourth = cluster.spawn_joining();
+    cluster.operate(0, &format!("add {fourth}"), 0);
+    (0..3).for_each(|place| cluster.empty(place));
+    (1..3).for_each(|place| cluster.spawn(place));
+    (1..3).for_each(|place| cluster.refuses(place, "this was node"));
+    // The first node, which would found the cluster, hears of it only through the other two.
+    cluster.signal(3, "STOP");
+    cluster.spawn(0);
+    cluster.refuses(0, "remembers a cluster");
+    cluster.signal(3, "CONT");
+    cluster.refuses(0, "this was node 1");
+}
