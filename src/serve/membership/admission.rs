@@ -73,18 +73,25 @@ fn not_member(own: &Identity, topology: &Topology) -> String {
 
 fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> {
     let own = &knowledge.own.identity;
-    for seed in seeds.iter().filter(|seed| **seed != own.address.clients) {
+    let seeds_answer = seeds.iter().filter(|seed| **seed != own.address.clients).try_for_each(|seed| {
         let answer = knowledge.heard.get(seed).ok_or_else(|| format!("join = {seed}: no answer yet"))?;
-        answer.as_ref().map_err(|failure| format!("join = {seed}: {failure}"))?;
-    }
-    let first = *own.founding.nodes.first().ok_or("the nodes to join have no cluster yet")?;
+        answer.as_ref().map(drop).map_err(|failure| format!("join = {seed}: {failure}"))
+    });
+    let Some(&first) = own.founding.nodes.first() else {
+        return seeds_answer.and(Err("the nodes to join have no cluster yet".to_owned()));
+    };
     let mut nodes = BTreeMap::new();
     for id in own.founding.nodes.iter().copied() {
         let absent = |why: &dyn std::fmt::Display| {
             format!("the first start needs all of nodes {}; node {id}: {why}", list(&own.founding.nodes))
         };
-        let answer =
-            knowledge.answer(id).ok_or_else(|| absent(&"not found yet (to enter a running cluster set join)"))?;
+        let answer = knowledge.answer(id).ok_or_else(|| {
+            absent(&if seeds.is_empty() {
+                "not found yet (to enter a running cluster set join)"
+            } else {
+                "not found yet"
+            })
+        })?;
         let report = answer.map_err(|failure| absent(failure))?;
         if report.node != id {
             return Err(absent(&format!("node {} answers at its address", report.node)));
@@ -98,6 +105,7 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         }
         nodes.insert(id, report.identity.record());
     }
+    seeds_answer?;
     if first != knowledge.own.node || (nodes.len() > 1 && knowledge.started.elapsed() < CALL_WAIT) {
         return Err(format!("all nodes are empty, and node {first} has not founded the cluster yet"));
     }
