@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     pub(crate) home: TempDir,
     /// Where clients reach the nodes.
     pub(crate) addresses: Vec<SocketAddr>,
-    peers: String,
+    pub(crate) peers: String,
     /// Further flags of each node, for its next start.
     pub(crate) flags: Vec<Vec<String>>,
     children: Vec<Option<Child>>,

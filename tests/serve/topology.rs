@@ -119,9 +119,13 @@ fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
     cluster.refuses(2, "raftyard cluster replace 3");
     cluster.operate(2, "replace 3", 0);
     assert_eq!(cluster.held(0), [(1, 16), (2, 16), (4, 16)]);
-    cluster.kill(1);
-    cluster.kill(2);
-    cluster.spawn(2);
+    // The operator lists a fourth machine, and doesn't know that its number is taken.
+    let fourth = cluster.spawn_joining();
+    cluster.peers += &cluster.flags[3][0].replace("--address", ",4");
+    (0..4).for_each(|place| cluster.kill(place));
+    cluster.flags[3] = vec!["--node=4".to_owned(), format!("--peers={}", cluster.peers)];
+    [0, 2, 3].into_iter().for_each(|place| cluster.spawn(place));
+    cluster.refuses(3, &format!("raftyard cluster add {fourth}"));
     cluster.assert_full(2);
 }
 

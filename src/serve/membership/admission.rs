@@ -59,7 +59,9 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
 }
 
 fn not_member(own: &Identity, topology: &Topology) -> String {
-    let by_id = own.asked.filter(|id| own.founding.nodes.contains(id) && topology.nodes.contains_key(id));
+    let by_id = own
+        .asked
+        .filter(|id| own.founding.nodes.contains(id) && topology.nodes.contains_key(id) && !topology.has_assigned(*id));
     match topology.id_at(&own.address).or(by_id) {
         _ if own.founding.backup.is_some() => {
             "this node is to restore a backup, and its peers have a cluster already: restore on all of them".to_owned()

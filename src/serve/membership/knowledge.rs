@@ -129,10 +129,11 @@ impl Knowledge {
             let own = (id == self.own.node).then(|| self.own.identity.address.clone());
             let announced = || topology.and(self.announced.get(&id).cloned());
             let recorded = || topology?.nodes[&id].address.clone();
-            Some((
-                id,
-                own.or_else(|| nodes.listed(id)).or_else(announced).or_else(|| nodes.found(id)).or_else(recorded)?,
-            ))
+            let named = || match topology.is_some_and(|topology| topology.has_assigned(id)) {
+                true => announced(),
+                false => nodes.listed(id).or_else(announced).or_else(|| nodes.found(id)),
+            };
+            Some((id, own.or_else(named).or_else(recorded)?))
         };
         let found = ids.into_iter().filter_map(find).collect();
         std::mem::replace(&mut self.addresses, found) != self.addresses

@@ -114,9 +114,9 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn record(&self) -> NodeRecord {
-        let Identity { cores, level, disk, .. } = *self;
+        let Identity { cores, level, disk, asked, .. } = *self;
         let (address, zone) = (Some(self.address.clone()), self.zone.clone());
-        NodeRecord { address, zone, cores, level, disk: Some(disk), state: NodeState::Active }
+        NodeRecord { address, zone, cores, level, disk: Some(disk), asked, state: NodeState::Active }
     }
 }
 

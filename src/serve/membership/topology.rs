@@ -42,6 +42,8 @@ pub(super) struct NodeRecord {
     pub(super) level: u32,
     /// The one empty directory that may take this id.
     pub(super) disk: Option<u64>,
+    /// The id in its settings.
+    pub(super) asked: Option<Id>,
     pub(super) state: NodeState,
 }
 
@@ -96,6 +98,11 @@ impl Topology {
     /// Whether the cluster has never had a second node.
     pub(super) fn was_always_alone(&self) -> bool {
         self.nodes.len() == 1 && self.removed.is_empty()
+    }
+
+    /// Whether a member has its id from the cluster. In lists that id then stands for another node, or for none.
+    pub(super) fn has_assigned(&self, id: Id) -> bool {
+        self.nodes.get(&id).is_some_and(|node| node.disk.is_some() && node.asked != Some(id))
     }
 
     /// The latest member at an address.
