@@ -119,6 +119,7 @@ fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
     cluster.refuses(2, "raftyard cluster replace 3");
     cluster.operate(2, "replace 3", 0);
     assert_eq!(cluster.held(0), [(1, 16), (2, 16), (4, 16)]);
+    assert!(!cluster.log(2).contains("a peer address is wrong"), "{}", cluster.log(2));
     // The operator lists a fourth machine, and doesn't know that its number is taken.
     let fourth = cluster.spawn_joining();
     cluster.peers += &cluster.flags[3][0].replace("--address", ",4");

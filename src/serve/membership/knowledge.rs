@@ -139,6 +139,13 @@ impl Knowledge {
         std::mem::replace(&mut self.addresses, found) != self.addresses
     }
 
+    /// Whether a node is being replaced by one at the same address.
+    pub(super) fn is_superseded(&self, id: Id) -> bool {
+        let record = self.own.topology.as_ref().and_then(|topology| topology.nodes.get(&id));
+        let shares = |(other, ports): (&Id, &Ports)| *other != id && self.addresses.get(&id) == Some(ports);
+        record.is_some_and(|record| record.state == NodeState::Leaving) && self.addresses.iter().any(shares)
+    }
+
     /// What was last heard at a node's address, from whomever.
     pub(super) fn answer(&self, id: Id) -> Option<Result<&Report, &Failure>> {
         match &self.addresses.get(&id)?.clients {

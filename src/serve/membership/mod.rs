@@ -231,7 +231,8 @@ impl Membership {
     fn publish(&self) {
         let mut knowledge = self.knowledge();
         if knowledge.locate(&self.nodes) {
-            let places = knowledge.addresses.iter().map(|(id, ports)| (NodeId(*id), ports.place(None)));
+            let present = knowledge.addresses.iter().filter(|(id, _)| !knowledge.is_superseded(**id));
+            let places = present.map(|(id, ports)| (NodeId(*id), ports.place(None)));
             self.resolver.set_others(places.collect());
         }
         self.own.store(knowledge.own.node, Ordering::Relaxed);

@@ -33,6 +33,7 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
 fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> NodeStatus {
     let report = knowledge.report(id);
     let trouble = match knowledge.answer(id) {
+        _ if knowledge.is_superseded(id) => Some("it is being replaced".to_owned()),
         None => Some("no answer yet".to_owned()),
         Some(Err(Failure::Older)) => None,
         Some(Err(failure)) => Some(failure.to_string()),
