@@ -184,3 +184,13 @@ fn a_backup_becomes_a_cluster_of_another_shape() {
     new.kill(0);
     new.assert_full(2);
 }
+
+#[test]
+fn status_names_a_node_that_answers_and_is_cut_off_from_its_groups() {
+    let mut cluster = Cluster::new();
+    assert!(cluster.run("certs --nodes 3").status.success());
+    cluster.flags[2] = vec!["--tls-dir=certs/node-3".to_owned()];
+    (0..3).for_each(|place| cluster.spawn(place));
+    cluster.fill();
+    eventually("it is named", || cluster.operate(0, "status", 3).contains("node 3: it follows none"));
+}

@@ -52,6 +52,7 @@ impl Knowledge {
                 node,
                 phase: Phase::Loading,
                 lagging,
+                silent: BTreeSet::new(),
                 called_by: None,
                 serial: random(),
                 topology,
@@ -210,6 +211,7 @@ impl Knowledge {
                 self.own.lagging.extend((!is_healthy(peer) || peer.match_index < *committed).then_some(peer.node.0));
             }
         }
+        self.own.silent = &self.own.lagging - &self.in_touch;
         self.caught_up = self.caught_up || self.has_caught_up(usize::from(slots.groups()));
         if self.committed.0.elapsed() >= LAG {
             let indexes = self.local.iter().map(|(place, status)| (*place, status.commit_index));

@@ -139,6 +139,9 @@ pub(super) struct Report {
     pub(super) phase: Phase,
     /// The nodes that are behind in a group that it leads.
     pub(super) lagging: BTreeSet<Id>,
+    /// Those of them that none of its groups hears from.
+    #[serde(default)]
+    pub(super) silent: BTreeSet<Id>,
     /// The address of a member that has asked this node while it was empty.
     pub(super) called_by: Option<Ports>,
     /// Changes with the two fields below.

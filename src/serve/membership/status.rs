@@ -39,7 +39,12 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> N
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
         Some(Ok(_)) if report.is_none() => Some("another node answers at its address".to_owned()),
-        Some(Ok(report)) => (!report.serves()).then(|| "it reads its logs".to_owned()),
+        Some(Ok(report)) if !report.serves() => Some("it reads its logs".to_owned()),
+        Some(Ok(_)) => {
+            let mut reports = knowledge.addresses.keys().filter_map(|other| knowledge.report(*other));
+            let leader = reports.find(|leader| leader.silent.contains(&id));
+            leader.map(|leader| format!("it follows none of the groups that node {} leads: see both logs", leader.node))
+        }
     };
     NodeStatus {
         id,
