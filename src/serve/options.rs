@@ -116,10 +116,6 @@ pub(crate) enum OptionError {
     NotAmongPeers(NodeId),
     #[error("node is missing: say which of the peers this one is")]
     NoNode,
-    #[error(
-        "node = {0} has no peers: list them (only this one, if it is to be alone), or name a running node with join"
-    )]
-    NoPeers(NodeId),
     #[error("{setting}: the beacon's settings say that this is node {own} of {all}; make them agree, or leave one out")]
     Contradiction { setting: &'static str, own: NodeId, all: String },
     #[error("address = {address}: the peers say where this node is, {listed}")]

@@ -56,7 +56,6 @@ fn a_wrong_setting_is_refused_in_one_line_that_names_it() {
         (&["--peers", "1=a:1,2=b:1", "--node", "3"], "", 2, "node = 3"),
         (&["--peers", "1=a:1,2=b:1,"], "", 2, "node is missing"),
         (&["--peers", "1=a:1,2:b:1"], "", 2, "and \"2:b:1\" is not"),
-        (&["--node", "2"], "", 2, "node = 2 has no peers"),
         (&["--address", &taken], "", 1, "Address already in use"),
     ] {
         let ended = raftyard(&home).args(arguments).env("RAFTYARD_CORES", variable).output().expect("it starts");

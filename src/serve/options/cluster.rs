@@ -71,13 +71,16 @@ impl Options {
         }
     }
 
-    /// Refuses settings from which a node without data would have to guess who it is, or that it is alone.
+    /// Refuses settings from which a node without data would have to guess who it is.
     pub(in crate::serve) fn check_identity(&self, cluster: &Cluster) -> Result<(), OptionError> {
         match cluster {
             Cluster::Listed { nodes, .. } if nodes.len() > 1 && self.id.is_none() && self.address.is_none() => {
                 Err(OptionError::NoNode)
             }
-            Cluster::Listed { own, .. } if self.peers.is_none() && own.0 != 1 => Err(OptionError::NoPeers(*own)),
+            Cluster::Listed { own, .. } if self.peers.is_none() && own.0 != 1 => {
+                tracing::warn!("node = {own} has no peers and no join: it founds a cluster of its own");
+                Ok(())
+            }
             _ => Ok(()),
         }
     }

@@ -60,3 +60,14 @@ fn emptied_founders_wait_for_a_call_from_a_node_that_was_added() {
     cluster.signal(3, "CONT");
     cluster.refuses(0, "this was node 1");
 }
+
+#[test]
+fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
+    let mut cluster = Cluster::new();
+    cluster.spawn_joining();
+    cluster.kill(3);
+    cluster.flags[3][1] = "--node=2".to_owned();
+    cluster.spawn(3);
+    crate::cluster::eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
+    assert!(cluster.log(3).contains("node = 2 has no peers"));
+}
