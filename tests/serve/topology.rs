@@ -194,3 +194,13 @@ fn status_names_a_node_that_answers_and_is_cut_off_from_its_groups() {
     cluster.fill();
     eventually("it is named", || cluster.operate(0, "status", 3).contains("node 3: it follows none"));
 }
+
+#[test]
+fn a_node_that_is_not_where_it_says_is_not_added() {
+    let mut cluster = Cluster::start();
+    let fourth = cluster.spawn_joining();
+    cluster.kill(3);
+    cluster.flags[3].push("--listen=127.0.0.2".to_owned());
+    cluster.spawn(3);
+    assert!(cluster.operate(0, &format!("add 127.0.0.2:{}", fourth.port()), 1).contains("--address"));
+}

@@ -104,6 +104,15 @@ impl Membership {
             Failure::Unreachable(why) => Failure::Later(format!("{address}: {why}; start an empty node there first")),
             failure => Failure::Refused(format!("{address}: {failure}")),
         })?;
+        let named = &identity.address.clients;
+        if *named != address {
+            let there = self.report_of(&mut self.client(named.clone()), None).await;
+            if !there.is_ok_and(|there| there.identity.disk == identity.disk) {
+                return Err(Failure::Refused(format!(
+                    "the node at {address} says that it is at {named}, and is not reached there: correct its --address"
+                )));
+            }
+        }
         let stays = |id: &Id| next.nodes.get(id).is_some_and(|node| node.state != NodeState::Leaving);
         let knowledge = self.knowledge();
         let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == identity.address.clients);
