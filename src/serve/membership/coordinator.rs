@@ -45,21 +45,20 @@ impl Membership {
         self.check(&change)?;
         let (group, current) = self.latest().await?;
         let mut next = updated(&self.knowledge(), &current);
-        let changed = match &change {
+        match &change {
             Change::Add { address } => self.add(&mut next, address, None).await?,
             Change::Replace { node, address: Some(address) } => self.add(&mut next, address, Some(*node)).await?,
             Change::Replace { node, address: None } => {
                 next.node(*node).map_err(Failure::Refused)?;
                 let address = self.knowledge().addresses.get(node).map(|ports| ports.clients.to_string());
                 let address = address.ok_or_else(|| Failure::refused("say where the new node is, with --with"))?;
-                self.add(&mut next, &address, Some(*node)).await?
+                self.add(&mut next, &address, Some(*node)).await?;
             }
-            Change::Remove { node, replicas } => next.remove(*node, *replicas),
-            Change::Drain { node, undo } => next.drain(*node, *undo),
-            Change::Rebalance { replicas } => next.rebalance(*replicas),
-            Change::Abandon { nodes } => next.abandon(nodes),
-        };
-        changed.map_err(Failure::Refused)?;
+            Change::Remove { node, replicas } => next.remove(*node, *replicas).map_err(Failure::Refused)?,
+            Change::Drain { node, undo } => next.drain(*node, *undo).map_err(Failure::Refused)?,
+            Change::Rebalance { replicas } => next.rebalance(*replicas).map_err(Failure::Refused)?,
+            Change::Abandon { nodes } => next.abandon(nodes).map_err(Failure::Refused)?,
+        }
         let epoch = self.commit(&group, &current, next).await?;
         tracing::info!(epoch, "the topology is changed: {change:?}");
         Ok(epoch)
@@ -91,13 +90,8 @@ impl Membership {
         }
     }
 
-    /// Adds the empty node at an address. The inner error is a refusal.
-    async fn add(
-        &self,
-        next: &mut Topology,
-        address: &str,
-        replaces: Option<Id>,
-    ) -> Result<Result<(), String>, Failure> {
+    /// Adds the empty node at an address.
+    async fn add(&self, next: &mut Topology, address: &str, replaces: Option<Id>) -> Result<(), Failure> {
         let address: Address = address.parse().map_err(Failure::refused)?;
         let report = self.report_of(&mut self.client(address.clone()), None).await;
         let Report { identity, phase, topology, .. } = report.map_err(|failure| match failure {
@@ -116,7 +110,7 @@ impl Membership {
         let stays = |id: &Id| next.nodes.get(id).is_some_and(|node| node.state != NodeState::Leaving);
         let knowledge = self.knowledge();
         let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == identity.address.clients);
-        Ok(if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
+        let added = if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
             Ok(())
         } else if topology.is_some() || !matches!(phase, Phase::Waiting(_)) || identity.founding.backup.is_some() {
             Err(format!("the node at {address} has data: a new one starts with an empty directory and --join"))
@@ -124,7 +118,8 @@ impl Membership {
             Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"))
         } else {
             next.add(identity.asked, identity.record(), replaces)
-        })
+        };
+        added.map_err(Failure::Refused)
     }
 
     /// A group that this node leads.
