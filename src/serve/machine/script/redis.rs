@@ -112,7 +112,7 @@ pub(super) fn answer(budget: &Budget, value: Value, depth: usize) -> Result<Byte
     budget.charge(if depth > DEPTH_MAX { usize::MAX } else { VALUE_STEPS })?;
     let bytes = match value {
         Value::Boolean(true) => integer(1),
-        Value::Integer(number @ ..i64::MAX) => integer(number),
+        Value::Integer(number) if number < i64::MAX => integer(number),
         Value::Number(number) if number < i64::MAX as f64 => integer(number as i64),
         // What Redis makes of a number that doesn't fit.
         Value::Integer(_) | Value::Number(_) => integer(i64::MIN),
