@@ -52,6 +52,9 @@ impl Nodes {
         let flags = format!("--node {} --peers {peers} --groups {} --request-bytes-max 20000", place + 1, self.groups);
         let mut command = raftyard(&self.home);
         command.args(flags.split(' ')).envs([("RAFTYARD_ADMIN", "off"), ("RAFTYARD_LOG", "error")]);
+        // Leaders change only when a test wants it, also on a loaded machine.
+        command.args(["--leader-handovers-per-second", "0"]);
+        command.args(["--election-timeout-min-ms", "1500", "--election-timeout-max-ms", "2500"]);
         if self.ahead[place] != 0 {
             let library = self.home.path().join(format!("clock-{place}.so"));
             let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/serve/commands/wall_clock.c");
