@@ -21,7 +21,7 @@ impl Single {
         let ports = free_ports(2);
         let address = format!("{}@{}", ports[0], ports[1].port());
         let mut command = raftyard(&home);
-        command.env("RAFTYARD_ADMIN", "off");
+        command.env("RAFTYARD_ADMIN", "off").env("RAFTYARD_LOG", "error");
         command.args(["--address", &address, "--groups", "2"]).args(arguments).stdout(Stdio::null());
         let single = Single { child: command.spawn().expect("it starts"), _home: home, address: ports[0] };
         eventually("it serves", || single.try_ask(&format!("AUTH {PASSWORD}\r\nSET k 1\r\n")) == "+OK\r\n+OK\r\n");
@@ -71,6 +71,10 @@ fn a_client_that_stops_in_the_middle_is_cut_off_and_one_that_rests_is_not() {
     let (mut rests, mut stops) = (single.connect(), single.connect());
     stops.write_all(b"*2\r\n$3\r\nGE").expect("taken");
     assert_eq!(stops.read(&mut [0; 9]).expect("closed in order"), 0);
+    let mut holds_room = single.connect();
+    holds_room.write_all(format!("MULTI\r\n{}", set("k", 100_000)).as_bytes()).expect("taken");
+    let ended = holds_room.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    assert_ne!(ended, Err(std::io::ErrorKind::WouldBlock), "a large transaction may not rest");
     rests.write_all(b"GET k\r\n").expect("taken");
     let mut said = [0; 7];
     rests.read_exact(&mut said).expect("an answer");

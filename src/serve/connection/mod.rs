@@ -11,7 +11,7 @@ mod pipeline;
 pub(super) use pipeline::Work;
 
 use super::front::Front;
-use super::front::budget::Budget;
+use super::front::budget::{ALLOWANCE_BYTES, Budget};
 use super::front::clients::{Class, Permit};
 use super::request::Incoming;
 use dispatch::Dispatch;
@@ -200,7 +200,11 @@ impl Connection {
     /// Fails if the client has kept the connection waiting for too long. An idle connection has no timer.
     fn watch_time(&mut self, context: &mut Context<'_>, now: Instant) -> io::Result<()> {
         let owes_input = match self.input {
-            Input::Wanted => !self.incoming.bytes.is_empty() || !self.dispatch.session.authenticated,
+            Input::Wanted => {
+                // An open transaction may rest, unless it takes room from others.
+                let holds_room = self.dispatch.commands.bytes() > ALLOWANCE_BYTES;
+                holds_room || !self.incoming.bytes.is_empty() || !self.dispatch.session.authenticated
+            }
             Input::Ended => true,
             Input::Paused | Input::Loading => false,
         };
