@@ -1,12 +1,16 @@
 //! Connections of clients: who may connect, where, and what they learn about the cluster.
 
-use crate::cluster::{Cluster, ask, eventually, free_ports};
+use crate::cluster::{Cluster, WITHIN, ask, eventually, free_ports};
 use crate::limits::{PASSWORD, Single};
 use crate::ports::free_runs;
 use redis::{Commands, Value, from_redis_value_ref};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::process::Command;
+use std::sync::Arc;
 
 fn ask_at(address: impl ToSocketAddrs, request: &str) -> String {
     TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, request.as_bytes()))
@@ -120,7 +124,7 @@ fn each_core_serves_its_own_port() {
     let wanted = [cores.clone(), cluster.addresses.iter().map(|address| address.port()).collect()];
     eventually("cores are masters, and nodes replicas", || roles(&cluster) == wanted);
     let info = ask_at((runs[0].ip(), runs[0].port() + 1), "INFO server\n");
-    assert!(info.contains("thread:raftyard-1\r"), "{info}");
+    assert!(info.contains("thread:raftyard-1-1\r"), "{info}");
     let mut client = cluster.client();
     (0..100).for_each(|key| client.set(key, key).expect("written"));
     eventually("each key is counted once", || redis::cmd("DBSIZE").query(&mut client) == Ok(100));
@@ -148,4 +152,36 @@ fn ipv6_addresses_have_no_brackets() {
     eventually("it redirects", || ask_at(cluster.addresses[0], "GET foo\n") == moved);
     let said = ask_at(cluster.addresses[0], "CLUSTER SLOTS\nCLUSTER SHARDS\nCLUSTER NODES\n");
     assert!(said.contains("$3\r\n::1\r\n") && !said.contains('['), "{said}");
+}
+
+#[test]
+fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
+    let mut cluster = Cluster::new();
+    let certs = Command::new(env!("CARGO_BIN_EXE_raftyard")).arg("certs").current_dir(&cluster.home).output();
+    assert!(certs.expect("it starts").status.success());
+    let (node, ports) = (cluster.addresses[0], free_ports(2));
+    let flags = format!("--peers=1={node}@{} --core-port={}", ports[0].port(), ports[1].port());
+    cluster.flags[0] =
+        flags.split(' ').chain(["--tls-dir=certs/node-1", "--tls-clients=true"]).map(Into::into).collect();
+    cluster.spawn(0);
+    let mut roots = RootCertStore::empty();
+    let authority = CertificateDer::from_pem_file(cluster.home.path().join("certs/ca.crt"));
+    roots.add(authority.expect("it was made")).expect("it is valid");
+    let config = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let ask_securely = |address, request: &str| {
+        let socket = TcpStream::connect(address).ok()?;
+        socket.set_read_timeout(Some(WITHIN)).ok()?;
+        let mut stream = StreamOwned::new(ClientConnection::new(Arc::clone(&config), node.ip().into()).ok()?, socket);
+        stream.write_all(request.as_bytes()).ok()?;
+        std::io::read_to_string(stream).ok()
+    };
+    // More replies than a socket's buffer holds.
+    let value = "x".repeat(10_000);
+    let request = format!("SET k {value}\n{}QUIT\n", "GET k\n".repeat(800));
+    let replies = Some(format!("+OK\r\n{}+OK\r\n", format!("$10000\r\n{value}\r\n").repeat(800)));
+    eventually("it serves", || ask_securely(node, "SET k 1\nQUIT\n").is_some_and(|said| said.starts_with("+OK")));
+    for address in [node, ports[1]] {
+        assert!(ask_securely(address, &request) == replies, "{address}");
+        assert!(!ask_at(address, "PING\r\n").contains("PONG"));
+    }
 }
