@@ -43,9 +43,16 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
     }
 }
 
-/// Why a lone node must not serve. It had nobody to ask before it founded its cluster, so it learns only afterwards that
-/// another one has a member at its address.
+/// Why a node must not serve although it has a topology.
 pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
+    if knowledge.is_outdated {
+        return Some(format!(
+            "data_dir is an older copy that can't be refilled: put the newer one back, or start empty with --join and run \
+             `raftyard cluster replace {}`",
+            knowledge.own.node
+        ));
+    }
+    // It asked nobody for this topology, and learns only afterwards that a cluster has a member at its address.
     let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone())?;
     let claims = knowledge.heard.values().flatten().filter_map(|report| {
         let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;

@@ -172,7 +172,8 @@ fn updated(knowledge: &Knowledge, current: &Topology) -> Topology {
     let (mut next, leads) = (current.clone(), knowledge.leads());
     for (id, node) in &mut next.nodes {
         if let Some(report) = knowledge.report(*id) {
-            *node = NodeRecord { disk: node.disk, state: node.state, ..report.identity.record() };
+            let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);
+            *node = NodeRecord { disk: node.disk, mark, state: node.state, ..report.identity.record() };
         }
         node.level = knowledge.level(*id).unwrap_or(node.level);
         node.address = node.address.take().or_else(|| knowledge.addresses.get(id).cloned());

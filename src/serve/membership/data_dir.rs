@@ -26,6 +26,9 @@ pub(super) struct Record {
     pub(super) topology: Option<Arc<Topology>>,
     /// Whether the node has logs, and has created the groups of which it is a founder.
     pub(super) created: bool,
+    /// See [`marks`](super::marks).
+    #[serde(default)]
+    pub(super) marks: Vec<u64>,
 }
 
 /// A data directory, locked against other nodes.

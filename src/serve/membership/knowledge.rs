@@ -1,6 +1,7 @@
 //! What a node has seen of its own groups and heard from the others, and what follows from it.
 
 use super::data_dir::Record;
+use super::marks::Marks;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, Topology};
 use super::{Phase, random};
@@ -19,6 +20,9 @@ pub(super) struct Knowledge {
     pub(super) own: Report,
     /// See [`Record::created`].
     pub(super) created: bool,
+    pub(super) marks: Marks,
+    /// Whether the marks have shown that the directory is an older copy. It then takes no later topology but its removal.
+    pub(super) is_outdated: bool,
     /// This node's replicas, by the index of their group.
     pub(super) local: BTreeMap<usize, GroupStatus>,
     /// The last answer from each address that is asked.
@@ -54,11 +58,14 @@ impl Knowledge {
                 lagging,
                 silent: BTreeSet::new(),
                 called_by: None,
+                mark: None,
                 serial: random(),
                 topology,
                 leads,
             },
             created: record.created,
+            marks: Marks::new(record.marks.clone()),
+            is_outdated: false,
             local: BTreeMap::new(),
             heard: HashMap::new(),
             addresses: BTreeMap::new(),
@@ -76,6 +83,7 @@ impl Knowledge {
         if record.topology.is_none() {
             record.asked = self.own.identity.asked;
         }
+        record.marks.clone_from(&self.marks.issued);
         (record.node, record.topology, record.created) = (self.own.node, self.own.topology.clone(), self.created);
     }
 
@@ -90,7 +98,8 @@ impl Knowledge {
     /// survivors go on from the epoch that they have.
     pub(super) fn adopt(&mut self, other: &Arc<Topology>) {
         let Some(own) = self.own.topology.as_ref().filter(|own| !own.removed.contains(&self.own.node)) else { return };
-        let is_later = other.epoch > own.epoch && other.removed.is_superset(&own.removed);
+        self.is_outdated |= own.is_related(other) && self.marks.is_outdated(other, self.own.node);
+        let is_later = !self.is_outdated && other.epoch > own.epoch && other.removed.is_superset(&own.removed);
         if (is_later || other.removed.contains(&self.own.node)) && own.is_related(other) {
             self.set_topology(Arc::clone(other));
         }
@@ -199,7 +208,8 @@ impl Knowledge {
 
     /// Takes in the status of this node's replicas.
     pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>) {
-        let Some(slots) = self.own.topology.as_ref().map(|topology| topology.slots()) else { return };
+        let Some(topology) = self.own.topology.clone() else { return };
+        let slots = topology.slots();
         self.local = statuses.into_iter().filter_map(|status| Some((slots.place_of(status.group)?, status))).collect();
         self.own.lagging.clear();
         self.in_touch.clear();
@@ -219,6 +229,9 @@ impl Knowledge {
         }
         let led = self.local.iter().filter(|(_, status)| status.role == RoleName::Leader);
         let leads: Vec<_> = led.map(|(place, status)| lead(*place, status)).collect();
+        if leads.iter().any(|lead| lead.has_one_voter() && topology.placement[lead.place] != [self.own.node]) {
+            self.marks.issue();
+        }
         if leads != *self.own.leads {
             (self.own.leads, self.own.serial) = (Arc::new(leads), random());
         }

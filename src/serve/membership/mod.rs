@@ -12,6 +12,7 @@ mod data_dir;
 mod exports;
 mod gossip;
 mod knowledge;
+mod marks;
 mod opening;
 mod placement;
 pub(super) mod protocol;
@@ -194,6 +195,7 @@ impl Membership {
         if record != *saved {
             let this = Arc::clone(self);
             *saved = blocking(move || this.data_dir.save(&record).map(|()| record)).await?;
+            self.knowledge().own.mark = saved.marks.last().copied();
         }
         Ok(())
     }

@@ -116,7 +116,7 @@ impl Identity {
     pub(super) fn record(&self) -> NodeRecord {
         let Identity { cores, level, disk, asked, .. } = *self;
         let (address, zone) = (Some(self.address.clone()), self.zone.clone());
-        NodeRecord { address, zone, cores, level, disk: Some(disk), asked, state: NodeState::Active }
+        NodeRecord { address, zone, cores, level, disk: Some(disk), asked, mark: None, state: NodeState::Active }
     }
 }
 
@@ -144,6 +144,8 @@ pub(super) struct Report {
     pub(super) silent: BTreeSet<Id>,
     /// The address of a member that has asked this node while it was empty.
     pub(super) called_by: Option<Ports>,
+    /// The last of the [`marks`](super::marks) on its disk.
+    pub(super) mark: Option<u64>,
     /// Changes with the two fields below.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
@@ -179,6 +181,10 @@ impl Lead {
 
     pub(super) fn voters(&self) -> impl Iterator<Item = Id> {
         self.members.iter().filter(|(.., votes)| *votes).map(|(node, ..)| *node)
+    }
+
+    pub(super) fn has_one_voter(&self) -> bool {
+        self.voters().count() == 1
     }
 
     /// Whether its members are these nodes, and all vote.

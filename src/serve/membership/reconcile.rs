@@ -60,7 +60,9 @@ fn move_led_groups(knowledge: &Knowledge, topology: &Topology, node: &Node) {
             continue;
         }
         let status = &knowledge.local[&lead.place];
-        let change = match next_step(status, &topology.placement[lead.place], |id| room > 0 && agreeing.contains(&id)) {
+        let may_share = !lead.has_one_voter() || knowledge.marks.is_recorded(topology, knowledge.own.node);
+        let can_add = |id| may_share && room > 0 && agreeing.contains(&id);
+        let change = match next_step(status, &topology.placement[lead.place], can_add) {
             None => continue,
             Some(Step::Transfer(to)) => {
                 drop(node.group(status.group).transfer_leadership(NodeId(to)));

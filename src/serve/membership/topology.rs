@@ -44,6 +44,8 @@ pub(super) struct NodeRecord {
     pub(super) disk: Option<u64>,
     /// The id in its settings.
     pub(super) asked: Option<Id>,
+    /// See [`marks`](super::marks).
+    pub(super) mark: Option<u64>,
     pub(super) state: NodeState,
 }
 

@@ -1,6 +1,6 @@
 //! No cluster is founded over data, or beside a cluster that is remembered.
 
-use crate::cluster::{Cluster, free_ports};
+use crate::cluster::{Cluster, eventually, free_ports};
 use std::net::TcpListener;
 
 /// A cluster whose first node lists only itself.
@@ -29,12 +29,20 @@ fn data_beside_the_record_of_an_empty_directory_is_kept() {
 }
 
 #[test]
-fn an_emptied_founder_does_not_serve_beside_the_cluster_that_grew_from_it() {
+fn a_founder_that_is_put_back_or_emptied_does_not_serve_beside_the_cluster_that_grew_from_it() {
     let mut cluster = lone();
+    cluster.spawn(0);
+    eventually("it serves", || cluster.log(0).contains("serves clients"));
+    cluster.kill(0);
+    cluster.copy_directory(0, false);
     cluster.spawn(0);
     cluster.fill();
     let joined = [cluster.spawn_joining(), cluster.spawn_joining()];
     joined.iter().for_each(|address| drop(cluster.operate(0, &format!("add {address}"), 0)));
+    cluster.kill(0);
+    cluster.copy_directory(0, true);
+    cluster.spawn(0);
+    cluster.refuses(0, "older copy");
     cluster.empty(0);
     cluster.spawn(0);
     cluster.refuses(0, "raftyard cluster replace 1");
@@ -68,6 +76,6 @@ fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
     cluster.kill(3);
     cluster.flags[3][1] = "--node=2".to_owned();
     cluster.spawn(3);
-    crate::cluster::eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
+    eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
     assert!(cluster.log(3).contains("node = 2 has no peers"));
 }
