@@ -53,15 +53,15 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
         ));
     }
     // It asked nobody for this topology, and learns only afterwards that a cluster has a member at its address.
-    let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone())?;
+    let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone() || own.epoch == 0)?;
     let claims = knowledge.heard.values().flatten().filter_map(|report| {
         let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;
         Some((report.identity.address.clients.to_string(), other.id_at(&knowledge.own.identity.address)?))
     });
     let (member, id) = claims.min()?;
     Some(format!(
-        "the cluster of {member} has its node {id} at this address, with other data: put that back, or start empty with \
-         --join {member} and run `raftyard cluster replace {id}`; to stay alone, remove node {id} there"
+        "the cluster of {member} has its node {id} at this address, with another data_dir or cluster.json: put that back, or start empty with \
+         --join {member} and run `raftyard cluster replace {id}`; if this one is not meant, remove node {id} there"
     ))
 }
 

@@ -79,3 +79,13 @@ fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
     eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
     assert!(cluster.log(3).contains("node = 2 has no peers"));
 }
+
+#[test]
+fn a_member_without_its_record_says_so_and_blocks_no_change() {
+    let mut cluster = Cluster::start();
+    cluster.kill(0);
+    std::fs::remove_file(cluster.home.path().join("raftyard-1/cluster.json")).expect("it is there");
+    cluster.spawn(0);
+    cluster.refuses(0, "cluster.json");
+    cluster.operate(1, "drain 3", 0);
+}
