@@ -204,3 +204,24 @@ fn a_node_that_is_not_where_it_says_is_not_added() {
     cluster.spawn(3);
     assert!(cluster.operate(0, &format!("add 127.0.0.2:{}", fourth.port()), 1).contains("--address"));
 }
+
+#[test]
+fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
+    let mut cluster = Cluster::start();
+    for back in [false, true] {
+        cluster.kill(2);
+        cluster.copy_directory(2, back);
+        cluster.spawn(2);
+        cluster.wait_until_even();
+    }
+    cluster.operate(1, "rebalance --replicas 1", 0);
+    cluster.kill(0);
+    let mut said = String::new();
+    eventually("the lost node is given up", || {
+        let ended = cluster.run(&format!("cluster recover --yes --target {}", cluster.addresses[1]));
+        said += &String::from_utf8_lossy(&ended.stdout);
+        ended.status.success()
+    });
+    assert!(said.contains("have no copy left"), "{said}");
+    assert_eq!(cluster.held(1), [(2, 8), (3, 8)]);
+}

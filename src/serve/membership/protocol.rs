@@ -22,7 +22,8 @@ pub(in crate::serve) enum Request {
     Replicas,
     /// Makes this node's replica the only member of its group.
     Force { place: usize },
-    /// Creates a group anew and empty, with this node as its only member.
+    /// Creates a group anew and empty, with this node as its only member. Answered with false by a node that can't
+    /// create groups, because it once lost records.
     Recreate { place: usize },
     /// Answered with [`Exported`], by the group's leader.
     Export { place: usize },

@@ -4,7 +4,7 @@ use super::protocol::{Failure, Replica, Request};
 use super::{Membership, status};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
-use raftyard::{Configuration, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
+use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -80,11 +80,11 @@ impl Membership {
         Ok(())
     }
 
-    async fn recreate(&self, place: usize) -> Result<(), Failure> {
+    async fn recreate(&self, place: usize) -> Result<bool, Failure> {
         let group = self.group(place)?;
         if let Ok(status) = group.status().await {
             if has_state(&status) || status.role == RoleName::Failed {
-                return Ok(());
+                return Ok(true);
             }
             let removed = self.running()?.0.remove_group_anyway(group.id());
             removed.await.map_err(Failure::later)?;
@@ -95,6 +95,9 @@ impl Membership {
             let configuration = Configuration::new(vec![Member { replica, node: node.id() }]).expect("one voter");
             node.create_group(GroupConfig { group: group.id(), configuration, preferred_leader: None })
         });
-        created?.await.map_err(Failure::refused)
+        match created?.await {
+            Err(CreateGroupError::Forgetful { .. }) => Ok(false),
+            created => created.map(|()| true).map_err(Failure::refused),
+        }
     }
 }

@@ -51,11 +51,11 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Res
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    for (place, best) in
-        survey(target, &alive, groups)?.range(..groups).filter(|(place, _)| planned.contains_key(place))
-    {
-        revive(target, &alive, *place, *best)?;
-    }
+    let mut left = Vec::from_iter(survey(target, &alive, groups)?);
+    left.retain(|(place, _)| *place < groups && planned.contains_key(place));
+    // Groups with data come first: creating the others may fail.
+    left.sort_by_key(|(_, best)| best.is_none());
+    left.into_iter().try_for_each(|(place, best)| revive(target, &alive, place, best))?;
     Ok(epoch)
 }
 
@@ -88,10 +88,17 @@ fn revive(
     place: usize,
     best: Option<Id>,
 ) -> Result<(), OperatorError> {
-    match best {
-        Some(node) => target.ask_node(&alive[&node], &Request::Force { place }),
-        None => target.ask_node(alive.values().next_back().expect("one has answered"), &Request::Recreate { place }),
+    if let Some(node) = best {
+        return target.ask_node(&alive[&node], &Request::Force { place });
     }
+    for address in alive.values().rev() {
+        if target.ask_node(address, &Request::Recreate { place })? {
+            return Ok(());
+        }
+    }
+    Err(OperatorError::Refused(
+        "every node that is left once lost records, and can't create a group: restore a backup".into(),
+    ))
 }
 
 fn warning(plan: &Plan, lost: &[Id], slots: Slots) -> String {
