@@ -6,10 +6,66 @@
 
 use super::cluster::bare_host;
 use super::commands::client::Failure;
+use super::front::Groups;
+use super::machine::calls::table::find;
 use super::membership::Membership;
 use super::reply::Reply;
-use super::slots::Slots;
+use super::request::Request;
+use super::slots::{SLOTS, Slots};
+use futures_lite::future::Boxed;
+use futures_timer::Delay;
 use raftyard::{NodeId, NotProposed, ProposeError, ReadError, Unavailable};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a request waits for its group to have a leader, and how often it looks.
+pub(super) const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Whether a request was certainly not done, because its group is between two leaders.
+pub(super) fn is_between_leaders(failure: &Failure, own: NodeId) -> bool {
+    use NotProposed::{NotLeader, Superseded, Transferring};
+    match failure {
+        Failure::Write(_, ProposeError::NotProposed(NotLeader { leader }))
+        | Failure::Read(_, ReadError::NotLeader { leader }) => leader.is_none_or(|leader| leader == own),
+        Failure::Write(_, error) => matches!(error, ProposeError::NotProposed(Transferring | Superseded)),
+        Failure::Read(_, error) => matches!(error, ReadError::LeaderChanged | ReadError::NoCommitYet),
+    }
+}
+
+/// Redirects such a request to the next leader, or fails if none comes. That may be this node: repeating the request
+/// here could put it behind later ones of its pipeline without the client knowing.
+pub(super) fn await_leader(
+    membership: Arc<Membership>,
+    groups: &Groups,
+    failure: Failure,
+    began: Instant,
+) -> Boxed<Result<Reply, Failure>> {
+    let (Failure::Write(slot, _) | Failure::Read(slot, _)) = failure;
+    let place = groups.slots.place(slot);
+    let group = groups.handles[place].clone();
+    Box::pin(async move {
+        // Clients follow only a few redirects, so these must not come in quick succession.
+        Delay::new(LEADER_POLL_INTERVAL.saturating_sub(began.elapsed())).await;
+        while let Ok(status) = group.status().await {
+            match status.leader {
+                Some(leader) => return Ok(Route { membership: &membership, slot, place }.moved(leader)),
+                None if began.elapsed() >= LEADER_WAIT_MAX => break,
+                None => Delay::new(LEADER_POLL_INTERVAL).await,
+            }
+        }
+        Err(failure)
+    })
+}
+
+/// Redirects a request that arrives while no node is attached, if the leader of its keys is known.
+pub(super) fn redirect(membership: &Membership, request: Request<'_>) -> Option<Reply> {
+    let words: Vec<_> = request.from(0).collect();
+    let command = find(request.name()).filter(|command| command.takes(words.len()))?;
+    let slot = command.slot(&words).ok().filter(|slot| *slot < SLOTS)?;
+    let groups = u16::try_from(membership.view().groups.len()).ok().filter(|groups| *groups > 0)?;
+    Route { membership, slot, place: Slots::new(groups).place(slot) }.elsewhere()
+}
 
 pub(super) fn of_failure(membership: &Membership, slots: Slots, failure: Failure) -> Reply {
     let route = |slot| Route { membership, slot, place: slots.place(slot) };
@@ -64,6 +120,11 @@ impl Route<'_> {
         if leader == self.membership.own() {
             return Reply::error("TRYAGAIN this node is about to lead");
         }
+        self.moved(leader)
+    }
+
+    fn moved(&self, leader: NodeId) -> Reply {
+        let slot = self.slot;
         Reply::error(match self.membership.client_address(leader, self.place) {
             Some(address) => format!("MOVED {slot} {}:{}", bare_host(&address), address.port()),
             None => format!("CLUSTERDOWN slot {slot} is led by node {leader}, whose address is not known yet"),
@@ -71,12 +132,13 @@ impl Route<'_> {
     }
 
     /// To another node that is known to lead, when this one has no replica that could tell.
-    fn elsewhere_or(&self, error: String) -> Reply {
+    fn elsewhere(&self) -> Option<Reply> {
         let view = self.membership.view();
         let serves = |node: &NodeId| *node != self.membership.own() && view.nodes.get(node).is_some_and(|node| node.up);
-        match view.groups.get(self.place).and_then(|group| group.leader).filter(serves) {
-            None => Reply::error(error),
-            leader => self.to(leader),
-        }
+        view.groups.get(self.place)?.leader.filter(serves).map(|leader| self.moved(leader))
+    }
+
+    fn elsewhere_or(&self, error: String) -> Reply {
+        self.elsewhere().unwrap_or_else(|| Reply::error(error))
     }
 }

@@ -167,7 +167,10 @@ fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
     let mut roots = RootCertStore::empty();
     let authority = CertificateDer::from_pem_file(cluster.home.path().join("certs/ca.crt"));
     roots.add(authority.expect("it was made")).expect("it is valid");
-    let config = Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    #[allow(deprecated, reason = "the nodes have no other")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = Arc::new(builder.expect("it has TLS 1.3").with_root_certificates(roots).with_no_client_auth());
     let ask_securely = |address, request: &str| {
         let socket = TcpStream::connect(address).ok()?;
         socket.set_read_timeout(Some(WITHIN)).ok()?;
@@ -184,4 +187,21 @@ fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
         assert!(ask_securely(address, &request) == replies, "{address}");
         assert!(!ask_at(address, "PING\r\n").contains("PONG"));
     }
+}
+
+#[test]
+fn while_leaders_change_on_request_clients_are_only_redirected() {
+    let mut cluster = Cluster::new();
+    // No leader may be lost to a busy machine.
+    cluster.flags.fill(vec!["--election-timeout-min-ms=1500".into(), "--election-timeout-max-ms=2000".into()]);
+    cluster.start_all();
+    let requests: String = (0..20).map(|key| format!("SET w{key} 1\nGET r{key}\n")).collect();
+    let addresses = cluster.addresses.clone();
+    std::thread::scope(|scope| {
+        let ending = scope.spawn(|| cluster.end(0));
+        for address in addresses.iter().cycle().take_while(|_| !ending.is_finished()) {
+            let said = ask_at(address, &requests);
+            assert!(!said.contains("-CLUSTERDOWN") && !said.contains("-TRYAGAIN"), "{address}: {said}");
+        }
+    });
 }

@@ -50,7 +50,10 @@ impl Dispatch {
         let Some(groups) = groups.filter(|_| authenticated) else {
             return match topic_without_node(request) {
                 Some(topic) if authenticated || !matches!(topic, Topic::Raftyard) => self.answer(topic, request),
-                _ if authenticated => self.refuse(request, self.front.unavailable()),
+                _ if authenticated => {
+                    let redirect = outcome::redirect(&self.front.membership, request);
+                    self.refuse(request, redirect.unwrap_or_else(|| self.front.unavailable()))
+                }
                 _ => self.refuse(request, Reply::error("NOAUTH Authentication required.")),
             };
         };

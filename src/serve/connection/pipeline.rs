@@ -2,7 +2,7 @@
 
 use super::order::Order;
 use super::output::Output;
-use crate::serve::commands::client::{Access, Job, Running};
+use crate::serve::commands::client::{Access, Failure, Job, Running};
 use crate::serve::front::{Front, Groups};
 use crate::serve::outcome;
 use crate::serve::reply::{Reply, Version};
@@ -28,6 +28,7 @@ pub(in crate::serve) enum Work {
 enum Stage {
     Planned(Job),
     Running(Running),
+    AwaitingLeader(Boxed<Result<Reply, Failure>>),
     Question(Boxed<Reply>),
 }
 
@@ -57,6 +58,8 @@ pub(super) struct Pipeline {
     order: Order<Task>,
     /// The latest request, if it starts when all others have ended.
     alone: Option<Task>,
+    /// When a request last waited for a leader in vain. The next ones fail at once, or a pipeline would take minutes.
+    gave_up: Option<Instant>,
     gathering: usize,
     request_bytes: usize,
     reply_bytes: usize,
@@ -73,6 +76,7 @@ impl Pipeline {
             running: VecDeque::new(),
             order: Order::new(),
             alone: None,
+            gave_up: None,
             gathering: 0,
             request_bytes: 0,
             reply_bytes: 0,
@@ -157,17 +161,27 @@ impl Pipeline {
 
     fn poll_oldest(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<Reply> {
         let Some(task) = self.running.front_mut() else { return Poll::Pending };
-        match &mut task.stage {
+        let (membership, groups) = (&self.front.membership, || self.groups.as_ref().expect("a job is under way"));
+        let result = match &mut task.stage {
             Stage::Planned(_) => unreachable!("it has started"),
-            Stage::Question(answer) => answer.as_mut().poll(context),
-            Stage::Running(running) => {
-                let groups = self.groups.as_ref().expect("a job is under way");
-                let reply = ready!(running.poll(&groups.store, context))
-                    .unwrap_or_else(|failure| outcome::of_failure(&self.front.membership, groups.slots, failure));
-                self.front.counters.record(self.core, task.writes, &reply, now - task.began);
-                Poll::Ready(reply)
+            Stage::Question(answer) => return answer.as_mut().poll(context),
+            Stage::AwaitingLeader(answer) => {
+                ready!(answer.as_mut().poll(context)).inspect_err(|_| self.gave_up = Some(now))
             }
-        }
+            Stage::Running(running) => ready!(running.poll(&groups().store, context)),
+        };
+        let may_wait = self.gave_up.is_none_or(|at| now - at > outcome::LEADER_WAIT_MAX);
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(failure) if may_wait && outcome::is_between_leaders(&failure, membership.own()) => {
+                task.stage =
+                    Stage::AwaitingLeader(outcome::await_leader(Arc::clone(membership), groups(), failure, task.began));
+                return self.poll_oldest(context, now);
+            }
+            Err(failure) => outcome::of_failure(membership, groups().slots, failure),
+        };
+        self.front.counters.record(self.core, task.writes, &reply, now - task.began);
+        Poll::Ready(reply)
     }
 
     fn end_oldest(&mut self, reply: Reply) {

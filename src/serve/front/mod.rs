@@ -14,7 +14,7 @@ use super::reply::Reply;
 use super::slots::Slots;
 use clients::Clients;
 use counters::Counters;
-use raftyard::Durability;
+use raftyard::{Durability, GroupHandle};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -52,6 +52,8 @@ pub(super) struct Front {
 pub(super) struct Groups {
     pub(super) slots: Slots,
     pub(super) store: Arc<Store>,
+    /// By their index. The node need not have a replica of each.
+    pub(super) handles: Vec<GroupHandle>,
     /// The task that expires keys.
     expiry: JoinHandle<()>,
     detached: AtomicBool,
