@@ -22,6 +22,8 @@ pub(super) const MARK_KEY: &[u8] = b"raftyard:clock";
 pub(super) const MARK_SLOT: u16 = 0;
 /// Milliseconds by which the recorded lag may be off. Within them, `PEXPIRETIME` returns just what `PEXPIREAT` has set.
 const LAG_ERROR_MAX: u64 = 20;
+/// Two steady clocks take at least this many milliseconds to drift apart by one.
+const DRIFT_PERIOD_MIN: u64 = 1000;
 
 /// How the group's time relates to the clocks of its last leader.
 #[derive(Clone, Copy, Debug)]
@@ -179,7 +181,15 @@ impl Clock {
     /// The machine has applied commands, the last one of `term`; or a snapshot.
     pub(super) fn handle_applied(&mut self, keys: &Keys, term: Option<Term>) {
         let offset = keys.now as i64 - steady();
-        self.offset = if matches!(self.role, Role::Marking | Role::Leader) { self.offset.max(offset) } else { offset };
+        let same_leader = self.mark.zip(term).is_some_and(|(mark, term)| mark.term == term.0);
+        self.offset = match self.role {
+            Role::Marking | Role::Leader => offset.max(self.offset),
+            // These commands have waited for the election, so the ones before them tell the time better.
+            Role::Elected if same_leader => {
+                offset.max(self.offset - keys.now.abs_diff(self.logged).div_ceil(DRIFT_PERIOD_MIN) as i64)
+            }
+            _ => offset,
+        };
         self.mark = keys.mark();
         self.unmarked = self.mark.zip(term).is_some_and(|(mark, term)| mark.term != term.0);
         (self.logged, self.next_expiry, self.count) = (keys.now, keys.next_expiry(), keys.count());
@@ -273,6 +283,24 @@ mod tests {
         assert_eq!(jump(Clock { unmarked: true, ..elected(true) }, 0, false), 5000);
         assert_eq!(jump(Clock { mark: None, ..elected(true) }, 0, true), 5000);
         assert_eq!(jump(Clock { mark: None, ..elected(true) }, -20_000, true), 0, "never back");
+    }
+
+    /// A leader's last commands are only applied when the next one is elected, however long that takes.
+    #[test]
+    fn commands_that_waited_for_an_election_do_not_set_the_time_back() {
+        for (term, counted) in [(4, true), (5, false)] {
+            let (mut machine, mut clock) = (super::super::Machine::new(), Clock::new(NodeId(1), 1));
+            let mut apply = |clock: &mut Clock, term, now| {
+                machine.change(&Mark { term, source: 2, offset: 0, lag: 0 }.command(now as Time), 0);
+                clock.handle_applied(&machine.keys, Some(Term(term)));
+            };
+            clock.handle_leader(Some(NodeId(2)), Term(4));
+            apply(&mut clock, 4, LOGGED);
+            clock.offset += HOUR;
+            clock.handle_leader(Some(NodeId(1)), Term(6));
+            apply(&mut clock, term, LOGGED + 10);
+            assert_eq!(clock.now() as i64 >= LOGGED + HOUR - 1, counted, "only by the same leader's clock");
+        }
     }
 
     #[test]
