@@ -2,8 +2,8 @@
 
 use super::answer::Refusal;
 
-/// Bytes of a pattern that one command may compare.
-const WORK_MAX: usize = 50_000_000;
+/// Bytes of a pattern that one command or transaction may compare.
+pub(super) const WORK_MAX: usize = 50_000_000;
 
 /// A pattern, for the names of one command.
 #[derive(Debug)]

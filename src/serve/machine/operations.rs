@@ -1,17 +1,19 @@
 //! What each [`Operation`] does to the keys. Logs are replayed, so this never changes for a command that a log may hold.
 
-use super::answer::{Outcome, Refusal, done, integer, list, missing_list, refused, value};
+use super::answer::{Outcome, Refusal, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use super::calls::{self, Context, table};
 use super::command::{Command, KEEP, Operation};
 use super::keys::{Keys, NEVER};
 use super::number::{OVERFLOW, parse_integer};
-use super::{scan, script};
+use super::{glob, scan, script};
 use bytes::Bytes;
 
 /// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
 const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of all strings that a transaction writes. A short `APPEND` writes its whole string again.
 const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
+const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB, writes more \
+                                     than 256 MiB or matches patterns for too long";
 
 /// Runs a command. `index` is its place in the log.
 pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {
@@ -130,14 +132,17 @@ fn transaction(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
         }
     }
     let (budget, before) = (script::Budget::new(), keys.written_bytes);
-    let has_room = |keys: &Keys| keys.written_bytes.wrapping_sub(before) <= TRANSACTION_WRITTEN_BYTES_MAX;
     keys.atomically(|keys| {
+        let mut fits = true;
         let answers = list(command.map_while(|part| {
             let mut part = Command::decode(part).expect("the front writes whole commands");
             part.slot = slot;
-            has_room(keys).then(|| call(keys, part, &budget).unwrap_or_else(refused))
+            let outcome = call(keys, part, &budget);
+            fits = keys.written_bytes.wrapping_sub(before) <= TRANSACTION_WRITTEN_BYTES_MAX
+                && budget.compared() <= glob::WORK_MAX
+                && !outcome.as_ref().is_err_and(|refusal| refusal == TOO_MUCH);
+            fits.then(|| outcome.unwrap_or_else(refused))
         }));
-        let too_large = "EXECABORT Transaction discarded because it reads more than 16 MiB or writes more than 256 MiB";
-        answers.ok().filter(|_| has_room(keys)).ok_or(too_large.into())
+        answers.ok().filter(|_| fits).ok_or(TRANSACTION_TOO_LARGE.into())
     })
 }

@@ -109,6 +109,21 @@ fn no_value_and_no_answer_grows_without_end() {
 }
 
 #[test]
+fn commands_that_give_up_count_towards_the_limits_of_a_transaction() {
+    let m = &mut Machine::new();
+    m.ask(1, "setrange k 8388607 x");
+    m.ask(1, &format!("hset {{k}}hash {} 1", "a".repeat(20_000)));
+    let scan = format!("hscan {{k}}hash 0 match *{}b", "a".repeat(1000));
+    for costly in ["mget k k k", &scan] {
+        let call = |text: &str| encode(Operation::Call, 0, 0, text.split(' ').map(str::as_bytes));
+        let (set, costly) = (call("set {k}new 1"), call(costly));
+        let transaction = on_k(Operation::Transaction, 1, &[&[0; 8], &set, &costly, &costly]);
+        assert_refused(reply(m.change(&transaction, 0)), "EXECABORT");
+        assert_eq!(m.keys.count(), (2, 0));
+    }
+}
+
+#[test]
 fn a_watch_is_in_the_snapshot_and_ends_when_its_key_expires() {
     let m = &mut Machine::new();
     m.ask(100, "set k 1 px 100");

@@ -118,7 +118,7 @@ pub(super) fn scan(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
             found.extend(step.pattern.matches(name).then_some((name, field)));
             step.visit(name.len() + field.value.len())
         });
-        context.budget.spend(step.pattern.work);
+        context.budget.spend_compared(step.pattern.work);
         step.pattern.check()?;
     }
     list([keep(&[next.unwrap_or(0).to_string().as_bytes()]), list(in_order(context, found).flat_map(name_and_value))?])

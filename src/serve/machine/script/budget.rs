@@ -24,6 +24,8 @@ pub(in crate::serve) struct Budget(Rc<Counts>);
 #[derive(Debug, Default)]
 struct Counts {
     steps: Cell<usize>,
+    /// Bytes that patterns of `HSCAN` have compared.
+    compared: Cell<usize>,
     /// Bytes of the interpreter's memory that were looked at.
     seen: Cell<usize>,
     /// Bytes of the largest object there may be.
@@ -37,6 +39,16 @@ impl Budget {
 
     pub(in crate::serve) fn spend(&self, steps: usize) {
         self.0.steps.set(self.0.steps.get().saturating_sub(steps));
+    }
+
+    /// Spends a step for each byte that a pattern of `HSCAN` has compared.
+    pub(in crate::serve) fn spend_compared(&self, bytes: usize) {
+        self.0.compared.set(self.compared() + bytes);
+        self.spend(bytes);
+    }
+
+    pub(in crate::serve) fn compared(&self) -> usize {
+        self.0.compared.get()
     }
 
     /// Spends steps, and fails if none is left.
