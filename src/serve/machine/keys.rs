@@ -80,7 +80,7 @@ pub(super) struct Keys {
     pub(super) buckets: Vec<Arc<Map<Kept>>>,
     /// What time it is.
     pub(super) now: Time,
-    /// Bytes of all strings that were written, by which scripts are charged.
+    /// Bytes of all strings that were written, and of the key for each field, by which scripts are charged.
     pub(super) written_bytes: usize,
     /// Those that expire, by time. Invariant: exactly the entries of the buckets that don't stay for ever.
     expiring: BTreeSet<(Time, Location)>,

@@ -123,6 +123,18 @@ fn commands_that_give_up_count_towards_the_limits_of_a_transaction() {
     }
 }
 
+/// The key is looked up for each field, and copied for undoing the change.
+#[test]
+fn a_long_key_counts_for_each_of_its_fields() {
+    let (m, key) = (&mut Machine::new(), format!("{{k}}{}", "x".repeat(1 << 20)));
+    for name in ["hset", "hdel"] {
+        assert_refused(m.ask(1, &format!("{name} {key}{}", " f v".repeat(65))), "fewer fields");
+    }
+    let script = format!("redis.call('hset', KEYS[1]{})", ", 'f', 'v'".repeat(40));
+    assert_refused(reply(m.change(&command(1, &["eval", &script, "1", &key]), 0)), "too much memory");
+    assert_eq!(m.keys.count(), (0, 0));
+}
+
 #[test]
 fn a_watch_is_in_the_snapshot_and_ends_when_its_key_expires() {
     let m = &mut Machine::new();

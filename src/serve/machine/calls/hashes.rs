@@ -10,6 +10,8 @@ use bytes::Bytes;
 
 /// `HSCAN` returns a hash of up to this many fields at once, as Redis does.
 const SMALL_FIELDS_MAX: usize = 128;
+/// Most bytes of a key times the fields that one command changes. Each change looks the key up, and may copy it.
+const KEY_BYTES_MAX: usize = 64 << 20;
 
 type Entry<'a> = (&'a [u8], &'a Field);
 
@@ -30,6 +32,17 @@ fn in_order<'a>(context: &Context<'_>, mut entries: Vec<Entry<'a>>) -> std::vec:
 
 fn name_and_value((name, field): Entry<'_>) -> [Bytes; 2] {
     [keep(&[name]), field.value.clone()]
+}
+
+fn charge_key(context: &mut Context<'_>, key: &[u8], fields: usize) -> Result<(), Refusal> {
+    let bytes = key.len().saturating_mul(fields);
+    if bytes > KEY_BYTES_MAX {
+        return Err(
+            "ERR the key's length times the number of fields exceeds 64 MiB: change fewer fields at a time".into()
+        );
+    }
+    context.keys.written_bytes = context.keys.written_bytes.wrapping_add(bytes);
+    Ok(())
 }
 
 pub(super) fn get(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
@@ -69,6 +82,7 @@ pub(super) fn set(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
     if !words.len().is_multiple_of(2) {
         return Err(wrong_arity(&String::from_utf8_lossy(words[0]).to_lowercase()));
     }
+    charge_key(context, words[1], words[2..].len() / 2)?;
     let set = |pair: Words<'_>| context.keys.set_field(context.slot, words[1], pair[0], pair[1]).map(i64::from);
     words[2..].chunks(2).map(set).sum::<Result<i64, _>>().map(integer)
 }
@@ -82,6 +96,7 @@ pub(super) fn set_new(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
 }
 
 pub(super) fn delete(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
+    charge_key(context, words[1], words[2..].len())?;
     let remove = |name: &&[u8]| context.keys.remove_field(context.slot, words[1], name).map(i64::from);
     words[2..].iter().map(remove).sum::<Result<i64, _>>().map(integer)
 }
