@@ -223,6 +223,14 @@ fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
     }
 }
 
+/// Lua hashes only some bytes of a long string, so it may compare each new one with all others.
+#[test]
+fn a_script_is_given_a_limited_number_of_strings() {
+    let decode = |count| Machine::new().eval(&format!(r#"cjson.decode('[' .. ('"",'):rep({count}) .. '0]')"#));
+    assert_eq!(decode(25_000), Reply::Missing);
+    assert_refused(decode(35_000), "too many steps");
+}
+
 #[test]
 fn deep_recursion_is_an_error_and_many_arguments_are_none() {
     let m = &mut Machine::new();

@@ -16,6 +16,8 @@ const ROUND: usize = 100;
 /// One instruction can join or parse whole strings. So it costs a further step for this many bytes of the largest
 /// object there may be, which is the most that a round has allocated.
 const OBJECT_BYTES_PER_STEP: usize = 1 << 10;
+/// Lua hashes only some bytes of a long string, so it may compare a new one with all others: this many for a step.
+const STRINGS_PER_STEP: usize = 256;
 
 /// The steps that are left.
 #[derive(Clone, Debug)]
@@ -30,6 +32,8 @@ struct Counts {
     seen: Cell<usize>,
     /// Bytes of the largest object there may be.
     largest: Cell<usize>,
+    /// How many strings the script was given.
+    strings: Cell<usize>,
 }
 
 impl Budget {
@@ -66,6 +70,7 @@ impl Budget {
         let budget = self.clone();
         self.0.seen.set(lua.used_memory());
         self.0.largest.set(0);
+        self.0.strings.set(0);
         lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX)?;
         lua.set_global_hook(HookTriggers::new().every_nth_instruction(ROUND as u32), move |lua, _| {
             budget.note_object(budget.growth(lua));
@@ -75,6 +80,7 @@ impl Budget {
 
     /// Makes a string for the script. Its size is known, so many small ones don't count as one large object.
     pub(super) fn string(&self, lua: &Lua, bytes: &[u8]) -> Result<Value> {
+        self.charge(self.0.strings.replace(self.0.strings.get() + 1) / STRINGS_PER_STEP)?;
         self.note_object(self.growth(lua).max(bytes.len()));
         let string = lua.create_string(bytes)?;
         self.growth(lua);
