@@ -27,6 +27,15 @@ fn nothing_is_done_behind_a_refused_beginning() {
     }
 }
 
+/// A client that has seen the refusal takes itself to be outside a transaction, and `QUEUED` for a value.
+#[test]
+fn commands_behind_a_refused_multi_are_errors_until_the_next_one() {
+    let nodes = Nodes::start(&[0], 1);
+    let replies = nodes.leader().1.ask_all(&["multi now", "set k 5", "get k", "multi", "incr k", "exec"]);
+    assert!(replies[..3].iter().all(|reply| reply.starts_with("-ERR")), "{replies:?}");
+    assert_eq!(replies[3..], ["+OK", "+QUEUED", "*1 :1"]);
+}
+
 #[test]
 fn a_scan_finds_each_key_that_stays_once() {
     let nodes = Nodes::start(&[0], 4);

@@ -93,12 +93,14 @@ impl Client {
     /// Notes that a request was refused. A transaction to which it belongs does nothing, whatever the client has sent
     /// behind it.
     pub(in crate::serve) fn refuse(&mut self, name: &[u8]) {
-        match (find(name).map(|spec| spec.action), &self.transaction) {
+        let action = find(name).map(|spec| spec.action);
+        if matches!(action, Some(Action::Client(Control::Watch))) {
+            self.watches.fail();
+        }
+        match (action, &mut self.transaction) {
             (Some(Action::Client(Control::Exec)), Some(_)) => drop(self.end_transaction()),
-            (Some(Action::Client(Control::Multi)), _) | (_, Some(_)) => {
-                self.transaction.get_or_insert_default().abort()
-            }
-            (Some(Action::Client(Control::Watch)), None) => self.watches.fail(),
+            (Some(Action::Client(Control::Multi)), None) => self.transaction = Some(Transaction::refused()),
+            (_, Some(transaction)) => transaction.abort(),
             _ => {}
         }
     }

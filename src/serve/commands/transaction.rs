@@ -26,9 +26,15 @@ pub(super) struct Transaction {
     bytes: usize,
     writes: bool,
     aborted: bool,
+    /// Its `MULTI` was refused, so the client may not know of it.
+    refused: bool,
 }
 
 impl Transaction {
+    pub(super) fn refused() -> Transaction {
+        Transaction { aborted: true, refused: true, ..Transaction::default() }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.commands.len()
     }
@@ -38,7 +44,7 @@ impl Transaction {
     }
 
     pub(super) fn abort(&mut self) {
-        *self = Transaction { aborted: true, ..Transaction::default() };
+        *self = Transaction { aborted: true, refused: self.refused, ..Transaction::default() };
     }
 
     /// Adds a command of at most `room` bytes.
@@ -52,6 +58,11 @@ impl Transaction {
     ) -> Result<Plan, Refusal> {
         let ignored = |why: &'static str| Ok(Plan::Reply(Reply::error(why)));
         match spec.action {
+            Action::Client(Control::Multi) if self.refused => {
+                *self = Transaction::default();
+                return Ok(Plan::Reply(OK));
+            }
+            _ if self.refused => return Err("ERR MULTI was refused, and so is what follows: send DISCARD".into()),
             Action::Client(Control::Multi) => return ignored("ERR MULTI calls can not be nested"),
             Action::Client(Control::Watch) => return ignored("ERR WATCH inside MULTI is not allowed"),
             Action::Client(Control::Unwatch) => {}
