@@ -36,6 +36,19 @@ fn commands_behind_a_refused_multi_are_errors_until_the_next_one() {
     assert_eq!(replies[3..], ["+OK", "+QUEUED", "*1 :1"]);
 }
 
+/// Each of these replies holds a copy of its own of the string.
+#[test]
+fn a_client_that_reads_no_replies_does_not_pile_up_versions_of_a_string() {
+    const LENGTH: usize = 2 << 20;
+    let nodes = Nodes::start(&[0], 1);
+    let (mut other, mut client) = (nodes.leader().1, nodes.connect(0));
+    other.ask(&format!("setrange k {} x", LENGTH - 1));
+    client.send(&["append k x", "get k"].repeat(150));
+    let mut versions = || other.ask("setrange k 0 ''")[1..].parse::<usize>().unwrap() - LENGTH;
+    eventually("the replies fill the client's 128 MiB", || versions() >= 64);
+    assert!(versions() < 100);
+}
+
 #[test]
 fn a_scan_finds_each_key_that_stays_once() {
     let nodes = Nodes::start(&[0], 4);

@@ -59,6 +59,8 @@ pub(in crate::serve) struct Client {
     last_command: &'static str,
     /// It has asked for another database, so its commands are not meant for this one.
     other_database: bool,
+    /// Whether it may have asked for a string since it last changed a part of one.
+    has_read: bool,
 }
 
 impl Client {
@@ -73,6 +75,7 @@ impl Client {
             watches,
             last_command: NO_COMMAND,
             other_database: false,
+            has_read: false,
         }
     }
 
@@ -156,14 +159,25 @@ impl Client {
         Ok(())
     }
 
-    fn call(&self, store: &Store, spec: &Spec, words: Words<'_>) -> Result<Plan, Refusal> {
+    fn call(&mut self, store: &Store, spec: &Spec, words: Words<'_>) -> Result<Plan, Refusal> {
         let slot = spec.slot(words)?;
         let draft = match short_form(spec, slot, words)? {
             Some(draft) => draft,
             None => long_form(store, spec, slot, words)?,
         };
         let route = if spec.writes { Route::Write } else { Route::Read(self.mode) };
-        Ok(Plan::run(store, draft, route, spec.gathers))
+        Ok(Plan::run(store, draft, route, spec.gathers || self.copies_reply(spec)))
+    }
+
+    /// Whether a command may copy a string that an unread reply holds. However short it is, it then takes as much
+    /// memory as one that gathers its reply.
+    fn copies_reply(&mut self, spec: &Spec) -> bool {
+        match spec.name {
+            "append" | "setrange" => return std::mem::take(&mut self.has_read),
+            "get" | "getex" | "getdel" | "getset" | "set" => self.has_read = true,
+            _ => {}
+        }
+        false
     }
 
     fn control(

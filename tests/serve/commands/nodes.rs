@@ -110,9 +110,13 @@ impl Client {
     }
 
     pub(super) fn ask_all(&mut self, requests: &[impl AsRef<str>]) -> Vec<String> {
+        self.send(requests);
+        requests.iter().map(|_| self.reply()).collect()
+    }
+
+    pub(super) fn send(&mut self, requests: &[impl AsRef<str>]) {
         let lines: String = requests.iter().flat_map(|request| [request.as_ref(), "\r\n"]).collect();
         self.0.get_mut().write_all(lines.as_bytes()).expect("it reads");
-        requests.iter().map(|_| self.reply()).collect()
     }
 
     fn reply(&mut self) -> String {
