@@ -178,6 +178,18 @@ impl Running {
         })
     }
 
+    /// Whether a read that has ended was repeated. It may then have seen more than reads that were started after it.
+    pub(in crate::serve) fn was_repeated(&self) -> bool {
+        matches!(self.0, State::Task(_))
+    }
+
+    /// Starts a read again, so that it sees all that any other has seen.
+    pub(in crate::serve) fn repeat(&mut self, store: &Store) {
+        if let State::Read { slot, answer, mode, query } = &mut self.0 {
+            *answer = store.group(*slot).handle.read(*mode, query.clone());
+        }
+    }
+
     pub(in crate::serve) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
         let response = match &mut self.0 {
             State::Task(task) => return task.as_mut().poll(context),
