@@ -189,6 +189,14 @@ impl Pipeline {
         self.gathering -= usize::from(task.gathers);
         self.request_bytes -= task.bytes;
         self.set_reply(task.number, reply);
+        if matches!((task.access, &task.stage), (Access::Read(_), Stage::Running(read)) if read.was_repeated()) {
+            // Later reads of the slot must not show an older state.
+            for later in self.running.iter_mut().filter(|later| later.access == task.access) {
+                if let Stage::Running(read) = &mut later.stage {
+                    read.repeat(&self.groups.as_ref().expect("a job is under way").store);
+                }
+            }
+        }
         if let Access::Read(slot) | Access::Write(slot) = task.access {
             let ready = self.order.end(slot);
             self.start(ready);
