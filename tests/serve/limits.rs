@@ -156,3 +156,10 @@ fn nodes_and_operators_get_through_when_clients_have_taken_all_connections() {
     let refused: Vec<_> = said.lines().map(|line| line.contains("connections_max")).collect();
     assert_eq!(refused, [false, false, true], "{said}");
 }
+
+#[test]
+fn a_client_without_the_password_is_cut_off_however_much_it_talks() {
+    let single = Single::start(&["--password", PASSWORD, "--client-timeout-ms", "1000"]);
+    let mut stranger = single.connect();
+    eventually("it is cut off", || stranger.write_all(b"\r\n").is_err());
+}

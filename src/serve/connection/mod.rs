@@ -113,6 +113,9 @@ impl Connection {
         context: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
         let now = Instant::now();
+        if self.dispatch.session.is_overdue(now) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
         for _ in 0..STEPS_MAX {
             let received = self.receive(Pin::new(&mut *socket), context)?;
             self.refuse_if_excess(now);

@@ -8,6 +8,7 @@ use super::front::clients::Client;
 use super::reply::{OK, Reply, Version};
 use super::request::Request;
 use std::sync::Arc;
+use std::time::Instant;
 
 /// Bytes of the longest name that a client may give to its connection.
 const NAME_BYTES_MAX: usize = 256;
@@ -21,18 +22,33 @@ pub(super) struct Session {
     client: Arc<Client>,
     pub(super) version: Version,
     pub(super) authenticated: bool,
+    /// When it was opened or reset.
+    began: Instant,
     /// Whether the latest request is the last one.
     pub(super) leaves: bool,
 }
 
 impl Session {
     pub(super) fn new(front: Arc<Front>, client: Arc<Client>) -> Session {
-        Session { authenticated: !front.has_password(), front, client, version: Version::default(), leaves: false }
+        Session {
+            authenticated: !front.has_password(),
+            began: client.connected,
+            front,
+            client,
+            version: Version::default(),
+            leaves: false,
+        }
+    }
+
+    /// Whether the client has had its time for giving the password.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        !self.authenticated && now - self.began >= self.front.limits.client_timeout
     }
 
     pub(super) fn reset(&mut self) -> Reply {
         self.client.details().name.clear();
         (self.version, self.authenticated) = (Version::default(), !self.front.has_password());
+        self.began = Instant::now();
         Reply::Word("RESET")
     }
 
