@@ -205,3 +205,10 @@ fn while_leaders_change_on_request_clients_are_only_redirected() {
         }
     });
 }
+
+#[test]
+fn a_lone_core_is_the_only_master() {
+    let single = Single::start(&["--core-port", &free_ports(1)[0].port().to_string()]);
+    let nodes = single.try_ask("CLUSTER NODES\n");
+    assert!(nodes.matches("master").count() == 1 && nodes.contains("myself,slave"), "{nodes}");
+}

@@ -63,6 +63,13 @@ impl<'a> Map<'a> {
             map.slots_led += group.leader.map_or(0, |_| slots.range(place).len());
             map.add(Range { slots: slots.range(place), master, replicas });
         }
+        // As a master, the port of a node that follows nothing would have tools count its cores' keys twice.
+        for master in &map.masters {
+            let port = Endpoint { core: None, ..*master };
+            if !map.masters.contains(&port) {
+                map.master_of.entry(port).or_insert(*master);
+            }
+        }
         map
     }
 
