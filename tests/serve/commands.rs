@@ -49,6 +49,22 @@ fn a_client_that_reads_no_replies_does_not_pile_up_versions_of_a_string() {
     assert!(versions() < 100);
 }
 
+/// A read that meets an expired key is repeated, after the reads behind it were answered.
+#[test]
+fn reads_of_a_pipeline_do_not_go_back() {
+    let nodes = Nodes::start(&[0], 1);
+    let (mut reader, mut writer) = (nodes.leader().1, nodes.connect(0));
+    writer.ask("incr k");
+    for _ in 0..100 {
+        reader.ask("set {k}brief 1 px 2");
+        std::thread::sleep(std::time::Duration::from_millis(3));
+        reader.send(&["mget {k}brief k", "get k"]);
+        writer.ask("incr k");
+        let [first, second] = [(); 2].map(|()| reader.reply().rsplit(' ').next().unwrap().parse::<u32>().unwrap());
+        assert!(first <= second, "{first}, then {second}");
+    }
+}
+
 #[test]
 fn a_scan_finds_each_key_that_stays_once() {
     let nodes = Nodes::start(&[0], 4);

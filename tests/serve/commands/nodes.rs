@@ -119,7 +119,7 @@ impl Client {
         self.0.get_mut().write_all(lines.as_bytes()).expect("it reads");
     }
 
-    fn reply(&mut self) -> String {
+    pub(super) fn reply(&mut self) -> String {
         let mut line = String::new();
         assert_ne!(self.0.read_line(&mut line).expect("a reply"), 0, "the connection was closed");
         let mut parts = vec![line.trim_end().to_owned()];
