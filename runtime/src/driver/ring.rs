@@ -14,6 +14,8 @@ use std::time::Duration;
 pub(super) const RECEIVE_BYTES: usize = 128 * 1024;
 /// Operations that are submitted to the kernel together. If there are more, they are submitted in several steps.
 const ENTRIES: u32 = 256;
+/// Completions that the ring holds.
+const COMPLETIONS: u32 = 4096;
 /// How long a core that ends waits for the kernel to release its memory.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
@@ -77,7 +79,7 @@ pub(super) struct Ring {
     /// The kernel copies this when the alarm is submitted.
     #[cfg(feature = "executor")]
     alarm_after: Box<Timespec>,
-    /// Completions taken from the ring that are not reported yet. Empty between calls, and kept to reuse its memory.
+    /// Completions taken from the ring that are not reported yet. They still count as in flight.
     taken: Vec<(u64, i32)>,
 }
 
@@ -85,7 +87,8 @@ impl Ring {
     /// Creates a ring that wakes when `bell` rings. Only the thread that creates it may use it.
     pub(super) fn new(bell: BorrowedFd<'_>) -> io::Result<Ring> {
         // Completions are processed when this thread asks for them, instead of interrupting it.
-        let ring = IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_cqsize(4096).build(ENTRIES);
+        let ring =
+            IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_cqsize(COMPLETIONS).build(ENTRIES);
         let ring = ring.map_err(explain_ring_error)?;
         let bell = bell.try_clone_to_owned()?;
         let mut ring = Ring {
@@ -199,8 +202,18 @@ impl Ring {
     }
 
     /// Has an eventfd rung when something completes, for a thread that sleeps elsewhere.
+    ///
+    /// Some kernels ring for a deferred completion only after an RCU grace period, some 20 ms. So all operations move to
+    /// a ring that defers none: they are cancelled here, and [`events`](Ring::events) submits them again.
     #[cfg(feature = "executor")]
-    pub(super) fn notify(&self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
+    pub(super) fn notify(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
+        let prompt =
+            IoUring::builder().setup_single_issuer().setup_coop_taskrun().setup_cqsize(COMPLETIONS).build(ENTRIES);
+        let prompt = prompt.map_err(explain_ring_error)?;
+        if !self.cancel_all() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        self.ring = prompt;
         self.ring.submitter().register_eventfd(eventfd.as_raw_fd())
     }
 
@@ -214,11 +227,9 @@ impl Ring {
             self.push(opcode::Timeout::new(&raw const *self.alarm_after).build().user_data(ALARM))?;
             self.alarm = Some(wake_by);
         }
-        // The kernel notifies only of the first deferred completion. One from before the eventfd was registered would keep it
-        // silent for ever, so they are all taken now, which a mere submission does not do.
         self.wait(Duration::ZERO)?;
         let submitted = self.ring.submission().is_empty();
-        Ok(submitted && self.ring.completion().is_empty())
+        Ok(submitted && self.taken.is_empty() && self.ring.completion().is_empty())
     }
 
     /// Reports what has completed, in order.
@@ -229,7 +240,12 @@ impl Ring {
         for (data, outcome) in taken.drain(..) {
             self.in_flight -= 1;
             let place = ConnectionIndex((data & u64::from(u32::MAX)) as u32);
+            let cancelled = -outcome == errno::ECANCELED;
             let handled = match data & KIND {
+                LISTENER if cancelled => self.poll_listener(),
+                CONNECT if cancelled => self.poll_connection(place),
+                RECEIVE if cancelled => self.receive(place),
+                SEND if cancelled => self.send_rest(place),
                 BELL => {
                     each(Event::Bell);
                     self.read_bell()
@@ -389,15 +405,15 @@ impl Ring {
     /// Waits until the kernel has released all memory. Returns false if it has not done so in time.
     fn cancel_all(&mut self) -> bool {
         let begin = std::time::Instant::now();
-        while self.in_flight > 0 && begin.elapsed() < CANCEL_MAX {
+        while self.in_flight > self.taken.len() && begin.elapsed() < CANCEL_MAX {
             // The result does not matter: only the completions show what was cancelled.
             drop(self.ring.submitter().register_sync_cancel(None, CancelBuilder::any()));
             if self.wait(Duration::from_millis(10)).is_err() {
                 break;
             }
-            self.in_flight -= self.ring.completion().count();
+            self.taken.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
         }
-        self.in_flight == 0
+        self.in_flight == self.taken.len()
     }
 
     /// Closes all connections and stops listening. No more events are reported.
@@ -409,6 +425,7 @@ impl Ring {
         if self.cancel_all() {
             self.connections.clear();
         }
+        self.in_flight -= self.taken.drain(..).count();
     }
 }
 
@@ -433,6 +450,7 @@ mod errno {
     pub(super) const EAGAIN: i32 = 11;
     pub(super) const EBUSY: i32 = 16;
     pub(super) const ETIME: i32 = 62;
+    pub(super) const ECANCELED: i32 = 125;
 }
 
 #[cfg(test)]
@@ -456,6 +474,24 @@ mod tests {
             ring.events(connected).expect("the kernel takes it");
         }
         outcome
+    }
+
+    #[test]
+    #[cfg(feature = "executor")]
+    fn a_connection_outlasts_the_change_to_notifications_and_they_come_without_delay() {
+        let bell = Bell::new().expect("an eventfd");
+        let notified = rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).expect("an eventfd");
+        let mut ring = Ring::new(bell.as_fd()).expect("a ring");
+        let (own, other) = std::os::unix::net::UnixStream::pair().expect("sockets");
+        ring.open(own.into()).expect("the kernel takes it");
+        ring.notify(notified.as_fd()).expect("another ring");
+        ring.events(|event| assert!(matches!(event, Event::Bell), "{event:?}")).expect("the kernel takes it");
+        assert!(ring.begin_sleep(Duration::from_secs(600)).expect("the kernel takes it"));
+        rustix::io::write(&other, b"x").expect("there is room");
+        rustix::io::read(&notified, &mut [0; 8]).expect("it has rung");
+        let mut received = false;
+        ring.events(|event| received = matches!(event, Event::Received(_, b"x"))).expect("the kernel takes it");
+        assert!(received);
     }
 
     #[test]
