@@ -46,6 +46,7 @@ fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
     rig.input(Input::Mail(Mail::Retire { node: PEER }));
     rig.settle();
     assert!(rig.closed.contains(&link));
+    rig.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
     rig.takes_dials = true;
     for clean in [false, true, false] {
         assert_eq!([5, 6].map(|store| connect(&mut rig, &hello(store))), [Err(Refusal::Retired); 2]);

@@ -205,8 +205,11 @@ impl Lifecycle {
     pub(in crate::core) fn check_members(&self, host: &Host, config: &GroupConfig) -> Result<(), CreateGroupError> {
         let (group, configuration, node) = (config.group, &config.configuration, host.cx.config.node);
         configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?;
-        // No replica of this group could ever connect to such a member.
-        let known = |member: &&Member| member.node == node || host.can_reach(member.node);
+        // No replica of this group could ever connect to such a member. A retired one is allowed: the other members may
+        // have created the group before that, and need this replica for their majority.
+        let known = |member: &&Member| {
+            member.node == node || host.links.retired.contains(member.node) || host.can_reach(member.node)
+        };
         let unknown = configuration.members().iter().find(|member| !known(member));
         let unknown = unknown.map(|member| CreateGroupError::UnknownNode { group, node: member.node });
         match configuration.is_joint() {
