@@ -1,0 +1,7 @@
+#!/usr/bin/env bash
+# redis-benchmark against three nodes and one Redis that syncs every write, in interleaved rounds.
+# Needs Debian's redis-server and redis-tools.
+# Usage: scripts/redis_benchmark.sh [--help]
+set -euo pipefail
+
+exec python3 -B "$(dirname "$0")/../tests/clients/benchmark.py" "$@"

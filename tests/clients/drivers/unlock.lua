@@ -1,0 +1,4 @@
+if redis.call("get", KEYS[1]) ~= ARGV[1] then
+    return 0
+end
+return redis.call("del", KEYS[1])

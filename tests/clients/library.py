@@ -1,0 +1,62 @@
+"""A client library in a process of its own.
+
+A driver in drivers/ gets the password and the nodes' ports as arguments. For each line `operation key value` it calls
+its library as an application would, and prints `ok result` or `error message`. It checks nothing itself.
+"""
+
+import os
+import select
+import subprocess
+import sys
+from pathlib import Path
+
+from servers import ROOT, WAIT_MAX_S, Cluster
+
+INSTALLED = ROOT / "target/clients"
+DRIVERS = {
+    "redis-py-5": [sys.executable, "redis_py.py", "2"],
+    "redis-py-8": [sys.executable, "redis_py.py", "3"],
+    "valkey-glide": [sys.executable, "valkey_glide.py"],
+    "ioredis": ["node", "node.js", "ioredis"],
+    "node-redis": ["node", "node.js", "nodeRedis"],
+    "php-redis": ["php", "php_redis.php"],
+    "ruby-redis": ["ruby", "ruby_redis.rb"],
+    "redis-cli": ["bash", "redis_cli.sh"],
+}
+
+
+class Refused(Exception):
+    """The library reported an error. The operation may have been done, or not."""
+
+
+class Library:
+    def __init__(self, name: str, cluster: Cluster) -> None:
+        self.name = name
+        paths = {"PYTHONPATH": str(INSTALLED / name), "NODE_PATH": str(INSTALLED / "node_modules")}
+        with open(cluster.home / f"log-{name}", "a") as log:
+            self.process = subprocess.Popen(
+                [*DRIVERS[name], cluster.password, *map(str, cluster.ports)],
+                cwd=Path(__file__).parent / "drivers",
+                env=os.environ | paths | {"PYTHONPYCACHEPREFIX": str(INSTALLED / "cache")},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+            )
+
+    def call(self, operation: str, key: str, value: str = "-") -> str:
+        assert self.process.stdout
+        print(operation, key, value, file=self.process.stdin, flush=True)
+        if not select.select([self.process.stdout], [], [], WAIT_MAX_S)[0]:
+            raise TimeoutError(f"{self.name}: no answer to {operation}")
+        line: str = self.process.stdout.readline()
+        status, _, result = line.strip().partition(" ")
+        if status == "error":
+            raise Refused(f"{self.name}: {operation}: {result}")
+        if status != "ok":
+            raise ChildProcessError(f"{self.name} has ended: {line}")
+        return result
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.wait()

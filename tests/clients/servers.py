@@ -1,0 +1,136 @@
+"""Servers on loopback, with free ports and a folder of their own."""
+
+import argparse
+import random
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+HOST = "127.0.0.1"
+WAIT_MAX_S = 60
+NODES = range(3)
+CORES_MAX = 4
+# For clients, for the clients of each core, and for the peers of each core.
+PORTS_PER_NODE = 1 + 2 * CORES_MAX
+
+
+def argument_parser(description: str | None) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/release/raftyard", help="the program to run")
+    parser.add_argument("--cores", type=int, default=1, choices=range(1, CORES_MAX + 1), help="of each node")
+    return parser
+
+
+def require(program: str | Path, remedy: str) -> None:
+    if not shutil.which(program):
+        sys.exit(f"{program} is missing: {remedy}")
+
+
+def free_ports(count: int) -> int:
+    """The first of `count` free ports, below those that the kernel gives to outgoing connections."""
+    while True:
+        first = random.randrange(10_000, 30_000)
+        try:
+            for port in range(first, first + count):
+                socket.create_server((HOST, port)).close()
+        except OSError:
+            continue
+        return first
+
+
+def ask(port: int, request: str, password: str = "") -> str:
+    """The raw reply to an inline request; empty if the server is not there."""
+    login = f"AUTH {password}\r\n" if password else ""
+    try:
+        with socket.create_connection((HOST, port), timeout=5) as connection:
+            connection.sendall(f"{login}{request}\r\nQUIT\r\n".encode())
+            return connection.makefile("rb").read().decode()
+    except OSError:
+        return ""
+
+
+def wait_until(what: str, holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + WAIT_MAX_S
+    while not holds():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"not within {WAIT_MAX_S} s: {what}")
+        time.sleep(0.2)
+
+
+@contextmanager
+def folder() -> Iterator[Path]:
+    """A folder on the disk. It is kept, with the logs, if something fails."""
+    (ROOT / "target").mkdir(exist_ok=True)
+    path = Path(tempfile.mkdtemp(prefix="servers-", dir=ROOT / "target"))
+    try:
+        yield path
+    except BaseException:
+        print(f"logs are in {path}", file=sys.stderr)
+        raise
+    shutil.rmtree(path)
+
+
+class Cluster:
+    """Three nodes."""
+
+    def __init__(self, command: Sequence[str], home: Path, core_ports: bool, password: str) -> None:
+        first = free_ports(len(NODES) * PORTS_PER_NODE)
+        self.ports = [first + node * PORTS_PER_NODE for node in NODES]
+        self.command, self.home, self.core_ports, self.password = command, home, core_ports, password
+        self.processes: dict[int, subprocess.Popen[bytes]] = {}
+
+    def start(self, node: int) -> None:
+        peers = ",".join(f"{id}={HOST}:{port}@{port + 1 + CORES_MAX}" for id, port in enumerate(self.ports, 1))
+        flags = [f"--node={node + 1}", f"--peers={peers}", "--admin=off"]
+        flags += [f"--core-port={self.ports[node] + 1}"] if self.core_ports else []
+        flags += [f"--password={self.password}"] if self.password else []
+        with open(self.home / f"log-{node + 1}", "a") as log:
+            self.processes[node] = subprocess.Popen([*self.command, *flags], cwd=self.home, stdout=log, stderr=log)
+
+    def stop(self, node: int, how: signal.Signals) -> None:
+        self.processes[node].send_signal(how)
+        self.processes[node].wait(WAIT_MAX_S)
+
+    def ask(self, node: int, request: str) -> str:
+        return ask(self.ports[node], request, self.password)
+
+    def wait_until_even(self) -> None:
+        even = "groups_led_for_others:0\r\ngroups_without_leader:0\r\n"
+        wait_until("each node leads its share", lambda: all(even in self.ask(node, "INFO") for node in NODES))
+
+
+@contextmanager
+def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str = "") -> Iterator[Cluster]:
+    require(binary, "run cargo build --release, or name another with --binary")
+    with folder() as home:
+        nodes = Cluster([str(binary.resolve()), "serve", *flags], home, core_ports, password)
+        try:
+            for node in NODES:
+                nodes.start(node)
+            nodes.wait_until_even()
+            yield nodes
+        finally:
+            for node in nodes.processes:
+                nodes.stop(node, signal.SIGKILL)
+
+
+@contextmanager
+def redis_server() -> Iterator[int]:
+    """The port of a Redis that syncs every write."""
+    require("redis-server", "run apt-get install redis-server")
+    port = free_ports(1)
+    flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split()
+    with folder() as home, subprocess.Popen(["redis-server", *flags, "--save", ""], cwd=home) as process:
+        try:
+            wait_until("Redis serves", lambda: "PONG" in ask(port, "PING"))
+            yield port
+        finally:
+            process.terminate()
