@@ -37,15 +37,16 @@ fn spread(groups: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: us
         load.resize(place, members, copies);
     }
     // Each move lowers the sum of the ranks, so this ends.
-    while [Care::Cores, Care::Nodes, Care::None].into_iter().any(|care| load.improve(groups, care)) {}
+    let cares = || [0, 1, 2, 4, 8].map(Care::Cores).into_iter().chain([Care::Nodes, Care::None]);
+    while cares().any(|care| load.improve(groups, care)) {}
     spread_leaders(groups, nodes);
 }
 
 /// Which of the moves that help are made; the most careful ones are tried first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Care {
-    /// Like `Nodes`, and from the fullest core there to the emptiest here.
-    Cores,
+    /// Like `Nodes`, and from the fullest core there to the emptiest here, give or take so many groups.
+    Cores(isize),
     /// Only from one of the fullest nodes.
     Nodes,
     None,
@@ -127,7 +128,7 @@ impl Load<'_> {
         let is_fullest = || self.held.keys().all(|id| self.total(*id) <= self.total(from));
         let gives = || self.nodes[&from].state == NodeState::Drained || is_fullest();
         match care {
-            Care::Cores => self.core_gaps(from, place).1 == 0 && self.core_gaps(to, place).0 == 0 && gives(),
+            Care::Cores(slack) => self.core_gaps(from, place).1 + self.core_gaps(to, place).0 <= slack && gives(),
             Care::Nodes => gives(),
             Care::None => true,
         }
