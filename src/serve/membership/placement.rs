@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 /// The topology is kept on at least so many nodes, if there are as many.
 const TOPOLOGY_REPLICAS: usize = 5;
+/// A prime above the highest number of groups, so that its multiples reach each of them.
+const STRIDE: usize = 26_513;
 
 /// The placement of a new cluster. Neighbouring groups have the same leader, so that clients get few ranges of slots.
 pub(super) fn initial(nodes: &BTreeMap<Id, NodeRecord>, slots: Slots, replicas: usize) -> Vec<Vec<Id>> {
@@ -109,7 +111,10 @@ impl Load<'_> {
     /// One pass over the groups. Returns whether it moved a copy.
     fn improve(&mut self, groups: &mut [Vec<Id>], care: Care) -> bool {
         let mut moved = false;
-        for (place, members) in groups.iter_mut().enumerate() {
+        // Neighbours are on the same nodes. Taken in order, a pass would find one move in each run of them.
+        let count = groups.len();
+        for place in (0..count).map(|step| step * STRIDE % count) {
+            let members = &mut groups[place];
             for index in (0..members.len()).rev() {
                 let from = members[index];
                 let Some(to) = self.best(place, members, from) else { break };
