@@ -6,17 +6,25 @@ use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
 use raftyard_runtime::mail::Mail;
-use raftyard_runtime::wire::{Frame, FrameKind, Hello, Purpose, Refusal, format_descriptor};
-use raftyard_storage::wal::StoreId;
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal, format_descriptor};
+use raftyard_storage::starts::Names;
+use raftyard_storage::wal::{BatchSeq, StoreId};
 use std::time::Duration;
 
 const PEER: NodeId = NodeId(2);
 
+/// The log marks the record of a node's start with the highest bit of its id.
+const LARGE: NodeId = NodeId(1 << 63 | PEER.0);
+
 fn hello(store: u128) -> Vec<u8> {
+    hello_of(PEER, store)
+}
+
+fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
     let hello = Hello {
         format: format_descriptor(),
         cluster: 1,
-        node: PEER,
+        node,
         core: CoreId(0),
         cores: 1,
         store: StoreId(store),
@@ -28,7 +36,8 @@ fn hello(store: u128) -> Vec<u8> {
         promise_nanos: 0,
         purpose: Purpose::Messages,
     };
-    frame(FrameKind::Hello, &[], |body| hello.write(body))
+    let introduction = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
+    frame(FrameKind::Hello, &introduction, |body| hello.write(body))
 }
 
 fn connect(rig: &mut Rig, hello: &[u8]) -> Result<LinkId, Refusal> {
@@ -74,4 +83,15 @@ fn a_peer_of_another_wire_version_is_answered() {
     let mut hello = hello(5);
     hello[4] = 99;
     assert_eq!(connect(&mut Rig::new(config()), &hello), Err(Refusal::Format));
+}
+
+#[test]
+fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
+    let mut rig = Rig::new(CoreConfig { peers: vec![LARGE], ..config() });
+    assert_eq!(connect(&mut rig, &hello_of(LARGE, 5 << 120)).map(drop), Ok(()));
+    rig.restart();
+    assert_eq!(
+        [6, 5].map(|store| connect(&mut rig, &hello_of(LARGE, store << 120)).map(drop)),
+        [Err(Refusal::Store), Ok(())]
+    );
 }

@@ -125,9 +125,10 @@ impl Links {
     pub(in crate::core) fn new(config: &CoreConfig, known: &[(NodeId, StoreId)], opened_at: BatchSeq) -> Links {
         let mut remembered: BTreeMap<NodeId, Peer> = BTreeMap::new();
         for (node, store) in known {
-            match PeerStart::recorded(*node, *store) {
-                Some((node, start)) => remembered.entry(node).or_default().start = Some((start, BatchSeq(0))),
-                None => remembered.entry(*node).or_default().store = Some((*store, BatchSeq(0))),
+            // The directory of a node whose id has the highest bit looks like a start, so such a record is read as both.
+            remembered.entry(*node).or_default().store = Some((*store, BatchSeq(0)));
+            if let Some((node, start)) = PeerStart::recorded(*node, *store) {
+                remembered.entry(node).or_default().start = Some((start, BatchSeq(0)));
             }
         }
         let retired = Retired::new(known);
