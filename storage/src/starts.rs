@@ -110,7 +110,7 @@ impl PeerStart {
     /// The start that such a record is about; `None`: it is about a directory.
     #[must_use]
     pub const fn recorded(node: NodeId, store: StoreId) -> Option<(NodeId, PeerStart)> {
-        if node.0 & OF_START == 0 {
+        if node.0 & OF_START == 0 || store.0 == StoreId::RETIRED.0 {
             return None;
         }
         Some((NodeId(node.0 & !OF_START), PeerStart { number: (store.0 >> 64) as u64, boot: store.0 as u64 }))

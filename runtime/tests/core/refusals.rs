@@ -95,3 +95,16 @@ fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
         [Err(Refusal::Store), Ok(())]
     );
 }
+
+#[test]
+fn retiring_a_large_id_makes_no_older_copy_of_another() {
+    let mut rig = Rig::new(config());
+    assert_eq!(connect(&mut rig, &hello_of(PEER, 5)).map(drop), Ok(()));
+    rig.input(Input::Mail(Mail::Retire { node: LARGE }));
+    rig.settle();
+    rig.restart();
+    assert_eq!(
+        [PEER, LARGE].map(|node| connect(&mut rig, &hello_of(node, 5)).map(drop)),
+        [Ok(()), Err(Refusal::Retired)]
+    );
+}

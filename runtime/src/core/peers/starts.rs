@@ -80,7 +80,9 @@ impl Host {
     /// Records the start of a node, unless it is recorded already. Returns the batch of the log that holds the record;
     /// `None` if that has no room.
     pub(super) fn record_start(&mut self, node: NodeId, start: PeerStart) -> Option<BatchSeq> {
-        let Some((id, store)) = start.record(node) else { return Some(BatchSeq(0)) };
+        // It must not replace the record of a retired node with a large id.
+        let record = start.record(node).filter(|(id, _)| !self.links.retired.contains(*id));
+        let Some((id, store)) = record else { return Some(BatchSeq(0)) };
         let peer = self.links.peers.get_mut(&node)?;
         if let Some((met, seq)) = peer.start
             && met == start
