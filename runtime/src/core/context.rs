@@ -45,6 +45,8 @@ pub(super) struct Context {
     pub(super) counters: Counters,
     /// Why connections were closed lately.
     pub(super) complaints: Repeats,
+    /// Kept apart, so that garbage from strangers can't crowd them out.
+    pub(super) refusals: Repeats,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
     pub(super) imports: Imports,
@@ -65,6 +67,7 @@ impl Context {
             answer_time: Smoothed::default(),
             counters: Counters::default(),
             complaints: Repeats::default(),
+            refusals: Repeats::default(),
             outputs: VecDeque::new(),
             imports: Imports::default(),
             tracer: None,

@@ -430,7 +430,8 @@ impl Core {
             Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
             None => format!("a connection is closed: {error}"),
         };
-        if !self.host.cx.complaints.is_new(now, &complaint) {
+        let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.complaints };
+        if !logged.is_new(now, &complaint) {
             tracing::debug!(%link, "{complaint}");
         } else if refused && !error.is_retirement() {
             self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(complaint)));

@@ -108,3 +108,14 @@ fn retiring_a_large_id_makes_no_older_copy_of_another() {
         [Ok(()), Err(Refusal::Retired)]
     );
 }
+
+#[test]
+fn garbage_does_not_hide_that_a_peer_is_refused() {
+    let mut rig = Rig::new(config());
+    for version in 100..200 {
+        let link = rig.accept();
+        rig.bytes(link, &[b'R', b'Y', b'D', b'F', version]);
+    }
+    assert_eq!([5, 6].map(|store| connect(&mut rig, &hello_of(PEER, store)).map(drop)), [Ok(()), Err(Refusal::Store)]);
+    assert_eq!(rig.notices.len(), 1);
+}

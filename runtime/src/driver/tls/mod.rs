@@ -33,7 +33,9 @@ pub(super) struct Tls {
     /// Kept to reuse their memory.
     plain: Vec<u8>,
     encrypted: Vec<u8>,
-    complaints: Repeats,
+    /// Kept apart, so that strangers can't crowd out what is logged about peers.
+    dial_complaints: Repeats,
+    accept_complaints: Repeats,
 }
 
 struct Connection {
@@ -62,7 +64,8 @@ impl Tls {
             due: Vec::new(),
             plain: Vec::new(),
             encrypted: Vec::new(),
-            complaints: Repeats::default(),
+            dial_complaints: Repeats::default(),
+            accept_complaints: Repeats::default(),
         }
     }
 
@@ -186,12 +189,14 @@ impl Tls {
     }
 
     fn fail(&mut self, place: ConnectionIndex, error: &SessionError) {
-        let complaint = match self.close(place) {
-            Some(Peer::Dialled(node)) => format!("TLS to node {node} failed: {error}"),
-            Some(Peer::Stranger(from) | Peer::Accepted(from)) => format!("TLS from {from} failed: {error}"),
+        let (logged, complaint) = match self.close(place) {
+            Some(Peer::Dialled(node)) => (&mut self.dial_complaints, format!("TLS to node {node} failed: {error}")),
+            Some(Peer::Stranger(from) | Peer::Accepted(from)) => {
+                (&mut self.accept_complaints, format!("TLS from {from} failed: {error}"))
+            }
             None => return,
         };
-        if self.complaints.is_new(clock::now(), &complaint) {
+        if logged.is_new(clock::now(), &complaint) {
             tracing::warn!("{complaint}");
         }
     }

@@ -39,6 +39,9 @@ impl From<rustls::Error> for SessionError {
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. }) => {
                 SessionError::Tls(rustls::CertificateError::Expired.into())
             }
+            rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidYetContext { .. }) => {
+                SessionError::Tls(rustls::CertificateError::NotValidYet.into())
+            }
             error => SessionError::Tls(error),
         }
     }
