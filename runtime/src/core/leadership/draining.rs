@@ -104,7 +104,8 @@ impl Draining {
         });
     }
 
-    /// The voter that should take over a group that is led here: the least reluctant, and of those the most preferred.
+    /// The voter that should take over a group that is led here: the least reluctant, then one that has all committed
+    /// entries, then the most preferred.
     fn successor(&self, host: &Host, slot: Slot) -> Option<Member> {
         let held = &host.groups[slot];
         let (raft, group) = (&held.raft, held.raft.group());
@@ -128,7 +129,7 @@ impl Draining {
         preferred_leaders(group, configuration)
             .filter_map(|node| live.iter().find(|(peer, _)| peer.node == node))
             .filter(|(peer, reluctance)| *reluctance < self.reluctance && can_lead(peer))
-            .min_by_key(|(_, reluctance)| *reluctance)
+            .min_by_key(|(peer, reluctance)| (*reluctance, peer.match_index < raft.commit()))
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
 
