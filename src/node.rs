@@ -347,7 +347,8 @@ impl Node {
     /// are answered with the new leader.
     ///
     /// A draining node still votes and replicates. It keeps a group that no other member can lead, and campaigns only where
-    /// nobody else has won within twice `election_timeout_max`. A core whose disk is full does all this by itself.
+    /// nobody else has won within twice `election_timeout_max`, or where a candidate lacks entries that it has. A core whose
+    /// disk is full hands over by itself.
     pub fn set_draining(&self, draining: bool) {
         self.notify_cores(|| Mail::Drain { draining });
     }

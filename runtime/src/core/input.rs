@@ -512,6 +512,7 @@ impl Core {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             return;
         }
+        self.leadership.draining.note_candidate(&self.host, slot, message);
         let favoured = self.leadership.draining.favour_candidate(message);
         let message = favoured.as_ref().unwrap_or(message);
         self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message));

@@ -56,3 +56,19 @@ fn a_group_does_not_bounce_between_a_draining_node_and_a_witness() {
     house.pass(SECOND * 3);
     assert_eq!((house.leader(GROUP), before.map(|(node, _)| node)), (before, Some(leader)));
 }
+
+#[test]
+fn a_draining_node_with_the_longest_log_holds_up_no_election() {
+    let (mut house, leader, followers) = cluster();
+    drain(&mut house, followers[0]);
+    house.deaf = Some(house.place_of(followers[1], GROUP));
+    house.propose(leader, GROUP);
+    house.pass(MOMENT);
+    house.kill(leader);
+    house.deaf = None;
+    let waited = (0..2000).position(|_| {
+        house.pass(Duration::from_millis(1));
+        house.leader(GROUP).is_some()
+    });
+    assert!(waited.is_some_and(|waited| waited <= 400), "no leader for {waited:?} ms");
+}

@@ -142,6 +142,16 @@ impl Draining {
         (self.reluctance != Reluctance::Willing).then_some(Message { body, ..*message })
     }
 
+    /// Ends the abstention of a draining replica that refuses a pre-vote for its longer log: it may be the only one that can win.
+    #[inline]
+    pub(in crate::core) fn note_candidate(&mut self, host: &Host, slot: Slot, message: &Message<'_>) {
+        let (Body::PreVote { last, .. }, Reluctance::Draining) = (&message.body, self.reluctance) else { return };
+        let raft = &host.groups[slot].raft;
+        if (last.term, last.index) < (raft.last().term, raft.last().index) {
+            self.leaderless.insert(slot, (raft.term(), Instant(0)));
+        }
+    }
+
     /// Whether a replica that would campaign now leaves the election to the others. It does for `ABSTAIN_FOR`.
     pub(super) fn abstains(&mut self, host: &Host, slot: Slot) -> bool {
         let (raft, now) = (&host.groups[slot].raft, host.cx.now);
