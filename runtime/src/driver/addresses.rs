@@ -14,7 +14,8 @@ type Peer = (NodeId, CoreId);
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    dialled: FxHashMap<ConnectionIndex, (Peer, SocketAddr, Instant)>,
+    /// With the time at which each was established.
+    dialled: FxHashMap<ConnectionIndex, (Peer, SocketAddr, Option<Instant>)>,
     /// The address of each peer that failed last.
     failed: FxHashMap<Peer, SocketAddr>,
 }
@@ -23,7 +24,6 @@ impl Addresses {
     /// Begins a connection to the first address that allows it, counting from the one after the last failure.
     pub(super) fn dial(
         &mut self,
-        now: Instant,
         peer: Peer,
         mut addresses: Vec<SocketAddr>,
         mut connect: impl FnMut(SocketAddr) -> Option<ConnectionIndex>,
@@ -32,15 +32,42 @@ impl Addresses {
             addresses.rotate_left(failed + 1);
         }
         let (place, address) = addresses.into_iter().find_map(|address| Some((connect(address)?, address)))?;
-        self.dialled.insert(place, (peer, address, now));
+        self.dialled.insert(place, (peer, address, None));
         Some(place)
+    }
+
+    pub(super) fn handle_connected(&mut self, now: Instant, place: ConnectionIndex) {
+        if let Some((.., began)) = self.dialled.get_mut(&place) {
+            *began = Some(now);
+        }
     }
 
     pub(super) fn handle_ended(&mut self, now: Instant, place: ConnectionIndex) {
         if let Some((peer, address, began)) = self.dialled.remove(&place)
-            && now.since(began) < PROVEN_AFTER
+            && began.is_none_or(|began| now.since(began) < PROVEN_AFTER)
         {
             self.failed.insert(peer, address);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_that_never_answers_is_left_however_long_that_took() {
+        let (mut addresses, place) = (Addresses::default(), ConnectionIndex::default());
+        let all = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let ports = [false, true, true].map(|answers| {
+            addresses.dial((NodeId(2), CoreId(0)), all.into(), |_| Some(place));
+            let port = addresses.dialled[&place].1.port();
+            if answers {
+                addresses.handle_connected(Instant(0), place);
+            }
+            addresses.handle_ended(Instant(0).after(PROVEN_AFTER), place);
+            port
+        });
+        assert_eq!(ports, [1, 2, 2]);
     }
 }

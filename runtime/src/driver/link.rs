@@ -49,6 +49,7 @@ impl Links {
     /// A connection is established. Returns its link, unless the core has closed it.
     pub(super) fn connected(&mut self, place: ConnectionIndex) -> Option<LinkId> {
         let link = self.link(place)?;
+        self.addresses.handle_connected(clock::now(), place);
         self.links.insert(link, Link::Connected { place, closing: false });
         self.dialling.retain(|(_, dialled)| *dialled != link);
         Some(link)
@@ -139,7 +140,7 @@ impl Driver {
             let begun = socket::connect(address).and_then(|socket| self.ring.connect(socket));
             begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "dialling failed: {error}")).ok()
         };
-        let Some(place) = self.links.addresses.dial(now, (node, core), addresses, connect) else {
+        let Some(place) = self.links.addresses.dial((node, core), addresses, connect) else {
             self.links.links.insert(link, Link::Failed);
             return self.links.failed.push(link);
         };

@@ -30,6 +30,7 @@ const KIND: u64 = 0xff << 56;
 
 /// The index of a connection in the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(test, derive(Default))]
 pub(super) struct ConnectionIndex(u32);
 
 /// An event on the ring.
