@@ -5,7 +5,7 @@ use crate::{config, echo, free_addresses, group_config, propose, temp_dir};
 use raftyard::{CoreId, Node, NodeConfig, NodeId, NodeOptions, NodeTls, TlsMode};
 use raftyard_runtime::wire::{FrameKind, HEADER_BYTES, Hello, Purpose, finish_frame, format_descriptor, start_frame};
 use raftyard_storage::wal::StoreId;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
 use rustls::server::Acceptor;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, StreamOwned};
 use std::collections::BTreeMap;
@@ -190,4 +190,17 @@ fn certificates_are_replaced_while_a_node_runs_but_never_by_those_of_another() {
         replace(mixed).expect_err("they don't belong together");
     }
     propose(&[first, pair.open(2, Some(new.tls(2))).expect("it starts")], 1, b"under the new authority");
+}
+
+#[test]
+fn a_certificate_must_be_good_for_both_ends() {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let (ours, key) = (Authority::new(), KeyPair::generate().expect("a key"));
+    let taken = [vec![ClientAuth], vec![ServerAuth], vec![ClientAuth, ServerAuth]].map(|usages| {
+        let mut params = CertificateParams::new([NodeTls::name(1, None)]).expect("a name");
+        params.extended_key_usages = usages;
+        let certificate = params.signed_by(&key, &ours.0).expect("signed").pem();
+        NodeTls::new(ours.0.pem().as_bytes(), certificate.as_bytes(), key.serialize_pem().as_bytes()).is_ok()
+    });
+    assert_eq!(taken, [false, false, true]);
 }

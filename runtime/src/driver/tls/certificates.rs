@@ -1,11 +1,11 @@
 //! A node's certificates, and what they prove: a certificate is for the node whose [name](NodeTls::name) it has.
 
 use raftyard_raft::NodeId;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
@@ -163,7 +163,13 @@ impl Configs {
         let verifier = verifier.build().map_err(|error| CertificateError::Authority(error.into()))?;
         let chain = read_certificates(certificate).map_err(CertificateError::Certificate)?;
         let certificate = chain[0].clone();
-        let verified = verifier.verify_client_cert(&certificate, &chain[1..], UnixTime::now());
+        let (now, algorithms) = (UnixTime::now(), provider.signature_verification_algorithms.all);
+        let verified = verifier
+            .verify_client_cert(&certificate, &chain[1..], now)
+            .and_then(|_| ParsedCertificate::try_from(&certificate))
+            .and_then(|parsed| {
+                verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &chain[1..], now, algorithms)
+            });
         verified.map_err(|error| CertificateError::Certificate(error.into()))?;
         let key = read_key(chain, key, &provider).map_err(CertificateError::Key)?;
         let tokens = roots.roots.iter().map(|root| xxh3_128(&root.subject_public_key_info));
