@@ -40,6 +40,11 @@ fn a_node_of_another_authority_is_told_why_and_gets_in_after_a_reload() {
     cluster.wait_until_served();
     let () = cluster.client().set("key", "value").expect("it is written");
     assert_eq!(cluster.log(0).matches(&complaint(3)).count(), 1);
+
+    let key = home.join("certs/node-1/tls.key");
+    fs::write(&key, fs::read_to_string(&key).expect("it is there").replace('\n', " ")).expect("it is written");
+    cluster.signal(0, "HUP");
+    eventually("a key on one line is named, not quoted", || cluster.log(0).contains("tls.key\": no items found;"));
 }
 
 #[test]

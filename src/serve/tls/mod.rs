@@ -85,7 +85,11 @@ impl Configs {
         let client = client_config(&directory.join(AUTHORITY_FILE))?;
         let chain = read_certificates(&directory.join(CERTIFICATE_FILE))?;
         let path = directory.join(KEY_FILE);
-        let key = PrivateKeyDer::from_pem_file(&path).map_err(|error| TlsError::Read { path: path.clone(), error })?;
+        let key = PrivateKeyDer::from_pem_file(&path).map_err(|error| {
+            // The parser's other errors quote the key.
+            let error = if matches!(error, pem::Error::Io(_)) { error } else { pem::Error::NoItemsFound };
+            TlsError::Read { path: path.clone(), error }
+        })?;
         let server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])
             .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
