@@ -211,8 +211,9 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
     for back in [false, true] {
         cluster.kill(2);
         cluster.copy_directory(2, back);
+        let (logged, words) = (cluster.log(2).len(), if back { "a new one takes its place" } else { " ready " });
         cluster.spawn(2);
-        cluster.wait_until_even();
+        eventually(words, || cluster.log(2)[logged..].contains(words));
     }
     cluster.operate(1, "rebalance --replicas 1", 0);
     cluster.kill(0);
