@@ -6,7 +6,7 @@
 use super::knowledge::Knowledge;
 use super::protocol::{Change, Failure, Lead, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology, list};
-use super::{Membership, Phase, random};
+use super::{Membership, Phase, blocking, random};
 use crate::serve::machine::answer::Answer;
 use crate::serve::machine::command::{Operation, encode};
 use raftyard::beacon::Address;
@@ -15,6 +15,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_millis(300);
+
+/// Changes a topology, or says why not.
+type Edit = Box<dyn FnOnce(&mut Topology) -> Result<(), String> + Send>;
 
 /// Reads a key of slot 0 on a group's leader.
 pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Answer, Failure> {
@@ -45,20 +48,22 @@ impl Membership {
         self.check(&change)?;
         let (group, current) = self.latest().await?;
         let mut next = updated(&self.knowledge(), &current);
-        match &change {
-            Change::Add { address } => self.add(&mut next, address, None).await?,
-            Change::Replace { node, address: Some(address) } => self.add(&mut next, address, Some(*node)).await?,
+        let edit: Edit = match change.clone() {
+            Change::Add { address } => self.add(&next, &address, None).await?,
+            Change::Replace { node, address: Some(address) } => self.add(&next, &address, Some(node)).await?,
             Change::Replace { node, address: None } => {
-                next.node(*node).map_err(Failure::Refused)?;
-                let address = self.knowledge().addresses.get(node).map(|ports| ports.clients.to_string());
+                next.node(node).map_err(Failure::Refused)?;
+                let address = self.knowledge().addresses.get(&node).map(|ports| ports.clients.to_string());
                 let address = address.ok_or_else(|| Failure::refused("say where the new node is, with --with"))?;
-                self.add(&mut next, &address, Some(*node)).await?;
+                self.add(&next, &address, Some(node)).await?
             }
-            Change::Remove { node, replicas } => next.remove(*node, *replicas).map_err(Failure::Refused)?,
-            Change::Drain { node, undo } => next.drain(*node, *undo).map_err(Failure::Refused)?,
-            Change::Rebalance { replicas } => next.rebalance(*replicas).map_err(Failure::Refused)?,
-            Change::Abandon { nodes } => next.abandon(nodes).map_err(Failure::Refused)?,
-        }
+            Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
+            Change::Drain { node, undo } => Box::new(move |next| next.drain(node, undo)),
+            Change::Rebalance { replicas } => Box::new(move |next| next.rebalance(replicas)),
+            Change::Abandon { nodes } => Box::new(move |next| next.abandon(&nodes)),
+        };
+        // Placing thousands of groups takes seconds, in which reports must be answered.
+        let next = blocking(move || edit(&mut next).map(|()| next)).await.map_err(Failure::Refused)?;
         let epoch = self.commit(&group, &current, next).await?;
         tracing::info!(epoch, "the topology is changed: {change:?}");
         Ok(epoch)
@@ -90,8 +95,8 @@ impl Membership {
         }
     }
 
-    /// Adds the empty node at an address.
-    async fn add(&self, next: &mut Topology, address: &str, replaces: Option<Id>) -> Result<(), Failure> {
+    /// Prepares to add the empty node at an address.
+    async fn add(&self, next: &Topology, address: &str, replaces: Option<Id>) -> Result<Edit, Failure> {
         let address: Address = address.parse().map_err(Failure::refused)?;
         let report = self.report_of(&mut self.client(address.clone()), None).await;
         let Report { identity, phase, topology, .. } = report.map_err(|failure| match failure {
@@ -110,15 +115,16 @@ impl Membership {
         let stays = |id: &Id| next.nodes.get(id).is_some_and(|node| node.state != NodeState::Leaving);
         let knowledge = self.knowledge();
         let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == identity.address.clients);
-        let added = if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
-            Ok(())
-        } else if topology.is_some() || !matches!(phase, Phase::Waiting(_)) || identity.founding.backup.is_some() {
-            Err(format!("the node at {address} has data: a new one starts with an empty directory and --join"))
-        } else if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
-            Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"))
-        } else {
-            next.add(identity.asked, identity.record(), replaces)
-        };
+        let added: Result<Edit, _> =
+            if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
+                Ok(Box::new(|_| Ok(())))
+            } else if topology.is_some() || !matches!(phase, Phase::Waiting(_)) || identity.founding.backup.is_some() {
+                Err(format!("the node at {address} has data: a new one starts with an empty directory and --join"))
+            } else if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
+                Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"))
+            } else {
+                Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
+            };
         added.map_err(Failure::Refused)
     }
 

@@ -16,9 +16,9 @@ use tokio::runtime::Runtime;
 /// How long a request is repeated that may succeed soon: longer than elections take.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long one answer may take, and one for which a group is written to a file.
+/// How long one answer may take, and one for which groups are placed or written to a file.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
-const EXPORT_MAX: Duration = Duration::from_secs(600);
+const WORK_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
@@ -113,7 +113,7 @@ impl Target {
     }
 
     fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
-        let within = if matches!(request, Request::Export { .. }) { EXPORT_MAX } else { ANSWER_MAX };
+        let within = if matches!(request, Request::Export { .. } | Request::Change(_)) { WORK_MAX } else { ANSWER_MAX };
         self.runtime.block_on(self.client.ask(request, within))
     }
 
