@@ -9,7 +9,8 @@ use super::tables::duration;
 use super::{VERSION, log, problems};
 use crate::serve::front::counters::Counters;
 use crate::serve::membership::{self, Membership};
-use raftyard::health::{Health, HealthQuery};
+use crate::serve::slots::Slots;
+use raftyard::health::{GroupProblem, Health, HealthQuery};
 use raftyard::{Event, Events, Node};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
@@ -100,7 +101,10 @@ impl Monitor {
         let Ok(answer) = timeout(INTERVAL, pending).await else { return };
         let mut state = self.state();
         (*query, state.asked) = (None, None);
-        if let Ok(health) = answer {
+        if let Ok(mut health) = answer {
+            if !self.membership.all_upgraded() {
+                discount_topology(&mut health);
+            }
             state.health = Arc::new(health);
         }
     }
@@ -181,4 +185,18 @@ impl Monitor {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Nodes of the first release don't create the group of the topology. That it lacks them is no trouble.
+fn discount_topology(health: &mut Health) {
+    let is_topology = |group| Slots::found(group).is_some_and(|slots| slots.group(slots.groups().into()) == group);
+    let Some(index) = health.unhealthy.iter().position(|found| is_topology(found.group)) else { return };
+    match health.unhealthy[index].problem {
+        GroupProblem::Leaderless => health.groups.leaderless -= 1,
+        GroupProblem::ReplicaDown(_) => {
+            health.peers.iter_mut().for_each(|peer| peer.replicas_down = peer.replicas_down.saturating_sub(1));
+        }
+        _ => return,
+    }
+    health.unhealthy.remove(index);
 }
