@@ -87,6 +87,7 @@ fn nodes_are_added_drained_replaced_and_removed() {
     cluster.operate(1, &format!("add {fourth}"), 0);
     cluster.operate(3, &format!("add {fourth}"), 0);
     assert_eq!(cluster.held(3), [(1, 12), (2, 12), (3, 12), (4, 12)]);
+    assert!(!cluster.log(3).contains("refuses this node"), "it dialled too early: {}", cluster.log(3));
     cluster.operate(0, "drain 1", 0);
     assert_eq!(cluster.held(0), [(1, 0), (2, 16), (3, 16), (4, 16)]);
     cluster.assert_full(0);

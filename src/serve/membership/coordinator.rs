@@ -147,6 +147,7 @@ impl Membership {
         while let Answer::Value(json) = get(&group, &(topology.epoch + 1).to_string()).await? {
             topology = serde_json::from_slice(&json).map_err(Failure::refused)?;
             self.knowledge().adopt(&topology);
+            self.publish();
         }
         Ok((group, topology))
     }

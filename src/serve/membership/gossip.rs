@@ -47,6 +47,10 @@ impl Membership {
             let answer = self.report_of(&mut client, last.take()).await;
             last = answer.as_ref().ok().cloned();
             self.knowledge().hear(address.clone(), answer);
+            // The node must accept a new member by the time that it reports the epoch.
+            if self.topology().is_some_and(|topology| topology.epoch != self.view().epoch) {
+                self.publish();
+            }
             let nodes = self.knowledge().addresses.len();
             sleep(TICK + PAUSE_PER_NODE * nodes as u32).await;
         }

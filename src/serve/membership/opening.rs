@@ -5,9 +5,9 @@ use super::client::Access;
 use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
 use super::knowledge::Knowledge;
-use super::protocol::{Founding, Identity};
+use super::protocol::{Founding, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, list};
-use super::{Membership, Phase, lock};
+use super::{Membership, Phase, TICK, lock};
 use crate::serve::ServeError;
 use crate::serve::archive::{self, MANIFEST, Manifest};
 use crate::serve::nodes::Nodes;
@@ -23,7 +23,10 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// How long a new member waits for the others to learn of it.
+const SPREAD_MAX: Duration = Duration::from_secs(5);
 
 /// How far a start has come.
 pub(in crate::serve) enum Progress {
@@ -91,9 +94,30 @@ impl Membership {
                 let mut knowledge = self.knowledge();
                 knowledge.own.node = node;
                 knowledge.set_topology(topology);
+                drop(knowledge);
+                self.wait_until_known(node);
             }
         }
         Ok(Progress::Done)
+    }
+
+    /// Lets the members that serve hear of this node before it dials them. One that refuses it is not dialled again for a
+    /// while, in which this node could be handed a leadership that it can't win.
+    fn wait_until_known(&self, own: Id) {
+        self.set_phase(Phase::Loading);
+        let is_known = |knowledge: &Knowledge| {
+            let is_unaware = |report: &Report| {
+                report.serves() && report.topology.as_ref().is_some_and(|theirs| !theirs.has_used(own))
+            };
+            knowledge
+                .addresses
+                .keys()
+                .all(|id| knowledge.answer(*id).is_some_and(|answer| !answer.is_ok_and(is_unaware)))
+        };
+        let began = Instant::now();
+        while !is_known(&self.knowledge()) && began.elapsed() < SPREAD_MAX {
+            std::thread::sleep(TICK);
+        }
     }
 
     /// Why this node must not serve although it has a topology.
