@@ -67,6 +67,8 @@ pub enum Aggregate {
     },
     /// The first core, which sends the heartbeats of all cores, is running.
     Carried,
+    /// So many batches of another core's log have become durable in the last interval.
+    Wrote(u64),
 }
 
 /// An event that the driver reports to the core.

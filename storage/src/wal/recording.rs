@@ -244,6 +244,14 @@ impl Wal {
         self.batch.sequence()
     }
 
+    /// Makes the log grow by a batch that changes nothing: it records a peer again, if it knows one. Needs room, as
+    /// [`record_peer`](Wal::record_peer) does.
+    pub fn record_noop(&mut self) {
+        if let Some((&node, &store)) = self.index.peers.iter().next() {
+            self.record_peer(node, store);
+        }
+    }
+
     /// Peers have no echo: instead, a later batch records them again, so that the loss of one batch can't make them
     /// unknown. Called before the active batch is written.
     pub(super) fn repeat_peers(&mut self) {

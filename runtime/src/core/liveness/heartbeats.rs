@@ -13,6 +13,7 @@ use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::notes::Listed;
 use crate::core::host::Host;
+use crate::core::peers::LogGrowth;
 use crate::core::port::{CoreId, LinkId};
 use crate::core::transport::links::{LinkError, Received, Speaker};
 use crate::mail::Unknown;
@@ -105,6 +106,7 @@ pub(in crate::core) struct Heartbeats {
     progress: (BatchSeq, Instant),
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
     pub(super) unmultiplexed: u32,
+    pub(in crate::core) growth: LogGrowth,
     /// Replicas to which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
     pub(in crate::core) followed_up: FxHashSet<(NodeId, GroupId)>,
     /// Groups of which this node is a witness, by the leader's core that is to learn that. Emptied in each turn.

@@ -41,6 +41,7 @@ impl Host {
 
     /// Hands this core's heartbeats of an interval to the first core.
     pub(super) fn submit_heartbeats(&mut self, parts: Vec<HeartbeatPart>) {
+        self.advance_mark();
         if self.is_multiplexer() {
             self.heartbeats.submitted.extend(parts);
         } else if !parts.is_empty() {
@@ -79,6 +80,7 @@ impl Host {
                 self.receive_heartbeats(now, link, from, parts);
             }
             Aggregate::Carried => self.heartbeats.unmultiplexed = 0,
+            Aggregate::Wrote(batches) => self.note_other_log(batches),
         }
     }
 

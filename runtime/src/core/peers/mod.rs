@@ -5,6 +5,8 @@ pub(super) mod retired;
 pub(super) mod routing;
 pub(super) mod starts;
 
+pub(in crate::core) use starts::LogGrowth;
+
 use crate::core::context::Phase;
 use crate::core::group::life::Life;
 use crate::core::host::Host;

@@ -11,9 +11,9 @@
 //!
 //! A copy of a running node has that node's last start. It shows by its first log ([`LogMark`]): heartbeats say how far
 //! that is durable, and the handshake says where a start found it. A durable batch survives every crash, so only a node that
-//! has lost writes is refused for this.
+//! has lost writes is refused for this. While only other cores write, the first one writes a small batch with each heartbeat.
 //!
-//! **What this does not detect**: a copy of a running node whose first log has hardly grown since, or whose peers were all
+//! **What this does not detect**: a copy of a running node that has written only a few batches since, or only in its last second, or whose peers were all
 //! restarted after they last heard it; starts on a full disk
 //! where each write needs new room (btrfs, ext4 that journals data), which have no number; and a copy that was started
 //! [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a later start. A group whose only replica was on the node when the copy was made is kept, even if others joined it later,
@@ -21,8 +21,10 @@
 
 use super::Peer;
 use super::handshake::Identity;
+use crate::core::context::Phase;
 use crate::core::host::Host;
-use crate::core::port::{CoreId, LinkId, Output};
+use crate::core::port::{Aggregate, CoreId, LinkId, Output};
+use crate::core::transport::links::MULTIPLEXER;
 use crate::mail::Mail;
 use crate::wire::Introduction;
 use raftyard_raft::NodeId;
@@ -34,7 +36,34 @@ use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 /// Batches by which a mark lags. Damage to the newest ones looks like a torn write, and must not cost a node all its replicas.
 const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
 
+/// How the logs of a node have grown since the last heartbeat.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LogGrowth {
+    /// How far this core's log was durable then.
+    released: Option<BatchSeq>,
+    /// On the first core: batches of other logs for which its own has not grown yet.
+    behind: u64,
+}
+
 impl Host {
+    pub(in crate::core) fn note_other_log(&mut self, batches: u64) {
+        let growth = &mut self.heartbeats.growth;
+        growth.behind = (growth.behind + batches).min(MARK_LAG + 1);
+    }
+
+    /// With each heartbeat: keeps the first log growing while any log of the node does.
+    pub(in crate::core) fn advance_mark(&mut self) {
+        let (wal, growth) = (&mut self.log.wal, &mut self.heartbeats.growth);
+        let grown = growth.released.replace(wal.released()).map_or(0, |before| wal.released().0 - before.0);
+        if self.cx.config.core != MULTIPLEXER && grown > 0 {
+            self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Wrote(grown) });
+        }
+        growth.behind = growth.behind.saturating_sub(grown);
+        if growth.behind > 0 && self.cx.phase == Phase::Running && !wal.is_cramped() && wal.has_room_for(0) {
+            wal.record_noop();
+        }
+    }
+
     /// What the first core sends with the heartbeats of its node.
     pub(in crate::core) fn log_mark(&self) -> LogMark {
         let wal = &self.log.wal;
@@ -135,6 +164,24 @@ mod tests {
         assert!(matches!(meet(&mut host, 7, 71), Identity::Outdated(7)), "a copy that was started in its place");
         assert!(!matches!(meet(&mut host, 8, 80), Identity::Outdated(_)));
         assert!(matches!(meet(&mut host, 7, 70), Identity::Outdated(8)));
+    }
+
+    #[test]
+    fn the_mark_follows_the_logs_of_other_cores_and_then_rests() {
+        let mut host = TestHost::new();
+        meet(&mut host, 7, 70);
+        let beat = |host: &mut TestHost| {
+            for _ in 0..3 * MARK_LAG {
+                host.advance_mark();
+                host.write();
+            }
+            host.log.wal.released()
+        };
+        let copied = beat(&mut host);
+        host.note_other_log(100);
+        let grown = beat(&mut host);
+        assert!(host.log_mark().batch > copied);
+        assert_eq!(beat(&mut host), grown);
     }
 
     #[test]
