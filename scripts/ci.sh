@@ -35,10 +35,12 @@ step cargo check -p raftyard-runtime --no-default-features --locked
 step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
 # The beacon without the command line.
 step cargo check -p raftyard --lib --no-default-features --features beacon --locked
+# TLS without the server.
+step cargo check -p raftyard --lib --no-default-features --features tls --locked
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
-for crate in glommio mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper redis-protocol raft raft-engine slog; do
+for crate in glommio mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua redis-protocol raft raft-engine slog; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
         exit 1
