@@ -1,6 +1,7 @@
 """Runs redis-benchmark against three nodes and against one Redis with `appendfsync always`, in interleaved rounds.
 
-Prints the median of requests a second, its ratio to that of Redis, and the 99th percentile of latency.
+Prints the median of requests a second, its ratio to that of Redis, and the 99th percentile of latency. Against a
+cluster redis-benchmark rounds its time up to a quarter of a second, so short measurements understate the nodes.
 """
 
 import csv
@@ -35,6 +36,8 @@ class Result(NamedTuple):
 
 
 def measure(port: int, is_cluster: bool, case: Case, requests: int) -> Result:
+    # With a last pipeline that is not full, redis-benchmark may take its own end for a failure.
+    requests += -requests % case.pipeline
     flags = f"-h {servers.HOST} -p {port} -c {case.connections} -P {case.pipeline} -n {requests} -r {KEYS} --csv"
     command = ["redis-benchmark", *flags.split(), "-t", case.command, "-d", str(VALUE_BYTES)]
     done = subprocess.run(command + ["--cluster"] * is_cluster, capture_output=True, text=True, timeout=300)

@@ -27,7 +27,10 @@ def inject_faults(cluster: Cluster, first: int, recover: Callable[[str], None]) 
     cluster.stop(killed, signal.SIGKILL)
     recover(f"node {killed + 1} is killed")
     cluster.start(killed)
-    cluster.wait_until_even()
+    cluster.wait_until_served()
+    # A node that has failed repeatedly gets its share back only after minutes.
+    if first == 0:
+        cluster.wait_until_even()
     cluster.processes[paused].send_signal(signal.SIGSTOP)
     time.sleep(PAUSE_S)
     cluster.processes[paused].send_signal(signal.SIGCONT)
@@ -35,8 +38,8 @@ def inject_faults(cluster: Cluster, first: int, recover: Callable[[str], None]) 
     for node in NODES:
         cluster.stop(node, signal.SIGTERM)
         cluster.start(node)
-        cluster.wait_until_even()
-    recover("all nodes were restarted")
+        cluster.wait_until_served()
+        recover(f"node {node + 1} was restarted")
 
 
 def run_under_faults(cluster: Cluster, workloads: list[Workload], rounds: int) -> None:
@@ -76,7 +79,7 @@ def report(workloads: list[Workload]) -> None:
     for workload in workloads:
         errors = workload.errors
         print(f"{workload.name:14}{workload.writes:7} writes{workload.locks:6} locks{errors.total():6} errors")
-        for error, count in errors.most_common(2):
+        for error, count in errors.most_common(4):
             print(f"{count:21} x {error:.150}")
 
 
@@ -87,13 +90,12 @@ def run(cluster: Cluster, names: list[str], rounds: int) -> None:
         for workload in workloads:
             before = replica_readers(cluster)
             workload.run_calm()
-            print(
-                f"{workload.name} works, and reads from {len(replica_readers(cluster) - before)} replicas", flush=True
-            )
+            readers = len(replica_readers(cluster) - before)
+            print(f"{workload.name} works, and reads from replicas over {readers} connections", flush=True)
         stack.callback(report, workloads)
         run_under_faults(cluster, workloads, rounds)
         for workload in workloads:
-            workload.verify()
+            servers.wait_until(f"{workload.name} reads what it wrote", workload.verify)
 
 
 def main() -> None:

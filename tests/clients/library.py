@@ -6,6 +6,7 @@ its library as an application would, and prints `ok result` or `error message`. 
 
 import os
 import select
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -31,10 +32,14 @@ class Refused(Exception):
 
 class Library:
     def __init__(self, name: str, cluster: Cluster) -> None:
-        self.name = name
+        self.name, self.cluster = name, cluster
+        self.process = self.start()
+
+    def start(self) -> subprocess.Popen[str]:
+        name, cluster = self.name, self.cluster
         paths = {"PYTHONPATH": str(INSTALLED / name), "NODE_PATH": str(INSTALLED / "node_modules")}
         with open(cluster.home / f"log-{name}", "a") as log:
-            self.process = subprocess.Popen(
+            return subprocess.Popen(
                 [*DRIVERS[name], cluster.password, *map(str, cluster.ports)],
                 cwd=Path(__file__).parent / "drivers",
                 env=os.environ | paths | {"PYTHONPYCACHEPREFIX": str(INSTALLED / "cache")},
@@ -53,6 +58,10 @@ class Library:
         status, _, result = line.strip().partition(" ")
         if status == "error":
             raise Refused(f"{self.name}: {operation}: {result}")
+        if not line and self.name == "php-redis" and self.process.wait() == -signal.SIGSEGV:
+            # Version 5.3 can crash when a node comes back. PHP's process manager would replace the worker too.
+            self.process = self.start()
+            raise Refused(f"{self.name}: {operation}: the library crashed")
         if status != "ok":
             raise ChildProcessError(f"{self.name} has ended: {line}")
         return result

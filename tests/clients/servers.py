@@ -102,6 +102,11 @@ class Cluster:
     def ask(self, node: int, request: str) -> str:
         return ask(self.ports[node], request, self.password)
 
+    def wait_until_served(self) -> None:
+        wait_until(
+            "all slots have leaders", lambda: all("state:ok" in self.ask(node, "CLUSTER INFO") for node in NODES)
+        )
+
     def wait_until_even(self) -> None:
         even = "groups_led_for_others:0\r\ngroups_without_leader:0\r\n"
         wait_until("each node leads its share", lambda: all(even in self.ask(node, "INFO") for node in NODES))

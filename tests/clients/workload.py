@@ -66,11 +66,18 @@ class Workload:
                     self.errors[str(error)] += 1
                     self.clean_rounds = 0
 
-    def verify(self) -> None:
-        for operation, key, value in self.values:
-            self.expect_value(operation, key, value)
-        for key in self.counters:
-            self.observe(key, self.call("get", key))
+    def verify(self) -> bool:
+        """Reads all that was acknowledged. False if an error has interrupted that."""
+        try:
+            while self.values:
+                self.expect_value(*self.values[-1])
+                self.values.pop()
+            for key in self.counters:
+                self.observe(key, self.call("get", key))
+        except Refused as error:
+            self.errors[str(error)] += 1
+            return False
+        return True
 
     def write(self) -> None:
         self.store("set", "replica_get", f"{self.name}:value:{self.round}")
