@@ -6,7 +6,7 @@ use super::{Membership, TICK, lock};
 use raftyard::beacon::Address;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -24,6 +24,7 @@ impl Membership {
             for (address, task) in tasks.extract_if(|address, _| !wanted.contains(address)) {
                 task.abort();
                 self.knowledge().heard.remove(&address);
+                self.knowledge().asked_at.remove(&address);
             }
             for address in wanted {
                 tasks.entry(address.clone()).or_insert_with(|| tokio::spawn(Arc::clone(&self).keep_asking(address)));
@@ -44,15 +45,32 @@ impl Membership {
         let (mut client, mut last) = (self.client(address.clone()), None);
         loop {
             client.access = lock(&self.access).clone();
+            let asked_at = Instant::now();
             let answer = self.report_of(&mut client, last.take()).await;
             last = answer.as_ref().ok().cloned();
             self.knowledge().hear(address.clone(), answer);
+            self.knowledge().asked_at.insert(address.clone(), asked_at);
             // The node must accept a new member by the time that it reports the epoch.
             if self.topology().is_some_and(|topology| topology.epoch != self.view().epoch) {
                 self.publish();
             }
             let nodes = self.knowledge().addresses.len();
             sleep(TICK + PAUSE_PER_NODE * nodes as u32).await;
+        }
+    }
+
+    /// Waits until no report is from before this call, so that what one node has told an operator, all others tell, too.
+    pub(super) async fn wait_for_reports(&self) {
+        let began = Instant::now();
+        let has_older = || {
+            let knowledge = self.knowledge();
+            knowledge
+                .heard
+                .iter()
+                .any(|(address, answer)| answer.is_ok() && knowledge.asked_at.get(address) < Some(&began))
+        };
+        while has_older() && began.elapsed() < 2 * REPORT_MAX {
+            sleep(PAUSE_PER_NODE).await;
         }
     }
 

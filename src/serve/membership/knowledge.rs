@@ -27,6 +27,8 @@ pub(super) struct Knowledge {
     pub(super) local: BTreeMap<usize, GroupStatus>,
     /// The last answer from each address that is asked.
     pub(super) heard: HashMap<Address, Result<Report, Failure>>,
+    /// When each of these answers was asked for.
+    pub(super) asked_at: HashMap<Address, Instant>,
     /// Where the members are, or the founders while there are none.
     pub(super) addresses: BTreeMap<Id, Ports>,
     /// Where nodes that asked this one said they are.
@@ -68,6 +70,7 @@ impl Knowledge {
             is_outdated: false,
             local: BTreeMap::new(),
             heard: HashMap::new(),
+            asked_at: HashMap::new(),
             addresses: BTreeMap::new(),
             announced: BTreeMap::new(),
             levels: BTreeMap::new(),

@@ -35,6 +35,7 @@ impl Membership {
         match request {
             Request::Report { from, known } => Ok(json(self.own_report(from, known))),
             Request::Status => {
+                self.wait_for_reports().await;
                 self.look().await;
                 let (_, topology) = self.running()?;
                 Ok(json(status::of_cluster(&self.knowledge(), &topology, &self.view())))
