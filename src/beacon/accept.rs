@@ -37,7 +37,7 @@ impl Port {
         let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        let incoming = Incoming { listener, callers: Callers::default(), sweep, rests: false };
+        let incoming = Incoming { listener, callers: Callers::default(), sweep, rests: false, yields: false };
         let server = Server::builder()
             .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
@@ -63,12 +63,18 @@ struct Incoming {
     sweep: Interval,
     /// Whether the system had no file for a connection. Another try at once would fail as well, for ever.
     rests: bool,
+    /// Whether a connection was just accepted. It gets a turn before the next: a burst would else push it out unheard.
+    yields: bool,
 }
 
 impl Stream for Incoming {
     type Item = io::Result<Connection>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Connection>>> {
+        if std::mem::take(&mut self.yields) {
+            // Unlike a plain wake-up, this lets the runtime look at its sockets first.
+            ready!(std::pin::pin!(tokio::task::yield_now()).poll(context));
+        }
         loop {
             while self.sweep.poll_tick(context).is_ready() {
                 self.callers.close_silent();
@@ -81,6 +87,7 @@ impl Stream for Incoming {
                 Ok((stream, _)) => {
                     // Whoever can't have it waits a little longer.
                     let _ = stream.set_nodelay(true);
+                    self.yields = true;
                     match self.callers.admit() {
                         Some(caller) => return Poll::Ready(Some(Ok(Connection { stream, caller }))),
                         None => tracing::debug!("closed a connection: nobody who is connected can be spared"),
