@@ -434,22 +434,17 @@ impl Core {
         self.lifecycle.enqueue_creation(creation);
     }
 
-    /// Transfers leaderships to the groups' preferred leaders. Proposals to these groups wait until the new leaders are
-    /// known.
+    /// Transfers leaderships to the groups' preferred leaders.
     pub(super) fn hand_over_leaderships(&mut self, now: Instant) {
-        let until = now.after(self.host.cx.settings.election_timeout_max);
         self.leadership.update_draining(&mut self.host);
-        for group in self.leadership.balance(&mut self.host, now) {
-            self.admission.hold(group, until);
-        }
+        let begun = self.leadership.balance(&mut self.host, now);
+        self.hold_proposals(now, begun);
     }
 
-    /// Begins the next transfers of a core that gives its leaderships away. Proposals wait meanwhile.
-    pub(super) fn drain_leaderships(&mut self) {
-        let until = self.host.cx.now.after(self.host.cx.settings.election_timeout_max);
-        for group in self.leadership.draining.hand_over(&mut self.host) {
-            self.admission.hold(group, until);
-        }
+    /// Lets proposals to groups whose transfers have begun wait until the new leaders are known.
+    pub(super) fn hold_proposals(&mut self, now: Instant, groups: Vec<GroupId>) {
+        let until = now.after(self.host.cx.settings.election_timeout_max);
+        groups.into_iter().for_each(|group| self.admission.hold(group, until));
     }
 
     /// Advances all groups that are moving between cores.

@@ -40,7 +40,8 @@ impl Core {
             self.lifecycle.record_creations(&mut self.host);
             self.leadership.begin_campaigns(&mut self.host);
             if self.leadership.draining.has_work() {
-                self.drain_leaderships();
+                let begun = self.leadership.draining.hand_over(&mut self.host);
+                self.hold_proposals(self.host.cx.now, begun);
             }
             self.host.idle_groups();
             self.snapshots.receive_snapshots(&mut self.host);

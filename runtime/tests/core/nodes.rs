@@ -3,14 +3,14 @@
 
 use crate::house::{House, Place};
 use crate::rig::{Rig, config};
-use crate::snapshots::frame;
+use crate::snapshots::{frame, introduction};
 use bytes::Bytes;
 use raftyard_raft::{CampaignError as Refused, GroupId, NodeId, Raft, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::mail::{CampaignError, Mail, ProposeError, ReadMode, Unknown};
-use raftyard_runtime::wire::{FrameKind, Hello, Purpose, format_descriptor};
+use raftyard_runtime::wire::{FrameKind, Hello, Purpose};
 use raftyard_storage::sim::FaultTarget;
 use raftyard_storage::wal::StoreId;
 use std::sync::atomic::Ordering;
@@ -207,19 +207,11 @@ fn every_core_of_every_peer_is_let_in_and_strangers_are_few() {
         let purposes = (0..cores).map(|core| (core, Purpose::Messages)).chain([(0, Purpose::Heartbeats)]);
         for (core, purpose) in purposes {
             let hello = Hello {
-                format: format_descriptor(),
-                cluster: 1,
                 node: NodeId(node),
                 core: CoreId(core),
                 cores,
                 store: StoreId(node.into()),
-                boot: 1,
-                to_node: NodeId(1),
-                to_core: CoreId(0),
-                entry_bytes_max: 4096,
-                frame_bytes_max: 1 << 20,
-                promise_nanos: 0,
-                purpose,
+                ..introduction(purpose)
             };
             let link = rig.accept();
             rig.bytes(link, &frame(FrameKind::Hello, &[], |body| hello.write(body)));

@@ -1,12 +1,12 @@
 //! Peers that are not let in: they are told why, and the operator is told once.
 
 use crate::rig::{Rig, config};
-use crate::snapshots::frame;
+use crate::snapshots::{frame, introduction};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
-use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use raftyard_runtime::core::port::{Input, LinkId};
 use raftyard_runtime::mail::Mail;
-use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal, format_descriptor};
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
 use raftyard_storage::starts::Names;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use std::time::Duration;
@@ -21,21 +21,7 @@ fn hello(store: u128) -> Vec<u8> {
 }
 
 fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
-    let hello = Hello {
-        format: format_descriptor(),
-        cluster: 1,
-        node,
-        core: CoreId(0),
-        cores: 1,
-        store: StoreId(store),
-        boot: 1,
-        to_node: NodeId(1),
-        to_core: CoreId(0),
-        entry_bytes_max: 4096,
-        frame_bytes_max: 1 << 20,
-        promise_nanos: 0,
-        purpose: Purpose::Messages,
-    };
+    let hello = Hello { node, store: StoreId(store), ..introduction(Purpose::Messages) };
     let introduction = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
     frame(FrameKind::Hello, &introduction, |body| hello.write(body))
 }

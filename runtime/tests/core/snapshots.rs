@@ -137,7 +137,7 @@ pub(crate) fn hello_of_start(number: u64, before: &[u64], boot: u64) -> Vec<u8> 
     frame(FrameKind::Hello, &payload, |body| Hello { boot, ..introduction(Purpose::Messages) }.write(body))
 }
 
-fn introduction(purpose: Purpose) -> Hello {
+pub(crate) fn introduction(purpose: Purpose) -> Hello {
     Hello {
         format: format_descriptor(),
         cluster: 1,
