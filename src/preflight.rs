@@ -68,7 +68,7 @@ pub enum PreflightError {
         path: PathBuf,
     },
     /// Another process uses the directory.
-    #[error("data_dir = {}: in use by another node", path.display())]
+    #[error("data_dir = {}: in use by another node; stop that one, or choose another directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
