@@ -11,9 +11,9 @@ use super::local::Local;
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
-use super::usage;
 use super::verify::{self, Verdict};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::memory::resident_bytes;
 use crate::cli::progress::Progress;
 use raftyard::Trace;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -60,10 +60,10 @@ impl Run<'_> {
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
         // First of all, because a node says in one line what this machine lacks.
         let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
-        let without_groups = usage::resident_bytes();
+        let without_groups = resident_bytes();
         cluster.create_groups(self.progress, self.interrupt)?;
         let leaders = cluster.wait_for_leaders(self.progress, self.interrupt)?;
-        let growth = usage::resident_bytes().saturating_sub(without_groups);
+        let growth = resident_bytes().saturating_sub(without_groups);
 
         let mut client = Client::new(args, Local::new(args, &cluster), leaders, trace);
         let measured = self.measure(&mut client)?;
@@ -125,7 +125,7 @@ impl Run<'_> {
             amid = Some(floor(self)?);
             self.load("load, second half", client, plan, &mut load)?;
         }
-        let rss_bytes = usage::resident_bytes();
+        let rss_bytes = resident_bytes();
         let after = floor(self)?;
         Ok(Measured { rate, load, sweep, floor: meter.finish(before, amid, after), environment, rss_bytes })
     }

@@ -4,9 +4,12 @@
 
 #[cfg(feature = "beacon")]
 pub(crate) mod beacon;
+pub(crate) mod html;
 pub(crate) mod interrupt;
 #[cfg(feature = "serve")]
 mod manual;
+pub(crate) mod memory;
+pub(crate) mod password;
 pub(crate) mod progress;
 pub(crate) mod stdout;
 pub(crate) mod table;

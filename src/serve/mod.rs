@@ -42,7 +42,7 @@ pub(crate) enum ServeError {
     Options(#[from] OptionError),
     #[error("can't listen for signals: {0}")]
     Signals(io::Error),
-    #[error("{address} (address, listen): {error}")]
+    #[error("{address} (address, listen): {error}; choose another, or stop the process that has it")]
     Listen { address: SocketAddr, error: io::Error },
     #[error("{address} (core_port): {error}")]
     CorePort { address: SocketAddr, error: io::Error },

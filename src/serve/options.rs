@@ -10,6 +10,7 @@ use super::front::Limits;
 use super::nodes::Ports;
 use super::slots::Slots;
 use crate::cli::beacon::file::FileError;
+use crate::cli::password;
 use crate::cli::toml_file::{self, TomlFileError, plain};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
@@ -140,9 +141,8 @@ fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Optio
 
 /// The first line of a file. The error says what is allowed.
 pub(super) fn read_password(path: &Path) -> Result<String, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| format!("a text file that can be read ({error})"))?;
-    let line = text.trim_start_matches('\u{feff}').lines().next().map(str::trim).filter(|line| !line.is_empty());
-    line.map(str::to_owned).ok_or_else(|| "a file with the password on its first line".to_owned())
+    let line = password::read(path).map_err(|error| format!("a text file that can be read ({error})"))?;
+    Some(line).filter(|line| !line.is_empty()).ok_or_else(|| "a file with the password on its first line".to_owned())
 }
 
 impl Args for ServeArgs {

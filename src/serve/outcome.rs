@@ -42,8 +42,8 @@ pub(super) fn await_leader(
     began: Instant,
 ) -> Boxed<Result<Reply, Failure>> {
     let (Failure::Write(slot, _) | Failure::Read(slot, _)) = failure;
-    let place = groups.slots.place(slot);
-    let group = groups.handles[place].clone();
+    let place = groups.store.slots.place(slot);
+    let group = groups.store.handle(slot).clone();
     Box::pin(async move {
         // Clients follow only a few redirects, so these must not come in quick succession.
         Delay::new(LEADER_POLL_INTERVAL.saturating_sub(began.elapsed())).await;

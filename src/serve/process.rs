@@ -161,7 +161,7 @@ impl Process<'_> {
         let slots = membership.attach(node)?;
         let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), self.options.node.leases));
         membership.set_phase(Phase::Serving);
-        self.server.attach(node, slots, store);
+        self.server.attach(node, store);
         self.server.listen()?;
         self.admin.attach(node);
         Voice::new(io::stdout()).say(format!(

@@ -6,6 +6,7 @@ use super::sections::{Row, row};
 use super::{Comparison, Point, Report};
 use crate::bench::stages::{STAGES, Stage};
 use crate::bench::sweep::Step;
+use crate::cli::html::escape;
 use crate::numbers::figure;
 
 const HEAD: &str = "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\
@@ -175,10 +176,6 @@ fn section(title: &str, cards: &str) -> String {
 
 fn card(title: &str, body: &str) -> String {
     if body.is_empty() { String::new() } else { format!("<section><h3>{title}</h3>{body}</section>\n") }
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\'', "&#39;")
 }
 
 #[cfg(test)]

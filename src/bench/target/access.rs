@@ -3,6 +3,7 @@
 use super::TargetError;
 use super::resp::{self, Reply};
 use crate::bench::options::BenchArgs;
+use crate::cli::password;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -58,9 +59,7 @@ impl Access {
 }
 
 fn read_password(path: &Path) -> Result<String, TargetError> {
-    let text =
-        std::fs::read_to_string(path).map_err(|source| TargetError::Password { path: path.to_owned(), source })?;
-    Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim().to_owned())
+    password::read(path).map_err(|source| TargetError::Password { path: path.to_owned(), source })
 }
 
 /// Connects to the first address that accepts.

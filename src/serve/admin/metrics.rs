@@ -4,6 +4,7 @@ use super::VERSION;
 use super::problems::KINDS;
 use super::sample::Sample;
 use super::status::{NodeRow, Status};
+use crate::cli::memory::resident_bytes;
 use crate::serve::front::counters::{LATENCY_BOUNDS_US, OUTCOMES};
 use Value::{Counter, Gauge, Histogram};
 use prometheus_client::collector::Collector;
@@ -61,7 +62,7 @@ impl Metrics {
             (vec![label("kind", kind.name)], Gauge(found.count() as u64))
         });
         out.family("problems", "Current problems, as in the log and on the page.", problems)?;
-        if let Some(bytes) = resident_bytes() {
+        if let bytes @ 1.. = resident_bytes() {
             out.single("resident_memory_bytes", "Memory of the process.", Gauge(bytes))?;
         }
         let Some(space) = &status.filesystem else { return Ok(()) };
@@ -175,10 +176,4 @@ impl Value<'_> {
 
 fn label(name: &'static str, value: impl ToString) -> (&'static str, String) {
     (name, value.to_string())
-}
-
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let kibibytes = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"))?;
-    Some(kibibytes.trim().parse::<u64>().ok()? << 10)
 }

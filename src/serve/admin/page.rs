@@ -3,6 +3,7 @@
 use super::sample::HISTORY_MAX;
 use super::status::{Moment, Status, Traffic};
 use super::tables::{Section, facts, sections};
+use crate::cli::html::escape;
 use crate::numbers::figure;
 use std::fmt::{self, Formatter};
 
@@ -80,11 +81,6 @@ fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], value: fn(&Traf
     }
     let legend = r#"<span><b class="reads">reads</b> <b class="writes">writes</b></span>"#;
     writeln!(f, r#"</svg><small class="axis"><span>2 min ago</span>{legend}<span>now</span></small></section>"#)
-}
-
-/// For text between tags, not for attributes.
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
 #[cfg(test)]

@@ -147,8 +147,8 @@ fn busiest(health: &Health) -> Vec<BusyGroup> {
 
 fn slots_of(group: GroupId) -> Option<(u16, u16)> {
     let slots = Slots::found(group)?;
-    let place = group.0.checked_sub(slots.group(0).0).filter(|&place| place < u64::from(slots.groups()))?;
-    Some(slots.range(place as usize).into_inner())
+    let place = slots.place_of(group).filter(|&place| place < usize::from(slots.groups()))?;
+    Some(slots.range(place).into_inner())
 }
 
 fn requests_between(before: &Sample, now: &Sample) -> Moment {

@@ -1,5 +1,6 @@
 //! `INFO`, by section.
 
+use crate::cli::memory::resident_bytes;
 use crate::serve::front::Front;
 use crate::serve::front::clients::Client;
 use crate::serve::front::counters::Totals;
@@ -75,13 +76,11 @@ fn clients(Facts { front, totals, .. }: &Facts) -> String {
 }
 
 fn memory(_: &Facts) -> String {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
-    let kib: u64 = resident.and_then(|kib| kib.parse().ok()).unwrap_or(0);
+    let bytes = resident_bytes();
     lines(&[
-        ("used_memory", &(kib << 10)),
-        ("used_memory_human", &format!("{:.2}M", kib as f64 / 1024.0)),
-        ("used_memory_rss", &(kib << 10)),
+        ("used_memory", &bytes),
+        ("used_memory_human", &format!("{:.2}M", bytes as f64 / f64::from(1 << 20))),
+        ("used_memory_rss", &bytes),
         ("maxmemory", &0),
         ("maxmemory_policy", &"noeviction"),
     ])

@@ -51,7 +51,7 @@ pub(super) fn plan(front: Arc<Front>, core: Option<u16>, request: Request<'_>) -
 fn describe(front: Arc<Front>, reply: impl FnOnce(&Map<'_>) -> Reply + Send + 'static) -> Work {
     Work::Question(Box::pin(async move {
         let view = front.membership.fresh_view().await;
-        front.groups().map_or_else(|| front.unavailable(), |groups| reply(&Map::new(&view, groups.slots)))
+        front.groups().map_or_else(|| front.unavailable(), |groups| reply(&Map::new(&view, groups.store.slots)))
     }))
 }
 

@@ -31,7 +31,7 @@ const RETRIES_MAX: usize = 200;
 /// What the connections of a node share.
 #[derive(Debug)]
 pub(in crate::serve) struct Store {
-    pub(super) slots: Slots,
+    pub(in crate::serve) slots: Slots,
     pub(super) groups: Vec<Group>,
     pub(super) membership: Arc<Membership>,
     pub(super) scripts: Scripts,
@@ -82,6 +82,11 @@ impl Store {
 
     pub(super) fn group(&self, slot: u16) -> &Group {
         &self.groups[self.slots.place(slot)]
+    }
+
+    /// The group of a slot. The node need not have a replica of it.
+    pub(in crate::serve) fn handle(&self, slot: u16) -> &GroupHandle {
+        &self.group(slot).handle
     }
 
     /// The groups in which this node votes, or those on one of its cores, each with its index.

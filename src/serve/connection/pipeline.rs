@@ -178,7 +178,7 @@ impl Pipeline {
                     Stage::AwaitingLeader(outcome::await_leader(Arc::clone(membership), groups(), failure, task.began));
                 return self.poll_oldest(context, now);
             }
-            Err(failure) => outcome::of_failure(membership, groups().slots, failure),
+            Err(failure) => outcome::of_failure(membership, groups().store.slots, failure),
         };
         self.front.counters.record(self.core, task.writes, &reply, now - task.began);
         Poll::Ready(reply)

@@ -11,10 +11,9 @@ use super::commands::client::Store;
 use super::membership::{Membership, Phase};
 use super::options::Options;
 use super::reply::Reply;
-use super::slots::Slots;
 use clients::Clients;
 use counters::Counters;
-use raftyard::{Durability, GroupHandle};
+use raftyard::Durability;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -50,10 +49,7 @@ pub(super) struct Front {
 
 /// The groups of a running node.
 pub(super) struct Groups {
-    pub(super) slots: Slots,
     pub(super) store: Arc<Store>,
-    /// By their index. The node need not have a replica of each.
-    pub(super) handles: Vec<GroupHandle>,
     /// The task that expires keys.
     expiry: JoinHandle<()>,
     detached: AtomicBool,

@@ -7,7 +7,6 @@ use crate::serve::commands::client::Store;
 use crate::serve::membership::Membership;
 use crate::serve::options::Options;
 use crate::serve::port::{self, Port};
-use crate::serve::slots::Slots;
 use crate::serve::tls::Tls;
 use raftyard::Node;
 use std::io;
@@ -67,17 +66,10 @@ impl Server {
     }
 
     /// Sends requests to the groups of this node from now on.
-    pub(in crate::serve) fn attach(&self, node: &Node, slots: Slots, store: Arc<Store>) {
+    pub(in crate::serve) fn attach(&self, node: &Node, store: Arc<Store>) {
         self.ports.iter().for_each(|port| port.attach(node));
-        let handles = (0..usize::from(slots.groups())).map(|place| node.group(slots.group(place))).collect();
         let expiry = self.runtime.spawn(Arc::clone(&store).expire());
-        self.front.set_groups(Some(Arc::new(Groups {
-            slots,
-            store,
-            handles,
-            expiry,
-            detached: AtomicBool::new(false),
-        })));
+        self.front.set_groups(Some(Arc::new(Groups { store, expiry, detached: AtomicBool::new(false) })));
     }
 
     /// Sends no further requests to the node, and blocks until those under way are answered, for a second at most.

@@ -28,26 +28,6 @@ pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding t
 pub(in crate::serve) const TOO_MUCH: &str =
     "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
 
-/// The answer to a plain read or write of one key, for the node's own use.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Answer {
-    Done,
-    Missing,
-    Value(Bytes),
-    Other,
-}
-
-impl Answer {
-    pub(in crate::serve) fn read(bytes: Bytes) -> Answer {
-        match reply(bytes) {
-            Reply::Word(_) => Answer::Done,
-            Reply::Missing => Answer::Missing,
-            Reply::Value(value) => Answer::Value(value),
-            _ => Answer::Other,
-        }
-    }
-}
-
 /// An answer as a client gets it. Values are not copied.
 pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
     let Ok(kind) = bytes.try_get_u8() else { return Reply::Missing };

@@ -5,10 +5,11 @@
 
 use super::knowledge::Knowledge;
 use super::protocol::{Change, Failure, Lead, Report};
-use super::topology::{Id, NodeRecord, NodeState, Topology, list};
+use super::topology::{Id, NodeRecord, NodeState, Topology};
 use super::{Membership, Phase, blocking, random};
-use crate::serve::machine::answer::Answer;
+use crate::serve::machine::answer::reply;
 use crate::serve::machine::command::{Operation, encode};
+use crate::serve::reply::{OK, Reply};
 use raftyard::beacon::Address;
 use raftyard::{GroupHandle, ReadMode};
 use std::sync::Arc;
@@ -20,9 +21,9 @@ const INTERVAL: Duration = Duration::from_millis(300);
 type Edit = Box<dyn FnOnce(&mut Topology) -> Result<(), String> + Send>;
 
 /// Reads a key of slot 0 on a group's leader.
-pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Answer, Failure> {
+pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Reply, Failure> {
     let query = encode(Operation::Get, 0, 0, [key.as_bytes()].into_iter());
-    Ok(Answer::read(group.read(ReadMode::Index, query).await.map_err(Failure::later)?.response))
+    Ok(reply(group.read(ReadMode::Index, query).await.map_err(Failure::later)?.response))
 }
 
 impl Membership {
@@ -81,7 +82,7 @@ impl Membership {
         let mut older = knowledge.not_upgraded();
         older.retain(|id| going.is_empty() || knowledge.is_up(*id));
         if !older.is_empty() {
-            return Err(Failure::Refused(format!("this waits until all nodes are upgraded; not yet: {}", list(older))));
+            return Err(Failure::not_upgraded(&older));
         }
         if let Change::Abandon { .. } = change {
             let alive = going.iter().find(|id| knowledge.is_up(**id));
@@ -144,7 +145,7 @@ impl Membership {
     async fn latest(&self) -> Result<(GroupHandle, Arc<Topology>), Failure> {
         let mut topology = self.running()?.1;
         let group = self.led(topology.own_place())?;
-        while let Answer::Value(json) = get(&group, &(topology.epoch + 1).to_string()).await? {
+        while let Reply::Value(json) = get(&group, &(topology.epoch + 1).to_string()).await? {
             topology = serde_json::from_slice(&json).map_err(Failure::refused)?;
             self.knowledge().adopt(&topology);
             self.publish();
@@ -171,7 +172,7 @@ impl Membership {
 async fn set_once(group: &GroupHandle, topology: &Topology) -> Result<bool, Failure> {
     let (key, json) = (topology.epoch.to_string(), serde_json::to_vec(topology).expect("plain data"));
     let command = encode(Operation::SetNew, 0, 0, [key.as_bytes(), &json].into_iter());
-    Ok(Answer::read(group.propose(command).await.map_err(Failure::later)?.response) == Answer::Done)
+    Ok(reply(group.propose(command).await.map_err(Failure::later)?.response) == OK)
 }
 
 /// The topology with what the nodes say of themselves now, and without those that have left.

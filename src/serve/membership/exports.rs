@@ -1,7 +1,6 @@
 //! Copies of groups that a backup is reading. Each is a file without a name in the data directory.
 
 use super::protocol::{Exported, Failure};
-use super::topology::list;
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::serve::archive;
 use raftyard::BackupError;
@@ -60,9 +59,7 @@ impl Membership {
     /// Copies a group with all that was acknowledged before this call.
     pub(super) async fn export(&self, place: usize) -> Result<Exported, Failure> {
         let group = self.led(place).map_err(|failure| match (failure, self.knowledge().not_upgraded()) {
-            (Failure::Later(_), older) if !older.is_empty() => {
-                Failure::Refused(format!("this waits until all nodes are upgraded; not yet: {}", list(older)))
-            }
+            (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
             (failure, _) => failure,
         })?;
         if lock(&self.exports.open).len() >= EXPORTS_MAX {

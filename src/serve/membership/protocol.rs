@@ -2,7 +2,7 @@
 //! fields are ignored, so a later version can add some.
 
 use super::Phase;
-use super::topology::{Id, NodeRecord, NodeState, Topology};
+use super::topology::{Id, NodeRecord, NodeState, Topology, list};
 use crate::serve::nodes::Ports;
 use raftyard::beacon::Address;
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,10 @@ impl Failure {
 
     pub(super) fn refused(error: impl ToString) -> Failure {
         Failure::Refused(error.to_string())
+    }
+
+    pub(super) fn not_upgraded(nodes: &[Id]) -> Failure {
+        Failure::Refused(format!("this waits until all nodes are upgraded; not yet: {}", list(nodes)))
     }
 
     /// As an error of the Redis protocol.

@@ -73,7 +73,12 @@ impl OperatorError {
     }
 
     fn at(address: &Address, failure: &Failure) -> OperatorError {
-        OperatorError::Refused(format!("{address}: {failure}"))
+        let advice = if let Failure::Unreachable(_) = failure {
+            "; is that a running node's port for clients (--target)?"
+        } else {
+            ""
+        };
+        OperatorError::Refused(format!("{address}: {failure}{advice}"))
     }
 
     fn file(path: &Path) -> impl Fn(io::Error) -> OperatorError {

@@ -1,8 +1,9 @@
 //! The command `CLIENT`.
 
-use super::{SYNTAX_ERROR, Session, USER, checked_name, help, unknown_subcommand};
+use super::{Session, USER, checked_name, help, unknown_subcommand};
 use crate::serve::commands::shown;
 use crate::serve::front::clients::Client;
+use crate::serve::machine::answer::SYNTAX;
 use crate::serve::reply::{OK, Reply};
 use crate::serve::request::Request;
 use std::collections::BTreeSet;
@@ -65,7 +66,7 @@ impl Session {
     fn select(&self, filters: &[&[u8]], mut skip_me: bool) -> Result<Vec<Arc<Client>>, String> {
         let (pairs, rest) = filters.as_chunks();
         if !rest.is_empty() || pairs.len() > FILTERS_MAX {
-            return Err(SYNTAX_ERROR.into());
+            return Err(SYNTAX.into());
         }
         let mut clients = self.front.clients.list();
         for [name, value] in pairs {
@@ -80,7 +81,7 @@ impl Session {
                 (b"USER", _) => return Err(format!("ERR No such user '{}'", shown(value))),
                 (b"SKIPME", b"yes") => skip_me = true,
                 (b"SKIPME", b"no") => skip_me = false,
-                _ => return Err(SYNTAX_ERROR.into()),
+                _ => return Err(SYNTAX.into()),
             }
         }
         clients.retain(|client| !skip_me || client.id != self.client.id);

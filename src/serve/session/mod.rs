@@ -7,6 +7,7 @@ use super::front::Front;
 use super::front::clients::Client;
 use super::reply::{OK, Reply, Version};
 use super::request::Request;
+use crate::serve::machine::answer::SYNTAX;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,7 +15,6 @@ use std::time::Instant;
 const NAME_BYTES_MAX: usize = 256;
 /// The only user.
 const USER: &[u8] = b"default";
-const SYNTAX_ERROR: &str = "ERR syntax error";
 
 /// The settings of one connection.
 pub(super) struct Session {
@@ -57,7 +57,7 @@ impl Session {
             [None, ..] => Err("ERR wrong number of arguments for 'auth' command".into()),
             [Some(password), None, _] => self.authenticate(USER, password),
             [Some(user), Some(password), None] => self.authenticate(user, password),
-            _ => Err(SYNTAX_ERROR.into()),
+            _ => Err(SYNTAX.into()),
         }
     }
 
