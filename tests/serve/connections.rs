@@ -16,6 +16,11 @@ fn ask_at(address: impl ToSocketAddrs, request: &str) -> String {
     TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, request.as_bytes()))
 }
 
+fn make_certificates(cluster: &Cluster) {
+    let certs = Command::new(env!("CARGO_BIN_EXE_raftyard")).arg("certs").current_dir(&cluster.home).output();
+    assert!(certs.expect("it starts").status.success());
+}
+
 /// The first word of each line.
 fn codes(said: &str) -> String {
     said.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ")
@@ -157,8 +162,7 @@ fn ipv6_addresses_have_no_brackets() {
 #[test]
 fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
     let mut cluster = Cluster::new();
-    let certs = Command::new(env!("CARGO_BIN_EXE_raftyard")).arg("certs").current_dir(&cluster.home).output();
-    assert!(certs.expect("it starts").status.success());
+    make_certificates(&cluster);
     let (node, ports) = (cluster.addresses[0], free_ports(2));
     let flags = format!("--peers=1={node}@{} --core-port={}", ports[0].port(), ports[1].port());
     cluster.flags[0] =
@@ -211,4 +215,28 @@ fn a_lone_core_is_the_only_master() {
     let single = Single::start(&["--core-port", &free_ports(1)[0].port().to_string()]);
     let nodes = single.try_ask("CLUSTER NODES\n");
     assert!(nodes.matches("master").count() == 1 && nodes.contains("myself,slave"), "{nodes}");
+}
+
+#[test]
+fn a_node_that_is_starting_says_why_it_does_nothing_and_keeps_its_clients() {
+    let mut cluster = Cluster::new();
+    make_certificates(&cluster);
+    cluster.flags = (1..=3).map(|node| vec![format!("--tls-dir=certs/node-{node}")]).collect();
+    let last = cluster.addresses[2];
+    cluster.spawn(2);
+    eventually("it waits for the others", || ask_at(last, "SET k 1\n").starts_with("-CLUSTERDOWN the first start"));
+    let early = TcpStream::connect(last).expect("it listens");
+    // The node reads this file again just before its logs, so a pipe in its place holds it there.
+    let path = cluster.home.path().join("certs/node-3/ca.crt");
+    let (authority, aside) = (std::fs::read(&path).expect("it was made"), path.with_extension("aside"));
+    std::fs::rename(&path, &aside).expect("moved");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &path, rustix::fs::Mode::RWXU).expect("a pipe");
+    let mut pipe = std::fs::File::options().read(true).write(true).open(&path).expect("a pipe");
+    (0..2).for_each(|place| cluster.spawn(place));
+    eventually("it loads", || codes(&ask_at(last, "AUTH any\nPING\nFLUSHALL\n")) == "+OK -LOADING -LOADING");
+    std::fs::rename(&aside, &path).expect("moved back");
+    pipe.write_all(&authority).expect("taken");
+    drop(pipe);
+    cluster.wait_until_served();
+    assert_eq!(ask(early, b"PING\n"), "+PONG\r\n");
 }
