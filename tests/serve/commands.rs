@@ -107,3 +107,17 @@ fn a_script_gives_the_same_on_all_replicas_and_after_a_restart() {
     nodes.kill(2);
     eventually("one replica has a write", || nodes.leader().1.ask("wait 2 200") == ":1");
 }
+
+#[test]
+fn a_slow_script_is_ended_however_it_is_sent() {
+    let nodes = Nodes::start(&[0, 0, 0], 1);
+    let mut client = nodes.leader().1;
+    let script = "\"local s = ('0'):rep(7000) for i = 1, 1e4 do local _ = s + s end\"";
+    let eval = format!("eval {script} 1 k");
+    for requests in
+        [&[&*eval][..], &[&format!("eval_ro {script} 1 k")], &[&format!("eval {script} 0")], &["multi", &eval, "exec"]]
+    {
+        let replies = client.ask_all(requests);
+        assert!(replies.last().unwrap().contains("too many steps"), "{requests:?}: {replies:?}");
+    }
+}

@@ -163,7 +163,14 @@ impl Client {
         let slot = spec.slot(words)?;
         let draft = match short_form(spec, slot, words)? {
             Some(draft) => draft,
-            None => long_form(store, spec, slot, words)?,
+            None => {
+                let logged = spec.writes && slot != NO_SLOT;
+                if logged {
+                    store.require_upgrade(spec.name)?;
+                }
+                let metered = matches!(spec.action, Action::Eval { .. }) && can_meter(store, logged);
+                long_form(store, spec, if metered { Operation::MeteredCall } else { Operation::Call }, slot, words)?
+            }
         };
         let route = if spec.writes { Route::Write } else { Route::Read(self.mode) };
         Ok(Plan::run(store, draft, route, spec.gathers || self.copies_reply(spec)))
@@ -220,13 +227,21 @@ impl Client {
 }
 
 /// A command word for word, but with the text of a script for its digest.
-pub(super) fn long_form(store: &Store, spec: &Spec, slot: u16, words: Words<'_>) -> Result<Draft, Refusal> {
-    if spec.writes && slot != NO_SLOT {
-        store.require_upgrade(spec.name)?;
-    }
+pub(super) fn long_form(
+    store: &Store,
+    spec: &Spec,
+    operation: Operation,
+    slot: u16,
+    words: Words<'_>,
+) -> Result<Draft, Refusal> {
     let Action::Eval { by_digest } = spec.action else {
-        return Ok(Draft::new(Operation::Call, slot, words.iter().copied(), None));
+        return Ok(Draft::new(operation, slot, words.iter().copied(), None));
     };
     let text = store.scripts.text(words[1], by_digest)?;
-    Ok(Draft::new(Operation::Call, slot, [words[0], &text].into_iter().chain(words[2..].iter().copied()), None))
+    Ok(Draft::new(operation, slot, [words[0], &text].into_iter().chain(words[2..].iter().copied()), None))
+}
+
+/// Whether all nodes that will run a command can meter it.
+pub(super) fn can_meter(store: &Store, logged: bool) -> bool {
+    !logged || store.membership.all_current()
 }

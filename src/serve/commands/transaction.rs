@@ -1,6 +1,6 @@
 //! `MULTI` and `WATCH`. The connection collects the commands, and `EXEC` makes one entry of the log of them.
 
-use super::client::{Plan, long_form};
+use super::client::{Plan, can_meter, long_form};
 use super::job::{self, Failure, Job, Route};
 use super::store::Store;
 use crate::serve::machine::answer::Refusal;
@@ -80,7 +80,7 @@ impl Transaction {
             self.slots.insert(slot);
         }
         if !self.aborted {
-            let command = long_form(store, spec, NO_SLOT, words)?.stamp(0, 0);
+            let command = long_form(store, spec, Operation::Call, NO_SLOT, words)?.stamp(0, 0);
             self.bytes += Some(command.len() + OVERHEAD_BYTES).filter(|bytes| *bytes <= room).ok_or(TOO_LARGE)?;
             self.writes |= spec.writes;
             self.commands.push(command);
@@ -105,7 +105,8 @@ impl Transaction {
         let count = (tokens.len() as u64).to_le_bytes();
         let commands = self.commands.iter().map(|command| &command[..]);
         let arguments = [&count[..]].into_iter().chain(tokens.iter().flatten().copied()).chain(commands);
-        let draft = Draft::new(Operation::Transaction, slot, arguments, None);
+        let operation = if can_meter(store, logged) { Operation::MeteredTransaction } else { Operation::Transaction };
+        let draft = Draft::new(operation, slot, arguments, None);
         Ok(Plan::run(store, draft, if logged { Route::Write } else { Route::Read(mode) }, true))
     }
 }

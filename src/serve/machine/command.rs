@@ -52,6 +52,10 @@ pub(in crate::serve) enum Operation {
     Watch = 14,
     /// ()
     Flush = 15,
+    /// As `Call`, and a script pays for all that Lua does for it
+    MeteredCall = 16,
+    /// As `Transaction`, likewise
+    MeteredTransaction = 17,
     /// (key)
     Get = 64,
     /// (key..)
@@ -71,7 +75,7 @@ pub(in crate::serve) enum Operation {
 }
 
 impl Operation {
-    const ALL: [Operation; 23] = [
+    const ALL: [Operation; 25] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -92,6 +96,8 @@ impl Operation {
         Operation::Transaction,
         Operation::Watch,
         Operation::Flush,
+        Operation::MeteredCall,
+        Operation::MeteredTransaction,
         Operation::Count,
         Operation::Scan,
         Operation::SlotKeys,

@@ -5,7 +5,8 @@ use super::calls::{self, Context, table};
 use super::command::{Command, KEEP, Operation};
 use super::keys::{Keys, NEVER};
 use super::number::{OVERFLOW, parse_integer};
-use super::{glob, scan, script};
+use super::script::Budget;
+use super::{glob, scan};
 use bytes::Bytes;
 
 /// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
@@ -41,8 +42,10 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
         Operation::Add => add(keys, command)?,
         Operation::Append => append(keys, command)?,
         Operation::Expire => integer(keys.expire(slot, command.expect(), command.expect_number())),
-        Operation::Call => call(keys, command, &script::Budget::new())?,
-        Operation::Transaction => transaction(keys, command)?,
+        Operation::Call => call(keys, command, &Budget::new(false))?,
+        Operation::MeteredCall => call(keys, command, &Budget::new(true))?,
+        Operation::Transaction => transaction(keys, command, &Budget::new(false))?,
+        Operation::MeteredTransaction => transaction(keys, command, &Budget::new(true))?,
         Operation::Watch => list(command.map(|key| keys.watch(slot, key, index)))?,
         Operation::Flush => {
             keys.flush();
@@ -118,26 +121,26 @@ pub(super) fn checked_length(bytes: usize) -> Result<usize, Refusal> {
     Ok(bytes)
 }
 
-fn call(keys: &mut Keys, command: Command<'_>, budget: &script::Budget) -> Outcome {
+fn call(keys: &mut Keys, command: Command<'_>, budget: &Budget) -> Outcome {
     let words: Vec<_> = command.collect();
     let spec = table::find(words[0]).expect("the log holds a command of a later version: upgrade this node");
     calls::run(&mut Context { keys, slot: command.slot, budget }, spec, &words)
 }
 
-fn transaction(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
+fn transaction(keys: &mut Keys, mut command: Command<'_>, budget: &Budget) -> Outcome {
     let slot = command.slot;
     for _ in 0..command.expect_number() {
         if keys.token(command.expect()).map(|token| value(token)) != Some(command.expect()) {
             return Ok(missing_list());
         }
     }
-    let (budget, before) = (script::Budget::new(), keys.written_bytes);
+    let before = keys.written_bytes;
     keys.atomically(|keys| {
         let mut fits = true;
         let answers = list(command.map_while(|part| {
             let mut part = Command::decode(part).expect("the front writes whole commands");
             part.slot = slot;
-            let outcome = call(keys, part, &budget);
+            let outcome = call(keys, part, budget);
             fits = keys.written_bytes.wrapping_sub(before) <= TRANSACTION_WRITTEN_BYTES_MAX
                 && budget.compared() <= glob::WORK_MAX
                 && !outcome.as_ref().is_err_and(|refusal| refusal == TOO_MUCH);

@@ -1,5 +1,7 @@
 //! A machine by itself, with times that the tests choose.
 
+mod slow_scripts;
+
 use super::answer::{is_late, reply};
 use super::calls::{short_form, table};
 use super::command::{Draft, Operation, encode, tick};
@@ -12,7 +14,7 @@ fn command(now: Time, words: &[&str]) -> Bytes {
     let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
     let spec = table::find(words[0]).unwrap();
     let slot = spec.slot(&words).unwrap();
-    let long = || Draft::new(Operation::Call, slot, words.iter().copied(), None);
+    let long = || Draft::new(Operation::MeteredCall, slot, words.iter().copied(), None);
     short_form(spec, slot, &words).unwrap().unwrap_or_else(long).stamp(now, 0)
 }
 
@@ -47,6 +49,11 @@ impl Machine {
     fn eval(&mut self, text: &str) -> Reply {
         script::check(text.as_bytes()).unwrap();
         reply(self.change(&command(1, &["eval", text, "1", "k"]), 0))
+    }
+
+    /// As in the log of a version without the meter.
+    fn eval_unmetered(&mut self, text: &str) -> Reply {
+        reply(self.change(&on_k(Operation::Call, 1, &[b"eval", text.as_bytes(), b"1", b"k"]), 0))
     }
 
     fn bytes(&self) -> Vec<u8> {
@@ -225,8 +232,9 @@ fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
 
 /// Lua hashes only some bytes of a long string, so it may compare each new one with all others.
 #[test]
-fn a_script_is_given_a_limited_number_of_strings() {
-    let decode = |count| Machine::new().eval(&format!(r#"cjson.decode('[' .. ('"",'):rep({count}) .. '0]')"#));
+fn an_unmetered_script_is_given_a_limited_number_of_strings() {
+    let decode =
+        |count| Machine::new().eval_unmetered(&format!(r#"cjson.decode('[' .. ('"",'):rep({count}) .. '0]')"#));
     assert_eq!(decode(25_000), Reply::Missing);
     assert_refused(decode(35_000), "too many steps");
 }
@@ -252,7 +260,7 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
         assert_refused(m.eval(text), "can't be the key");
     }
     assert_refused(m.eval("redis.call('get', 'other')"), "same slot");
-    assert_refused(m.eval("string.upper()"), "ERR bad argument #1");
+    assert_refused(m.eval("string.upper()"), "ERR user_script:1: bad argument #1 to 'upper'");
     m.eval("string.left = 1 rawset(_G, 'left', 1)");
     assert_eq!(
         m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"),
@@ -269,6 +277,42 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
 #[test]
 fn the_limit_of_steps_stays_where_it_is() {
     let body = "redis.call('set', KEYS[1], cjson.encode({(tostring(i):gsub('%d', '%0.'))}))";
-    let fits = |rounds| Machine::new().eval(&format!("for i = 1, {rounds} do {body} end")) == Reply::Missing;
-    assert!(fits(1645) && !fits(1646));
+    let more = "local t = setmetatable({1}, {}) t.a = ('%s'):format(i):sub(1) .. table.concat(t) pcall(redis.call)";
+    for (eval, more, rounds) in [(Machine::eval_unmetered as fn(&mut _, &_) -> _, "", 1645), (Machine::eval, more, 172)]
+    {
+        let fits =
+            |rounds| eval(&mut Machine::new(), &format!("for i = 1, {rounds} do {body} {more}end")) == Reply::Missing;
+        assert!(fits(rounds) && !fits(rounds + 1));
+    }
+}
+
+#[test]
+fn a_script_pays_for_what_lua_does_within_an_instruction() {
+    for (name, rounds, first, each) in slow_scripts::all() {
+        let run = |rounds| Machine::new().eval(&format!("{first} for i = 1, {rounds} do {each} end"));
+        assert_eq!(run(0), Reply::Missing, "{name}");
+        assert!(matches!(run(rounds), Reply::Error(said) if said.contains("too many steps")), "{name}");
+    }
+}
+
+#[test]
+fn a_script_pays_for_being_compiled() {
+    let refusal = |text: String| Reply::Error(script::check(text.as_bytes()).unwrap_err());
+    assert_refused(refusal(format!("local a return a{}", " or a".repeat(13_000))), "too long to compile");
+    for open in ["[[", "'\\", "--[[\n"] {
+        assert_refused(refusal(open.repeat(13_000)), "Error compiling");
+    }
+    script::check("if ARGV[1] == 'a' then redis.call('set', KEYS[1], ARGV[2] .. 1) end\n".repeat(900).as_bytes())
+        .unwrap();
+}
+
+#[test]
+fn ordinary_work_fits_into_a_script() {
+    for text in [
+        "local t = {} for i = 1, 1000 do t[#t + 1] = redis.call('hincrby', KEYS[1], 'field:' .. i, 1) end",
+        "redis.call('setrange', 'k', 4e6, 'x') redis.call('set', '{k}copy', redis.call('get', 'k'))",
+        r#"local t = cjson.decode('[' .. ('{"a":1,"b":"c"},'):rep(3000) .. '0]') t[1].a = 2 cjson.encode(t)"#,
+    ] {
+        assert_eq!(Machine::new().eval(text), Reply::Missing, "{text}");
+    }
 }

@@ -3,7 +3,7 @@
 use super::data_dir::Record;
 use super::marks::Marks;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
-use super::topology::{Id, LEVEL, NODES_MAX, NodeState, Topology};
+use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
 use super::{Phase, random};
 use crate::serve::nodes::{Nodes, Ports};
 use raftyard::beacon::Address;
@@ -187,10 +187,15 @@ impl Knowledge {
         if id == self.own.node { Some(LEVEL) } else { self.levels.get(&id).copied() }
     }
 
-    /// The members that are not known to have this version's level. One that is down and being removed doesn't count.
+    /// The members that may not know the topology.
     pub(super) fn not_upgraded(&self) -> Vec<Id> {
+        self.below(TOPOLOGY_LEVEL)
+    }
+
+    /// The members that are not known to have a level. One that is down and being removed doesn't count.
+    pub(super) fn below(&self, level: u32) -> Vec<Id> {
         let nodes = self.own.topology.iter().flat_map(|topology| &topology.nodes);
-        let behind = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < LEVEL);
+        let behind = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < level);
         behind.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
     }
 

@@ -83,6 +83,7 @@ pub(super) struct Membership {
     view: Mutex<Arc<View>>,
     own: AtomicU64,
     all_upgraded: AtomicBool,
+    all_current: AtomicBool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -150,6 +151,11 @@ impl Membership {
     }
 
     /// Whether all nodes can do what this version can.
+    pub(super) fn all_current(&self) -> bool {
+        self.all_current.load(Ordering::Relaxed)
+    }
+
+    /// Whether all nodes know the topology, and the commands that came with it.
     pub(super) fn all_upgraded(&self) -> bool {
         self.all_upgraded.load(Ordering::Relaxed)
     }
@@ -238,6 +244,7 @@ impl Membership {
             self.resolver.set_others(places.collect());
         }
         self.own.store(knowledge.own.node, Ordering::Relaxed);
+        self.all_current.store(knowledge.below(topology::LEVEL).is_empty(), Ordering::Relaxed);
         self.all_upgraded.store(knowledge.not_upgraded().is_empty(), Ordering::Relaxed);
         let view = Arc::new(View::new(&knowledge, &self.view()));
         *lock(&self.view) = view;

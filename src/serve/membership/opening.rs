@@ -64,6 +64,7 @@ impl Membership {
             view: Mutex::default(),
             own: Default::default(),
             all_upgraded: Default::default(),
+            all_current: Default::default(),
         });
         membership.publish();
         let gossip = Arc::clone(&membership).gossip();

@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(in crate::serve) type Id = u64;
 
 /// What this version can do. Level 1 knows neither the topology nor the commands that came with it.
-pub(in crate::serve) const LEVEL: u32 = 2;
+/// Level 2 runs scripts without a meter.
+pub(in crate::serve) const LEVEL: u32 = 3;
+pub(super) const TOPOLOGY_LEVEL: u32 = 2;
 /// Most nodes of a cluster: each asks every other for its report.
 pub(super) const NODES_MAX: usize = 256;
 const REPLICAS_DEFAULT: usize = 3;

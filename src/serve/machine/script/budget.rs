@@ -1,11 +1,12 @@
 //! How much the scripts of one entry of the log may do. All replicas must count alike, so a change of any cost here or
 //! at the callers needs a new [`Operation`](crate::serve::machine::command::Operation).
 
-use mlua::{Error, HookTriggers, Lua, Result, Value, VmState};
-use std::cell::Cell;
+use super::meter::{Meter, Seen};
+use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// A step is about one instruction of Lua.
+/// An instruction of Lua takes at least one step.
 const STEPS_MAX: usize = 2_000_000;
 /// Bytes that a script may allocate, garbage included.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
@@ -13,10 +14,13 @@ const MEMORY_BYTES_MAX: usize = 32 << 20;
 const STEP_BYTES: usize = 16;
 /// Instructions that are counted together.
 const ROUND: usize = 100;
+const METERED_ROUND: usize = 10;
 /// One instruction can join or parse whole strings. So it costs a further step for this many bytes of the largest
 /// object there may be, which is the most that a round has allocated.
 const OBJECT_BYTES_PER_STEP: usize = 1 << 10;
-/// Lua hashes only some bytes of a long string, so it may compare a new one with all others: this many for a step.
+/// A meter charges for strings. What is left is to go through a table or a list of arguments.
+const METERED_OBJECT_BYTES_PER_STEP: usize = 3 << 10;
+/// Without a meter, a new string counts as compared with all others: this many for a step.
 const STRINGS_PER_STEP: usize = 256;
 
 /// The steps that are left.
@@ -34,11 +38,33 @@ struct Counts {
     largest: Cell<usize>,
     /// How many strings the script was given.
     strings: Cell<usize>,
+    meter: Option<RefCell<Seen>>,
 }
 
 impl Budget {
-    pub(in crate::serve) fn new() -> Budget {
-        Budget(Rc::new(Counts { steps: Cell::new(STEPS_MAX), ..Counts::default() }))
+    /// `metered`: whether it has a [`Meter`]. Entries that earlier versions wrote or have to apply have none.
+    pub(in crate::serve) fn new(metered: bool) -> Budget {
+        let meter = metered.then(RefCell::default);
+        Budget(Rc::new(Counts { steps: Cell::new(STEPS_MAX), meter, ..Counts::default() }))
+    }
+
+    pub(in crate::serve) fn is_metered(&self) -> bool {
+        self.0.meter.is_some()
+    }
+
+    pub(super) fn meter<'a>(&'a self, lua: &'a Lua) -> Option<Meter<'a>> {
+        self.0.meter.as_ref().map(|seen| Meter { lua, budget: self, seen })
+    }
+
+    /// Lets the meter charge, if there is one.
+    pub(super) fn metered(&self, lua: &Lua, charge: impl FnOnce(Meter<'_>) -> Result<()>) -> Result<()> {
+        self.meter(lua).map_or(Ok(()), charge)
+    }
+
+    /// Makes a string, and shows it to the meter.
+    pub(super) fn create_string(&self, lua: &Lua, bytes: &[u8]) -> Result<LuaString> {
+        let string = lua.create_string(bytes)?;
+        self.metered(lua, |meter| meter.made(&string)).map(|()| string)
     }
 
     pub(in crate::serve) fn spend(&self, steps: usize) {
@@ -67,28 +93,38 @@ impl Budget {
 
     /// Counts the interpreter's instructions and memory from now on.
     pub(super) fn enforce(&self, lua: &Lua) -> Result<()> {
-        let budget = self.clone();
+        let (budget, round) = (self.clone(), if self.is_metered() { METERED_ROUND } else { ROUND });
+        self.metered(lua, |meter| meter.start())?;
         self.0.seen.set(lua.used_memory());
         self.0.largest.set(0);
         self.0.strings.set(0);
         lua.set_memory_limit(lua.used_memory() + MEMORY_BYTES_MAX)?;
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(ROUND as u32), move |lua, _| {
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(round as u32), move |lua, _| {
             budget.note_object(budget.growth(lua));
-            budget.charge(ROUND * budget.instruction_steps()).map(|()| VmState::Continue)
+            budget.metered(lua, |meter| meter.instructions(round))?;
+            budget.charge(round * budget.instruction_steps()).map(|()| VmState::Continue)
         })
     }
 
     /// Makes a string for the script. Its size is known, so many small ones don't count as one large object.
     pub(super) fn string(&self, lua: &Lua, bytes: &[u8]) -> Result<Value> {
-        self.charge(self.0.strings.replace(self.0.strings.get() + 1) / STRINGS_PER_STEP)?;
+        if !self.is_metered() {
+            self.charge(self.0.strings.replace(self.0.strings.get() + 1) / STRINGS_PER_STEP)?;
+        }
         self.note_object(self.growth(lua).max(bytes.len()));
-        let string = lua.create_string(bytes)?;
+        let string = self.create_string(lua, bytes)?;
         self.growth(lua);
         Ok(Value::String(string))
     }
 
     pub(super) fn instruction_steps(&self) -> usize {
-        1 + self.0.largest.get() / OBJECT_BYTES_PER_STEP
+        1 + self.0.largest.get() / if self.is_metered() { METERED_OBJECT_BYTES_PER_STEP } else { OBJECT_BYTES_PER_STEP }
+    }
+
+    /// Bytes of the largest object there may be.
+    pub(super) fn largest(&self, lua: &Lua) -> usize {
+        self.note_object(self.growth(lua));
+        self.0.largest.get()
     }
 
     fn growth(&self, lua: &Lua) -> usize {

@@ -13,7 +13,7 @@ const SPARSE_LENGTH_MAX: i64 = 10;
 pub(super) fn encode(lua: &Lua, budget: &Budget, value: Value) -> Result<LuaString> {
     let mut encoder = Encoder { lua, budget, text: Vec::new() };
     encoder.value(value, 0)?;
-    lua.create_string(encoder.text)
+    budget.create_string(lua, &encoder.text)
 }
 
 /// Not serde_json: Lua's strings are bytes, and scripts compare what cjson wrote.
@@ -34,7 +34,11 @@ impl Encoder<'_> {
             Value::Nil | Value::LightUserData(_) => self.text.extend(b"null"),
             Value::Boolean(truth) => self.text.extend(truth.to_string().bytes()),
             Value::Number(number) if !number.is_finite() => return Err(refusal(&value, "must not be NaN or Inf")),
-            Value::Integer(_) | Value::Number(_) => self.text.extend(&*self.lua.unpack::<LuaString>(value)?.as_bytes()),
+            Value::Integer(_) | Value::Number(_) => {
+                let text: LuaString = self.lua.unpack(value)?;
+                self.budget.metered(self.lua, |meter| meter.written(&text))?;
+                self.text.extend(&*text.as_bytes());
+            }
             Value::String(text) => self.string(&text.as_bytes())?,
             Value::Table(_) if depth == DEPTH_MAX => return Err(refusal(&value, "excessive nesting")),
             Value::Table(table) => self.table(table, depth + 1)?,
@@ -45,7 +49,7 @@ impl Encoder<'_> {
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
         // A table that was emptied is as slow to go through as before.
-        self.budget.charge(self.budget.instruction_steps() / 8)?;
+        self.budget.charge(self.budget.instruction_steps() / if self.budget.is_metered() { 2 } else { 8 })?;
         let (mut count, mut length) = (0, Some(0));
         table.for_each(|key: Value, _: Value| {
             count += 1;
@@ -68,6 +72,9 @@ impl Encoder<'_> {
         self.text.push(b'{');
         table.for_each(|key: Value, value| {
             let name = self.lua.coerce_string(key.clone())?;
+            self.budget.metered(self.lua, |meter| {
+                name.iter().try_for_each(|name| meter.written(name).and_then(|()| meter.searched(2)))
+            })?;
             self.string(&name.ok_or_else(|| refusal(&key, "table key must be a number or string"))?.as_bytes())?;
             self.text.push(b':');
             self.value(value, depth).map(|()| self.text.push(b','))
@@ -96,6 +103,7 @@ impl Encoder<'_> {
 }
 
 pub(super) fn decode(lua: &Lua, budget: &Budget, text: LuaString) -> Result<Value> {
+    budget.metered(lua, |meter| meter.written(&text))?;
     let (text, limit) = (text.as_bytes(), Cell::new(None));
     budget.charge_bytes(text.len())?;
     let mut parser = serde_json::Deserializer::from_slice(&text);
@@ -168,6 +176,7 @@ impl<'de> Visitor<'de> for Decoder<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Parsed<Value, A::Error> {
         let table = self.check(self.lua.create_table())?;
         while let Some((name, value)) = entries.next_entry_seed(self, self)? {
+            self.check(self.budget.metered(self.lua, |meter| meter.key(&name)))?;
             self.check(table.raw_set(name, value))?;
         }
         Ok(Value::Table(table))

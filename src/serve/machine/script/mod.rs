@@ -8,6 +8,7 @@
 
 mod budget;
 mod json;
+mod meter;
 mod pattern;
 mod redis;
 mod source;
@@ -39,10 +40,7 @@ const OVER_LIMIT: &str =
 const NAME: &str = "@user_script";
 
 /// Compiled once.
-static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let lua = interpreter();
-    lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function().expect("it is valid Lua").dump(true)
-});
+static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| precompile(include_str!("sandbox.lua")));
 
 /// The name by which clients call a script.
 pub(in crate::serve) fn digest(text: &[u8]) -> String {
@@ -54,8 +52,11 @@ pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
     }
-    let lua = interpreter();
-    let compiled = compile(&lua, text).and_then(|_| compile(&lua, &source::guard(text)?));
+    let (lua, budget) = (interpreter(), Budget::new(true));
+    if budget.metered(&lua, |meter| meter.compile(text)).is_err() {
+        return Err("ERR the script takes too long to compile: split it, or pass data as arguments".into());
+    }
+    let compiled = compile(&lua, text).and_then(|_| compile_guarded(&lua, &budget, text));
     compiled.map(drop).map_err(|error| format!("ERR Error compiling script (new function): {}", message(&error)).into())
 }
 
@@ -73,6 +74,10 @@ pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) ->
         let ended = catch_unwind(AssertUnwindSafe(|| run(&caller, budget, text, arguments)));
         ended.ok().and_then(Result::ok).ok_or(OVER_LIMIT)
     });
+    if attempt.is_err() && budget.is_metered() {
+        // It has not paid for what it did last.
+        budget.spend(usize::MAX);
+    }
     attempt?
 }
 
@@ -81,6 +86,17 @@ fn interpreter() -> Lua {
         .expect("these libraries are safe");
     lua.gc_stop();
     lua
+}
+
+fn precompile(text: &str) -> Vec<u8> {
+    let lua = interpreter();
+    lua.load(text).set_name("=sandbox").into_function().expect("it is valid Lua").dump(true)
+}
+
+/// Compiles a script with the checks that are added to its text.
+fn compile_guarded(lua: &Lua, budget: &Budget, text: &[u8]) -> mlua::Result<Function> {
+    let guarded = source::guard(text)?;
+    if budget.is_metered() { meter::install(lua, budget, &guarded) } else { compile(lua, &guarded) }
 }
 
 fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
@@ -96,6 +112,7 @@ fn run(
 ) -> mlua::Result<Outcome> {
     budget.charge(START_STEPS + text.len() / 8)?;
     let lua = &interpreter();
+    budget.metered(lua, |meter| meter.compile(text))?;
     let line = Cell::new(0);
     lua.scope(|scope| {
         let host = lua.create_table()?;
@@ -103,7 +120,7 @@ fn run(
         host.raw_set("pcall", scope.create_function(|lua, words| caller.borrow_mut().call(lua, words, false))?)?;
         host.raw_set("catch", scope.create_function(|lua, error| catch(lua, budget, error))?)?;
         host.raw_set("charge", scope.create_function(|_, steps: f64| budget.charge(steps as usize))?)?;
-        host.raw_set("sha1hex", scope.create_function(|_, text| redis::sha1hex(budget, text))?)?;
+        host.raw_set("sha1hex", scope.create_function(|lua, text| redis::sha1hex(lua, budget, text))?)?;
         host.raw_set("encode", scope.create_function(|lua, value| json::encode(lua, budget, value))?)?;
         host.raw_set("decode", scope.create_function(|lua, text| json::decode(lua, budget, text))?)?;
         host.raw_set("find", scope.create_function(|lua, given| strings::find(lua, budget, given))?)?;
@@ -116,7 +133,7 @@ fn run(
             line.set((0..FRAMES_MAX).find_map(at).unwrap_or(1));
             Ok(error)
         })?;
-        let script = compile(lua, &source::guard(text)?)?;
+        let script = compile_guarded(lua, budget, text)?;
         let start: Function = lua.load(&SANDBOX[..]).set_mode(ChunkMode::Binary).call((host, script, note_line))?;
         budget.enforce(lua)?;
         let (done, value): (bool, Value) =
@@ -128,7 +145,10 @@ fn run(
         let said = lua.coerce_string(catch(lua, budget, value)?)?.map(|said| said.to_string_lossy());
         let code = if has_code && said.is_some() { "" } else { "ERR " };
         let said = said.as_deref().unwrap_or("unknown error");
-        Ok(Err(format!("{code}{said} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
+        // Lua names no place if the sandbox has called the function for the script.
+        let place =
+            if said.starts_with("bad argument #") { format!("{}:{}: ", &NAME[1..], line.get()) } else { String::new() };
+        Ok(Err(format!("{code}{place}{said} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
     })
 }
 
@@ -151,6 +171,7 @@ fn catch(lua: &Lua, budget: &Budget, error: Value) -> mlua::Result<Value> {
     };
     let out_of_memory = error.as_string().is_some_and(|text| text.as_bytes().starts_with(b"not enough memory"));
     budget.charge(if out_of_memory { usize::MAX } else { ERROR_STEPS })?;
+    budget.metered(lua, |meter| meter.error(&error))?;
     Ok(error)
 }
 

@@ -82,15 +82,18 @@ fn word(value: Value) -> Option<Vec<u8>> {
     }
 }
 
-pub(super) fn sha1hex(budget: &Budget, text: LuaString) -> Result<String> {
+pub(super) fn sha1hex(lua: &Lua, budget: &Budget, text: LuaString) -> Result<String> {
     budget.charge(CALL_STEPS + text.as_bytes().len() / 4)?;
-    Ok(digest(&text.as_bytes()))
+    let digest = digest(&text.as_bytes());
+    budget.metered(lua, |meter| meter.written(&text).and_then(|()| meter.made(&lua.create_string(&digest)?)))?;
+    Ok(digest)
 }
 
 /// A reply as a script sees it.
 fn value(lua: &Lua, budget: &Budget, reply: Reply) -> Result<Value> {
     budget.charge(VALUE_STEPS)?;
-    let named = |name: &str, text: &[u8]| lua.create_table_from([(name, lua.create_string(text)?)]).map(Value::Table);
+    let named =
+        |name: &str, text: &[u8]| lua.create_table_from([(name, budget.create_string(lua, text)?)]).map(Value::Table);
     match reply {
         Reply::Word(word) => named("ok", word.as_bytes()),
         Reply::Status(text) => named("ok", &text),

@@ -31,7 +31,7 @@ pub(super) fn guard(mut text: &[u8]) -> Result<Vec<u8>> {
 }
 
 /// The length of the string, comment or comparison at the beginning; otherwise one.
-fn token_length(text: &[u8]) -> usize {
+pub(super) fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {
             2 + long_length(rest).unwrap_or_else(|| rest.iter().take_while(|byte| !b"\r\n".contains(byte)).count())
@@ -48,10 +48,10 @@ fn token_length(text: &[u8]) -> usize {
     }
 }
 
-/// The length of what stands in long brackets at the beginning, such as `[=[this]=]`.
+/// The length of what stands in long brackets at the beginning, such as `[=[this]=]`; all, if they stay open.
 fn long_length(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     text.get(level + 1).filter(|byte| **byte == b'[')?;
     let close = [b"]", &text[1..level + 1], b"]"].concat();
-    text.windows(close.len()).position(|window| window == close).map(|position| position + close.len())
+    Some(text.windows(close.len()).position(|window| window == close).map_or(text.len(), |end| end + close.len()))
 }

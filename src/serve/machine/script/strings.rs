@@ -11,6 +11,7 @@ pub(super) fn find(
     (text, pattern, from, plain): (LuaString, LuaString, Option<f64>, bool),
 ) -> Result<MultiValue> {
     budget.charge(VALUE_STEPS)?;
+    budget.metered(lua, |meter| meter.written(&text).and_then(|()| meter.written(&pattern)))?;
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let from = from.map_or(0.0, |from| from.trunc() + if from < 0.0 { text.len() as f64 } else { -1.0 });
     let from = text.len().min(from as usize);
@@ -33,6 +34,7 @@ pub(super) fn replace(
     budget: &Budget,
     (text, pattern, by, count_max): (LuaString, LuaString, Value, Option<f64>),
 ) -> Result<(LuaString, usize)> {
+    budget.metered(lua, |meter| meter.written(&text).and_then(|()| meter.written(&pattern)))?;
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     budget.charge_bytes(text.len())?;
     let mut pattern = Pattern::parse(budget, &pattern)?;
@@ -46,11 +48,11 @@ pub(super) fn replace(
             values(lua, budget, &text, if pattern.captures.is_empty() { &whole } else { &pattern.captures })?;
         result.extend_from_slice(&text[copied..found.start]);
         let append = |part: &[u8]| budget.charge_bytes(part.len()).map(|()| result.extend_from_slice(part));
-        substitute(lua, &by, &text[found.clone()], captures, append)?;
+        substitute(lua, budget, &by, &text[found.clone()], captures, append)?;
         (copied, from, count) = (found.end, found.end + usize::from(found.is_empty()), count + 1);
     }
     result.extend_from_slice(&text[copied..]);
-    Ok((lua.create_string(result)?, count))
+    Ok((budget.create_string(lua, &result)?, count))
 }
 
 fn values(lua: &Lua, budget: &Budget, text: &[u8], captures: &[Capture]) -> Result<MultiValue> {
@@ -59,7 +61,7 @@ fn values(lua: &Lua, budget: &Budget, text: &[u8], captures: &[Capture]) -> Resu
         if *is_position {
             lua.pack(range.start + 1)
         } else {
-            lua.create_string(&text[range.clone()]).map(Value::String)
+            budget.create_string(lua, &text[range.clone()]).map(Value::String)
         }
     };
     captures.iter().map(value).collect()
@@ -68,6 +70,7 @@ fn values(lua: &Lua, budget: &Budget, text: &[u8], captures: &[Capture]) -> Resu
 /// Appends what stands in the place of one match.
 fn substitute(
     lua: &Lua,
+    budget: &Budget,
     by: &Value,
     whole: &[u8],
     captures: MultiValue,
@@ -75,7 +78,8 @@ fn substitute(
 ) -> Result<()> {
     let text = |value: &Value| {
         let invalid = || Error::runtime(format!("invalid replacement value (a {})", value.type_name()));
-        lua.coerce_string(value.clone())?.ok_or_else(invalid)
+        let text = lua.coerce_string(value.clone())?.ok_or_else(invalid)?;
+        budget.metered(lua, |meter| meter.written(&text)).map(|()| text)
     };
     // The sandbox passes a table as a function, and catches errors: mlua would word them with addresses.
     if let Value::Function(function) = by {
