@@ -20,8 +20,8 @@ pub(super) use clock::Clocks;
 use answer::{late, refused};
 use bytes::Bytes;
 use clock::{Clock, SharedClock};
-use command::Command;
-use keys::Keys;
+use command::{Command, Operation};
+use keys::{Keys, Time};
 use raftyard::{Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
 use snapshot::{Reading, Writing};
 
@@ -48,6 +48,14 @@ impl Machine {
         let command = Command::decode(command).expect("the log holds a command of a later version: upgrade this node");
         self.keys.advance(command.now);
         operations::run(&mut self.keys, command, index).unwrap_or_else(refused)
+    }
+
+    /// The time as of which a query is answered. A replica that was behind has stamped it by a clock that the log has set
+    /// back since.
+    fn time_of(&self, query: Command<'_>) -> Time {
+        let matters = query.operation != Operation::Get || query.now >= self.keys.next_expiry();
+        let clock = self.clock.as_ref().filter(|_| matters).map(SharedClock::lock);
+        clock.filter(|clock| !clock.follows_wall(false)).map_or(query.now, |clock| clock.now().min(query.now))
     }
 
     fn notify(&self, change: impl FnOnce(&mut Clock)) {
@@ -77,7 +85,7 @@ impl StateMachine for Machine {
     fn read(&mut self, query: &Bytes) -> Bytes {
         let command = Command::decode(query).expect("written by this node's front");
         let read = |keys: &mut Keys| operations::run(keys, command, 0).unwrap_or_else(refused);
-        match self.keys.read_at(command.now, read) {
+        match self.keys.read_at(self.time_of(command), read) {
             (answer, true) => late(&answer),
             (answer, false) => answer,
         }

@@ -316,3 +316,17 @@ fn ordinary_work_fits_into_a_script() {
         assert_eq!(Machine::new().eval(text), Reply::Missing, "{text}");
     }
 }
+
+/// A replica that is behind stamps a read by its wall clock or an earlier leader's time, and answers when it has caught up.
+#[test]
+fn a_read_that_waited_for_the_log_goes_by_the_time_of_the_log() {
+    let clock = Clocks::new(NodeId(1)).of(raftyard::GroupId(1));
+    let m = &mut Machine::with_clock(clock.clone());
+    m.change(&clock.lock().mark(clock::Moment::now()), 0);
+    m.ask(1_000_000, "set k 1 ex 1000");
+    clock.lock().handle_applied(&m.keys, Some(Term(0)));
+    assert_eq!(reply(m.read(&line(3_000_000, "get k"))), Reply::text("1"));
+    assert!(matches!(reply(m.read(&line(1_900_000, "ttl k"))), Reply::Integer(500..)));
+    clock.lock().handle_applied(&m.keys, Some(Term(1)));
+    assert!(is_late(&m.read(&line(3_000_000, "get k"))), "a leader without a mark goes by the wall clock");
+}
