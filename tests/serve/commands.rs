@@ -43,7 +43,7 @@ fn a_client_that_reads_no_replies_does_not_pile_up_versions_of_a_string() {
     let nodes = Nodes::start(&[0], 1);
     let (mut other, mut client) = (nodes.leader().1, nodes.connect(0));
     other.ask(&format!("setrange k {} x", LENGTH - 1));
-    client.send(&["append k x", "get k"].repeat(150));
+    client.send(&["append k x", "get k", "reset"].repeat(150));
     let mut versions = || other.ask("setrange k 0 ''")[1..].parse::<usize>().unwrap() - LENGTH;
     eventually("the replies fill the client's 128 MiB", || versions() >= 64);
     assert!(versions() < 100);

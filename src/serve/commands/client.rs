@@ -138,7 +138,11 @@ impl Client {
         let room = self.bytes_max.saturating_sub(self.bytes());
         match (spec.action, &mut self.transaction) {
             (Action::Node(Topic::Reset), _) => {
-                *self = Client { last_command: spec.name, ..Client::new(self.core, self.bytes_max) };
+                *self = Client {
+                    last_command: spec.name,
+                    has_read: self.has_read,
+                    ..Client::new(self.core, self.bytes_max)
+                };
                 Ok(Plan::Topic(Topic::Reset))
             }
             (Action::Node(topic @ Topic::Quit), _) | (Action::Node(topic), None) => Ok(Plan::Topic(topic)),
