@@ -38,7 +38,7 @@ impl Plan {
         match draft.slot {
             // Others get their turn between the scripts of a pipeline.
             NO_SLOT if gathers => Plan::Job(Job::alone(draft.bytes(), move |_| async move {
-                futures_lite::future::yield_now().await;
+                tokio::task::yield_now().await;
                 Ok(run(draft))
             })),
             NO_SLOT => Plan::Reply(run(draft)),
