@@ -35,7 +35,8 @@ impl Float {
         let text = text(bytes).unwrap_or_default();
         let binary = text.parse::<f64>().ok().filter(|number| !number.is_nan());
         let binary = binary.ok_or("ERR value is not a valid float")?;
-        let decimal = if text.contains(['e', 'E']) { decimal(&binary.to_string()) } else { decimal(text) };
+        let has_exponent = bytes.contains(&b'e') || bytes.contains(&b'E');
+        let decimal = if has_exponent { decimal(&binary.to_string()) } else { decimal(text) };
         Ok(Float { binary, decimal })
     }
 
