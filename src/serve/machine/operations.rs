@@ -13,8 +13,8 @@ use bytes::Bytes;
 const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of all strings that a transaction writes. A short `APPEND` writes its whole string again.
 const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
-const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB, writes more \
-                                     than 256 MiB or matches patterns for too long";
+const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
+                                     fields, writes more than 256 MiB or matches patterns for too long";
 
 /// Runs a command. `index` is its place in the log.
 pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {

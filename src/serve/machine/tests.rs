@@ -130,6 +130,19 @@ fn commands_that_give_up_count_towards_the_limits_of_a_transaction() {
     }
 }
 
+#[test]
+fn a_transaction_goes_through_a_limited_number_of_fields() {
+    let m = &mut Machine::new();
+    (0..10_000).for_each(|field| drop(m.ask(1, &format!("hset k {field} "))));
+    let (values, scan) = (line(0, "hvals k"), line(0, "hscan k 0 match x count 10000"));
+    let mut exec = |operation, scans| {
+        let arguments = [vec![&[0; 8][..], &values], vec![&scan[..]; scans]].concat();
+        matches!(reply(m.change(&on_k(operation, 1, &arguments), 0)), Reply::List(_))
+    };
+    assert!(exec(Operation::MeteredTransaction, 49) && !exec(Operation::MeteredTransaction, 50));
+    assert!(exec(Operation::Transaction, 50), "as it was when it was logged");
+}
+
 /// The key is looked up for each field, and copied for undoing the change.
 #[test]
 fn a_long_key_counts_for_each_of_its_fields() {

@@ -21,7 +21,9 @@ fn field(hash: Option<&Map<Field>>, name: &[u8]) -> Bytes {
 
 /// All fields, in the order in which they were added.
 fn entries<'a>(context: &'a Context<'_>, key: &[u8]) -> Result<impl Iterator<Item = Entry<'a>>, Refusal> {
-    Ok(in_order(context, context.keys.hash(context.slot, key)?.into_iter().flat_map(Map::iter).collect()))
+    let hash = context.keys.hash(context.slot, key)?;
+    context.budget.visit(hash.map_or(0, Map::len))?;
+    Ok(in_order(context, hash.into_iter().flat_map(Map::iter).collect()))
 }
 
 fn in_order<'a>(context: &Context<'_>, mut entries: Vec<Entry<'a>>) -> std::vec::IntoIter<Entry<'a>> {
@@ -129,11 +131,14 @@ pub(super) fn scan(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
         if hash.len() <= SMALL_FIELDS_MAX {
             step.count = SMALL_FIELDS_MAX;
         }
+        let mut visited = 0;
         next = hash.scan(cursor, |name, field| {
+            visited += 1;
             found.extend(step.pattern.matches(name).then_some((name, field)));
             step.visit(name.len() + field.value.len())
         });
         context.budget.spend_compared(step.pattern.work);
+        context.budget.visit(visited)?;
         step.pattern.check()?;
     }
     list([keep(&[next.unwrap_or(0).to_string().as_bytes()]), list(in_order(context, found).flat_map(name_and_value))?])

@@ -2,6 +2,7 @@
 //! at the callers needs a new [`Operation`](crate::serve::machine::command::Operation).
 
 use super::meter::{Meter, Seen};
+use crate::serve::machine::answer::{Refusal, TOO_MUCH};
 use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -10,6 +11,8 @@ use std::rc::Rc;
 const STEPS_MAX: usize = 2_000_000;
 /// Bytes that a script may allocate, garbage included.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
+/// Fields of hashes that a metered script or transaction may go through.
+const FIELDS_MAX: usize = 500_000;
 /// Bytes that are copied for one step.
 const STEP_BYTES: usize = 16;
 /// Instructions that are counted together.
@@ -32,6 +35,7 @@ struct Counts {
     steps: Cell<usize>,
     /// Bytes that patterns of `HSCAN` have compared.
     compared: Cell<usize>,
+    fields: Cell<usize>,
     /// Bytes of the interpreter's memory that were looked at.
     seen: Cell<usize>,
     /// Bytes of the largest object there may be.
@@ -79,6 +83,12 @@ impl Budget {
 
     pub(in crate::serve) fn compared(&self) -> usize {
         self.0.compared.get()
+    }
+
+    /// Counts fields of a hash that a command goes through. The refusal undoes its script or transaction.
+    pub(in crate::serve) fn visit(&self, fields: usize) -> std::result::Result<(), Refusal> {
+        self.0.fields.set(self.0.fields.get() + fields);
+        if self.is_metered() && self.0.fields.get() > FIELDS_MAX { Err(TOO_MUCH.into()) } else { Ok(()) }
     }
 
     /// Spends steps, and fails if none is left.
