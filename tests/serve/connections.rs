@@ -11,6 +11,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 fn ask_at(address: impl ToSocketAddrs, request: &str) -> String {
     TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, request.as_bytes()))
@@ -109,6 +110,9 @@ fn an_address_has_one_role_and_dead_nodes_are_marked() {
     cluster.kill(1);
     eventually("no slot has a leader", || ask_at(first, "CLUSTER INFO\n").contains("cluster_slots_ok:0\r"));
     roles(&cluster);
+    let began = Instant::now();
+    assert_eq!(ask_at(first, &"SET k 1\n".repeat(70)).matches("-CLUSTERDOWN").count(), 70);
+    assert!((Duration::from_secs(1)..WITHIN).contains(&began.elapsed()), "a pipeline waits for a leader, but once");
     eventually("both are marked", || {
         let nodes = ask_at(first, "CLUSTER NODES\n");
         nodes.lines().filter(|line| line.contains("master,fail") && line.contains("disconnected")).count() == 2
@@ -194,18 +198,26 @@ fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
 }
 
 #[test]
-fn while_leaders_change_on_request_clients_are_only_redirected() {
+fn while_leaders_change_on_request_clients_are_only_redirected_and_read_their_writes() {
     let mut cluster = Cluster::new();
     // No leader may be lost to a busy machine.
     cluster.flags.fill(vec!["--election-timeout-min-ms=1500".into(), "--election-timeout-max-ms=2000".into()]);
     cluster.start_all();
-    let requests: String = (0..20).map(|key| format!("SET w{key} 1\nGET r{key}\n")).collect();
+    let requests: String = (0..20).map(|key| format!("INCR {key}\nGET {key}\nGETRANGE {key} 0 -1\n")).collect();
     let addresses = cluster.addresses.clone();
     std::thread::scope(|scope| {
         let ending = scope.spawn(|| cluster.end(0));
         for address in addresses.iter().cycle().take_while(|_| !ending.is_finished()) {
-            let said = ask_at(address, &requests);
+            let said = ask_at(address, &requests.repeat(2));
             assert!(!said.contains("-CLUSTERDOWN") && !said.contains("-TRYAGAIN"), "{address}: {said}");
+            let replies: Vec<_> = said
+                .split_inclusive('\n')
+                .filter(|line| (!line.starts_with('$') || line.starts_with("$-")) && line.ends_with('\n'))
+                .collect();
+            for replies in replies.chunks(3) {
+                let Some(written) = replies[0].strip_prefix(':') else { continue };
+                assert!(replies[1..].iter().all(|read| *read == written || read.starts_with("-MOVED")), "{replies:?}");
+            }
         }
     });
 }
