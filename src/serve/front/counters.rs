@@ -7,9 +7,8 @@ use std::time::Duration;
 
 /// How a request can end.
 pub(in crate::serve) const OUTCOMES: [&str; 5] = ["ok", "moved", "unavailable", "unknown", "error"];
-/// The upper bounds of the latency buckets, in microseconds.
-pub(in crate::serve) const LATENCY_BOUNDS_US: [u64; 15] =
-    [50, 100, 250, 500, 1000, 2500, 5000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000];
+/// The upper bounds of the latency buckets, in microseconds: those of the log's writes.
+pub(in crate::serve) const LATENCY_BOUNDS_US: [u64; 15] = raftyard::health::WriteLatency::BOUNDS_MICROS;
 /// Threads beyond this number share their counters.
 const SHARDS: usize = 32;
 
