@@ -1,5 +1,7 @@
 //! Connections of clients: who may connect, where, and what they learn about the cluster.
 
+mod pace;
+
 use crate::cluster::{Cluster, WITHIN, ask, eventually, free_ports};
 use crate::limits::{PASSWORD, Single};
 use crate::ports::free_runs;

@@ -1,7 +1,7 @@
 //! Takes requests from the received bytes, as far as the connection has room for them.
 
 use super::dispatch::{is_http, topic_without_node};
-use super::{Connection, Input, Work};
+use super::{Connection, Input, TURN_MAX, Work};
 use crate::serve::front::budget::ALLOWANCE_BYTES;
 use crate::serve::membership::Phase;
 use crate::serve::reply::Reply;
@@ -22,17 +22,22 @@ impl Connection {
     pub(super) fn take_requests(&mut self, now: Instant) {
         let mut taken = false;
         while self.input != Input::Ended {
-            match self.take_request(now) {
-                Ok(work) => self.pipeline.push(work, self.dispatch.session.version, now),
+            let work = match self.take_request(now) {
+                Ok(work) => work,
                 Err(input) => {
                     self.input = input;
                     break;
                 }
-            }
+            };
+            let turn_is_over = matches!(work, Work::Done(_)) && now.elapsed() >= TURN_MAX;
+            self.pipeline.push(work, self.dispatch.session.version, now);
             self.incoming.done();
             (self.announced, taken) = (None, true);
             if self.dispatch.session.leaves {
                 self.input = Input::Ended;
+            } else if turn_is_over {
+                self.input = Input::Paused;
+                break;
             }
         }
         if taken {

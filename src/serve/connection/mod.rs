@@ -21,17 +21,17 @@ use pipeline::Pipeline;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Size of a single read.
 const READ_BYTES: usize = 32 << 10;
-/// Most reads and writes before other tasks have their turn.
-const STEPS_MAX: usize = 16;
+/// How long a connection works before other tasks have their turn. On a core, heartbeats wait for it too.
+const TURN_MAX: Duration = Duration::from_millis(1);
 /// How often a connection that waits for its client looks at the time.
 const TICK: Duration = Duration::from_millis(100);
 /// How long a connection without room has for showing that it is no client.
@@ -52,7 +52,7 @@ thread_local! {
 enum Input {
     /// The next request is incomplete.
     Wanted,
-    /// Not until earlier requests have ended, or the client has read replies.
+    /// Not until earlier requests have ended, the client has read replies, or others have had their turn.
     Paused,
     /// Not until a node is attached.
     Loading,
@@ -116,7 +116,7 @@ impl Connection {
         if self.dispatch.session.is_overdue(now) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
-        for _ in 0..STEPS_MAX {
+        loop {
             let received = self.receive(Pin::new(&mut *socket), context)?;
             self.refuse_if_excess(now);
             let before = self.input;
@@ -134,9 +134,11 @@ impl Connection {
             let client = &self.dispatch.permit.client;
             client.busy.store(!self.pipeline.is_empty() || self.is_sending(), Ordering::Release);
             client.active_age.store((now - client.connected).as_secs(), Ordering::Relaxed);
+            if now.elapsed() >= TURN_MAX {
+                // Unlike a plain wake, this has tokio look at the other sockets first. It works on any executor.
+                ready!(pin!(tokio::task::yield_now()).poll(context));
+            }
         }
-        context.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Reads once. Returns whether anything happened.

@@ -1,0 +1,37 @@
+//! Clients that are very fast or very slow, on the port of a node and on that of a core.
+
+use super::ask_at;
+use crate::cluster::{WITHIN, eventually, free_ports};
+use crate::limits::Single;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+/// A node and both of its ports. The key `large` has a million bytes.
+fn start(flags: &[&str]) -> (Single, [SocketAddr; 2]) {
+    let core = free_ports(1)[0];
+    let single = Single::start(&[flags, &["--core-port", &core.port().to_string()]].concat());
+    eventually("it is written", || ask_at(core, "SETRANGE large 999999 x\n") == ":1000000\r\n");
+    let addresses = [single.address, core];
+    (single, addresses)
+}
+
+/// Sends requests, and waits until the replies begin.
+fn send(address: SocketAddr, requests: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(address).expect("it runs");
+    socket.set_read_timeout(Some(WITHIN)).expect("a timeout");
+    socket.write_all(requests.as_bytes()).expect("taken");
+    socket.read_exact(&mut [0]).expect("a reply");
+    socket
+}
+
+#[test]
+fn others_are_served_in_the_middle_of_a_costly_pipeline() {
+    let (_single, addresses) = start(&[]);
+    for address in addresses {
+        let requests = format!("CLIENT SETNAME {address}\n{}RESET\n", "COMMAND\n".repeat(1000));
+        eventually("another client sees it half done", || {
+            let _costly = send(address, &requests);
+            ask_at(address, "CLIENT LIST\n").contains(&format!(" name={address} "))
+        });
+    }
+}
