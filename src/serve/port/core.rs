@@ -2,6 +2,7 @@
 
 use super::{Accepted, Port};
 use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt};
+use futures_timer::Delay;
 use raftyard::glommio::{self, net::TcpStream};
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -10,16 +11,23 @@ use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc::UnboundedReceiver;
+
+/// After this many writes in a row have found no room, each further one follows a pause. Once a client has closed its
+/// side, io_uring ends every wait for its socket at once, and the core would spin.
+const BLOCKED_WRITES_MAX: usize = 64;
+const BLOCKED_PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves connections until the channel is closed, and then ends them.
 pub(super) async fn serve(port: Arc<Port>, mut accepted: UnboundedReceiver<Accepted>) {
     let open = Rc::new(RefCell::new(HashMap::new()));
     while let Some((socket, permit)) = accepted.recv().await {
         let (id, client, others) = (permit.client.id, Arc::clone(&permit.client), Rc::clone(&open));
-        let served = Box::pin(Arc::clone(&port).serve(Stream(socket2::Socket::from(socket).into()), permit));
+        let stream = Stream { socket: socket2::Socket::from(socket).into(), blocked_writes: 0, pause: None };
+        let served = Box::pin(Arc::clone(&port).serve(stream, permit));
         let task = glommio::spawn_local(async move {
             // A new task runs at once, and must not end before it is listed.
             futures_lite::future::yield_now().await;
@@ -36,17 +44,27 @@ pub(super) async fn serve(port: Arc<Port>, mut accepted: UnboundedReceiver<Accep
 }
 
 /// A socket of glommio with the traits of tokio, which TLS and the connection use.
-struct Stream(TcpStream);
+struct Stream {
+    socket: TcpStream,
+    blocked_writes: usize,
+    pause: Option<Delay>,
+}
 
 impl AsyncRead for Stream {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, into.initialize_unfilled()).map_ok(|bytes| into.advance(bytes))
+        Pin::new(&mut self.socket).poll_read(context, into.initialize_unfilled()).map_ok(|bytes| into.advance(bytes))
     }
 }
 
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.poll(context));
+        }
+        let written = Pin::new(&mut self.socket).poll_write(context, bytes);
+        self.blocked_writes = if written.is_pending() { self.blocked_writes + 1 } else { 0 };
+        self.pause = (self.blocked_writes >= BLOCKED_WRITES_MAX).then(|| Delay::new(BLOCKED_PAUSE));
+        written
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -54,6 +72,6 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_close(context)
+        Pin::new(&mut self.socket).poll_close(context)
     }
 }

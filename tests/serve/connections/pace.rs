@@ -1,10 +1,12 @@
 //! Clients that are very fast or very slow, on the port of a node and on that of a core.
 
 use super::ask_at;
-use crate::cluster::{WITHIN, eventually, free_ports};
+use crate::cluster::{WITHIN, ask, eventually, free_ports};
 use crate::limits::Single;
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::thread::sleep;
+use std::time::Duration;
 
 /// A node and both of its ports. The key `large` has a million bytes.
 fn start(flags: &[&str]) -> (Single, [SocketAddr; 2]) {
@@ -33,5 +35,24 @@ fn others_are_served_in_the_middle_of_a_costly_pipeline() {
             let _costly = send(address, &requests);
             ask_at(address, "CLIENT LIST\n").contains(&format!(" name={address} "))
         });
+    }
+}
+
+#[test]
+fn a_node_rests_while_replies_wait_for_a_client_that_has_closed_its_side() {
+    let (single, addresses) = start(&["--client-timeout-ms=600000"]);
+    let cpu_ticks = || -> u64 {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", single.child.id())).expect("it runs");
+        stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<u64>().expect("a number")).sum()
+    };
+    for address in addresses {
+        let socket = send(address, &("GET large\n".repeat(30) + "PING\n"));
+        socket.shutdown(Shutdown::Write).expect("connected");
+        eventually("it rests", || {
+            let before = cpu_ticks();
+            sleep(Duration::from_millis(500));
+            cpu_ticks() - before < 5
+        });
+        assert!(ask(socket, b"").ends_with("+PONG\r\n"));
     }
 }
