@@ -1,6 +1,7 @@
 //! Accepts client connections, and gives each to the thread that serves it.
 
 mod core;
+mod eager;
 
 use super::connection::Connection;
 use super::front::Front;
@@ -113,7 +114,7 @@ impl Port {
         let permit = self.front.clients.admit(canonical(address), canonical(socket.local_addr()?), self.core);
         match self.sender().as_ref().filter(|core| !core.is_closed()) {
             Some(core) => drop(core.send((socket.into_std()?, permit))),
-            None => drop(tokio::spawn(Arc::clone(self).serve(socket, permit))),
+            None => drop(tokio::spawn(Arc::clone(self).serve(eager::Stream(socket), permit))),
         }
         Ok(())
     }

@@ -56,3 +56,14 @@ fn a_node_rests_while_replies_wait_for_a_client_that_has_closed_its_side() {
         assert!(ask(socket, b"").ends_with("+PONG\r\n"));
     }
 }
+
+#[test]
+fn a_client_that_reads_slowly_is_not_cut_off() {
+    let (_single, addresses) = start(&["--client-timeout-ms=3000"]);
+    let mut sockets = addresses.map(|address| send(address, &("GET large\n".repeat(30) + "PING\n")));
+    for _ in 0..80 {
+        sockets.iter_mut().for_each(|socket| socket.read_exact(&mut [0; 12_000]).expect("replies"));
+        sleep(Duration::from_millis(50));
+    }
+    assert_eq!(sockets.map(|socket| ask(socket, b"").ends_with("+PONG\r\n")), [true; 2]);
+}
