@@ -186,13 +186,14 @@ fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
         socket.set_read_timeout(Some(WITHIN)).ok()?;
         let mut stream = StreamOwned::new(ClientConnection::new(Arc::clone(&config), node.ip().into()).ok()?, socket);
         stream.write_all(request.as_bytes()).ok()?;
+        stream.flush().and_then(|()| stream.sock.shutdown(std::net::Shutdown::Write)).ok()?;
         std::io::read_to_string(stream).ok()
     };
     // More replies than a socket's buffer holds.
     let value = "x".repeat(10_000);
     let request = format!("SET k {value}\n{}QUIT\n", "GET k\n".repeat(800));
     let replies = Some(format!("+OK\r\n{}+OK\r\n", format!("$10000\r\n{value}\r\n").repeat(800)));
-    eventually("it serves", || ask_securely(node, "SET k 1\nQUIT\n").is_some_and(|said| said.starts_with("+OK")));
+    eventually("it serves", || ask_securely(node, "SET k 1\n").is_some_and(|said| said == "+OK\r\n"));
     for address in [node, ports[1]] {
         assert!(ask_securely(address, &request) == replies, "{address}");
         assert!(!ask_at(address, "PING\r\n").contains("PONG"));

@@ -148,8 +148,11 @@ impl Connection {
         }
         BUFFER.with_borrow_mut(|buffer| {
             let mut buffer = ReadBuf::new(buffer);
-            if socket.poll_read(context, &mut buffer)?.is_pending() {
-                return Ok(false);
+            match socket.poll_read(context, &mut buffer) {
+                Poll::Pending => return Ok(false),
+                // Many TLS clients close without notice. That hides nothing: an incomplete request is never done.
+                Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
+                Poll::Ready(read) => read?,
             }
             let (bytes, ended) = (buffer.filled(), self.input == Input::Ended);
             if ended {
