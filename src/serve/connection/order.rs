@@ -7,6 +7,14 @@
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    Read,
+    Write,
+    /// A read that goes through the log, and so is ordered like a write.
+    Logged,
+}
+
 /// The slots that have requests under way.
 pub(super) struct Order<T> {
     slots: FxHashMap<u16, Slot<T>>,
@@ -16,6 +24,8 @@ struct Slot<T> {
     running: usize,
     /// Whether the running requests write.
     writes: bool,
+    /// How many reads have come since the latest write. The requests of a slot end in their order.
+    reads_since_write: usize,
     /// Each with whether it writes.
     waiting: VecDeque<(bool, T)>,
 }
@@ -25,14 +35,25 @@ impl<T> Order<T> {
         Order { slots: FxHashMap::default() }
     }
 
-    /// Whether the latest request for a slot is a write that has not ended.
+    /// Whether a read would follow a write that has not ended, with only logged reads between them. These alone don't
+    /// count, or reads that overlap would follow each other into the log for ever.
     pub(super) fn ends_with_write(&self, slot: u16) -> bool {
-        self.slots.get(&slot).is_some_and(|slot| slot.waiting.back().map_or(slot.writes, |(writes, _)| *writes))
+        self.slots.get(&slot).is_some_and(|slot| {
+            slot.running + slot.waiting.len() > slot.reads_since_write
+                && slot.waiting.back().map_or(slot.writes, |(writes, _)| *writes)
+        })
     }
 
     /// Adds a request. Returns it if it may start now.
-    pub(super) fn push(&mut self, slot: u16, writes: bool, request: T) -> Option<T> {
-        let slot = self.slots.entry(slot).or_insert(Slot { running: 0, writes, waiting: VecDeque::new() });
+    pub(super) fn push(&mut self, slot: u16, kind: Kind, request: T) -> Option<T> {
+        let writes = kind != Kind::Read;
+        let slot = self.slots.entry(slot).or_insert(Slot {
+            running: 0,
+            writes,
+            reads_since_write: 0,
+            waiting: VecDeque::new(),
+        });
+        slot.reads_since_write = if kind == Kind::Write { 0 } else { slot.reads_since_write + 1 };
         if slot.writes != writes || !slot.waiting.is_empty() {
             slot.waiting.push_back((writes, request));
             return None;
@@ -60,16 +81,27 @@ impl<T> Order<T> {
 
 #[cfg(test)]
 mod tests {
+    use super::Kind::{Logged, Read, Write};
     use super::*;
 
     #[test]
     fn a_read_and_a_write_of_one_slot_wait_for_each_other_and_nothing_else_does() {
         let mut order = Order::new();
-        let requests = [(1, true), (1, true), (1, false), (1, false), (1, true), (2, false), (3, true)];
-        let started = (0..).zip(requests).filter_map(|(number, (slot, writes))| order.push(slot, writes, number));
+        let requests = [(1, Write), (1, Write), (1, Read), (1, Read), (1, Write), (2, Read), (3, Write)];
+        let started = (0..).zip(requests).filter_map(|(number, (slot, kind))| order.push(slot, kind, number));
         assert_eq!(started.collect::<Vec<u8>>(), [0, 1, 5, 6]);
         assert!(order.ends_with_write(1) && !order.ends_with_write(2));
         assert_eq!([1; 5].map(|slot| order.end(slot)), [vec![], vec![2, 3], vec![], vec![4], vec![]]);
-        assert_eq!(order.push(1, false, 7), Some(7));
+        assert_eq!(order.push(1, Read, 7), Some(7));
+    }
+
+    #[test]
+    fn reads_leave_the_log_when_the_write_before_them_has_ended() {
+        let mut order = Order::new();
+        assert_eq!([Write, Logged, Logged].map(|kind| order.push(1, kind, ())), [Some(()); 3]);
+        assert!(order.ends_with_write(1));
+        order.end(1);
+        assert!(!order.ends_with_write(1));
+        assert_eq!(order.push(1, Read, ()), None);
     }
 }

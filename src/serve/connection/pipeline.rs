@@ -1,6 +1,6 @@
 //! The requests of a connection that are under way. They end in any order, and are replied to in their own.
 
-use super::order::Order;
+use super::order::{Kind, Order};
 use super::output::Output;
 use crate::serve::commands::client::{Access, Failure, Job, Running};
 use crate::serve::front::{Front, Groups};
@@ -126,8 +126,8 @@ impl Pipeline {
         self.gathering += usize::from(task.gathers);
         self.request_bytes += task.bytes;
         let ready = match task.access {
-            Access::Read(slot) => self.order.push(slot, false, task),
-            Access::Write(slot) => self.order.push(slot, true, task),
+            Access::Read(slot) => self.order.push(slot, Kind::Read, task),
+            Access::Write(slot) => self.order.push(slot, if task.writes { Kind::Write } else { Kind::Logged }, task),
             Access::Alone if self.running.is_empty() => Some(task),
             Access::Alone => self.alone.replace(task),
         };
