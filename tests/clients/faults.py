@@ -91,6 +91,8 @@ def run(cluster: Cluster, names: list[str], rounds: int) -> None:
             before = replica_readers(cluster)
             workload.run_calm()
             readers = len(replica_readers(cluster) - before)
+            if cluster.core_ports and not readers and workload.name != "redis-cli":
+                raise Violation(f"{workload.name} reads from no replica")
             print(f"{workload.name} works, and reads from replicas over {readers} connections", flush=True)
         stack.callback(report, workloads)
         run_under_faults(cluster, workloads, rounds)
