@@ -3,6 +3,7 @@
 use super::data_dir::Record;
 use super::marks::Marks;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
+use super::replay::Replay;
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
 use super::{Phase, random};
 use crate::serve::nodes::{Nodes, Ports};
@@ -39,6 +40,8 @@ pub(super) struct Knowledge {
     in_touch: BTreeSet<Id>,
     /// The commit indexes of a moment ago.
     committed: (Instant, BTreeMap<usize, LogIndex>),
+    /// `None` until the first look at the open node.
+    pub(super) replay: Option<Replay>,
     pub(super) caught_up: bool,
     pub(super) started: Instant,
 }
@@ -76,6 +79,7 @@ impl Knowledge {
             levels: BTreeMap::new(),
             in_touch: BTreeSet::new(),
             committed: (Instant::now(), BTreeMap::new()),
+            replay: None,
             caught_up: false,
             started: Instant::now(),
         }
@@ -219,6 +223,7 @@ impl Knowledge {
         let Some(topology) = self.own.topology.clone() else { return };
         let slots = topology.slots();
         self.local = statuses.into_iter().filter_map(|status| Some((slots.place_of(status.group)?, status))).collect();
+        self.replay.get_or_insert_with(|| Replay::new(&self.local));
         self.own.lagging.clear();
         self.in_touch.clear();
         for (place, status) in &self.local {
@@ -249,12 +254,17 @@ impl Knowledge {
     fn has_caught_up(&self, groups: usize) -> bool {
         let follows = |(place, status): (&usize, &GroupStatus)| {
             let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
-            status.leader.is_some() && status.applied_index >= *committed
+            status.leader.is_some() && status.applied_index >= *committed && self.unapplied(*place, status) == 0
         };
         let agrees = |id: &Id| {
             self.answer(*id).is_some() && self.report(*id).is_none_or(|report| !report.lagging.contains(&self.own.node))
         };
         self.local.range(..groups).all(follows) && self.addresses.keys().all(agrees)
+    }
+
+    /// How many entries of the log that it started with a replica has yet to apply.
+    pub(super) fn unapplied(&self, place: usize, status: &GroupStatus) -> u64 {
+        self.replay.as_ref().map_or(0, |replay| replay.left(place, status))
     }
 
     pub(super) fn is_ready(&self) -> bool {

@@ -17,6 +17,7 @@ mod opening;
 mod placement;
 pub(super) mod protocol;
 mod reconcile;
+mod replay;
 mod requests;
 mod status;
 pub(super) mod topology;

@@ -178,8 +178,9 @@ impl Membership {
         if self.executor.block_on(self.save()).is_ok() && self.knowledge().created {
             drop(fs::remove_dir_all(archive::staged(&self.data_dir.path)));
         }
-        *lock(&self.node) = Arc::downgrade(node);
+        self.knowledge().replay = None;
         self.knowledge().caught_up = false;
+        *lock(&self.node) = Arc::downgrade(node);
         self.executor.block_on(self.look());
         Ok(topology.slots())
     }

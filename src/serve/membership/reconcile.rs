@@ -112,12 +112,12 @@ fn next_step(status: &GroupStatus, wanted: &[Id], can_add: impl Fn(Id) -> bool) 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use raftyard::{Configuration, GroupId, LogIndex, PeerStatus, RoleName, Term};
 
-    /// The next step of node 1, whose preferred leader is as wanted.
-    fn step(voters: &[Id], down: Id, wanted: &[Id]) -> Option<Step> {
+    /// A group that node 1 leads.
+    pub(in super::super) fn status(voters: &[Id], down: Id) -> GroupStatus {
         let members: Vec<_> = voters.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
         let index = LogIndex(1);
         let peer = |&Member { replica, node }: &Member| PeerStatus {
@@ -128,13 +128,13 @@ mod tests {
             reachable: node.0 != down,
             pending: false,
         };
-        let status = GroupStatus {
+        GroupStatus {
             group: GroupId(1),
             replica: ReplicaId(1),
             role: RoleName::Leader,
             term: Term(1),
             leader: Some(NodeId(1)),
-            preferred_leader: Some(NodeId(wanted[0])),
+            preferred_leader: None,
             peers: members[1..].iter().map(peer).collect(),
             configuration: Configuration::new(members).expect("distinct").into(),
             configuration_index: index,
@@ -143,7 +143,12 @@ mod tests {
             commit_index: index,
             applied_index: index,
             failure: None,
-        };
+        }
+    }
+
+    /// The next step of node 1, whose preferred leader is as wanted.
+    fn step(voters: &[Id], down: Id, wanted: &[Id]) -> Option<Step> {
+        let status = GroupStatus { preferred_leader: Some(NodeId(wanted[0])), ..status(voters, down) };
         next_step(&status, wanted, |id| id != down)
     }
 

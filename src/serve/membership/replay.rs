@@ -1,0 +1,70 @@
+//! How far a node has applied the logs that it started with.
+//!
+//! A log doesn't say what is committed. So a node applies it only after its start, when the leaders have told it.
+
+use raftyard::{GroupStatus, LogIndex};
+use std::collections::BTreeMap;
+
+/// Where each log ended at the start, by the index of its group.
+#[derive(Debug)]
+pub(super) struct Replay(BTreeMap<usize, LogIndex>);
+
+impl Replay {
+    pub(super) fn new(local: &BTreeMap<usize, GroupStatus>) -> Replay {
+        Replay(local.iter().map(|(place, status)| (*place, status.last_index)).collect())
+    }
+
+    /// How many of those entries a replica has yet to apply. Its leader may have cut some off.
+    pub(super) fn left(&self, place: usize, status: &GroupStatus) -> u64 {
+        self.0.get(&place).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::data_dir::Record;
+    use super::super::knowledge::Knowledge;
+    use super::super::protocol::{Founding, Identity};
+    use super::super::reconcile::tests::status;
+    use super::super::topology::{LEVEL, Topology};
+    use crate::serve::slots::Slots;
+    use raftyard::{GroupStatus, LogIndex, NodeId, RoleName};
+
+    /// Whether a follower has caught up, after looks that saw these applied and last indexes. It knows of no later commit.
+    fn has_caught_up(looks: &[(u64, u64)]) -> bool {
+        let (nodes, slots) = ([1, 2].into(), Slots::new(1));
+        let record = Record { node: 2, topology: Some(Topology::implied(&nodes, slots).into()), ..Record::default() };
+        let identity = Identity {
+            cluster_id: 1,
+            asked: None,
+            disk: 1,
+            address: "a:1".parse().expect("an address"),
+            zone: String::new(),
+            cores: 1,
+            core_port: None,
+            version: String::new(),
+            level: LEVEL,
+            founding: Founding { nodes, groups: 1, replicas: None, backup: None },
+        };
+        let mut knowledge = Knowledge::new(identity, &record);
+        for &(applied, last) in looks {
+            knowledge.observe(vec![GroupStatus {
+                group: slots.group(0),
+                role: RoleName::Follower,
+                leader: Some(NodeId(1)),
+                commit_index: LogIndex(applied),
+                applied_index: LogIndex(applied),
+                last_index: LogIndex(last),
+                ..status(&[1], 0)
+            }]);
+        }
+        knowledge.caught_up
+    }
+
+    #[test]
+    fn a_node_has_not_caught_up_before_it_has_applied_its_own_log() {
+        assert!(!has_caught_up(&[(0, 100), (99, 120)]));
+        assert!(has_caught_up(&[(0, 100), (100, 120)]));
+        assert!(has_caught_up(&[(0, 100), (90, 90)]), "what was cut off is not waited for");
+    }
+}
