@@ -159,6 +159,9 @@ impl Process<'_> {
             return Ok(());
         }
         let slots = membership.attach(node)?;
+        if !membership.wait_for_replay(node, || self.poll() && !node.has_ended()) {
+            return Ok(());
+        }
         let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), self.options.node.leases));
         membership.set_phase(Phase::Serving);
         self.server.attach(node, store);

@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
 use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 /// Enough for each of the 16 groups to have some.
 const KEYS: usize = 100;
@@ -50,7 +51,7 @@ impl Cluster {
                     left.drain(..).map(|key| scope.spawn(move || (!is_done(key)).then_some(key))).collect();
                 left.extend(asked.into_iter().filter_map(|thread| thread.join().expect("the right answer")));
             });
-            std::thread::sleep(std::time::Duration::from_millis(100));
+            std::thread::sleep(Duration::from_millis(100));
             left.is_empty()
         });
     }
@@ -226,4 +227,25 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
     });
     assert!(said.contains("have no copy left"), "{said}");
     assert_eq!(cluster.held(1), [(2, 8), (3, 8)]);
+}
+
+#[test]
+fn the_port_stays_closed_while_the_log_is_applied_but_not_for_ever() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    let gave_up = |cluster: &Cluster| cluster.log(2).contains("entries of the log are not applied");
+    cluster.end(2);
+    cluster.spawn(2);
+    cluster.wait_until_even();
+    assert!(!gave_up(&cluster));
+
+    // Without its leaders it does not learn what is committed.
+    assert!(cluster.run("certs --nodes 3").status.success());
+    cluster.flags[2] = vec!["--tls-dir=certs/node-3".to_owned()];
+    cluster.end(2);
+    let started = Instant::now();
+    cluster.spawn(2);
+    eventually("it opens its port", || TcpStream::connect(cluster.addresses[2]).is_ok());
+    assert!(started.elapsed() >= Duration::from_secs(5));
+    eventually("it says why", || gave_up(&cluster));
 }

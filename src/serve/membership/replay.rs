@@ -2,8 +2,14 @@
 //!
 //! A log doesn't say what is committed. So a node applies it only after its start, when the leaders have told it.
 
-use raftyard::{GroupStatus, LogIndex};
+use super::knowledge::Knowledge;
+use super::{Membership, TICK};
+use raftyard::{GroupStatus, LogIndex, Node};
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+/// How long a start waits while no entry is applied.
+const STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Where each log ended at the start, by the index of its group.
 #[derive(Debug)]
@@ -18,6 +24,44 @@ impl Replay {
     pub(super) fn left(&self, place: usize, status: &GroupStatus) -> u64 {
         self.0.get(&place).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
     }
+}
+
+impl Membership {
+    /// Blocks while the node applies its logs and other nodes lead its groups. It takes no leaderships from then until
+    /// [`maintain`](Self::maintain) runs. Returns false as soon as `goes_on` does.
+    pub(in crate::serve) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {
+        let (mut before, mut changed) = (None, Instant::now());
+        while goes_on() {
+            let left = left_to_wait_for(&self.knowledge());
+            if std::mem::replace(&mut before, left) != left {
+                changed = Instant::now();
+            }
+            match (left, changed.elapsed() >= STALL_MAX) {
+                (Some(0), _) | (None, true) => return true,
+                (Some(left), true) => {
+                    tracing::warn!("{left} entries of the log are not applied yet; the port opens all the same");
+                    return true;
+                }
+                (Some(_), false) => node.set_draining(true),
+                (None, false) => {}
+            }
+            std::thread::sleep(TICK);
+            self.block_on(self.look());
+        }
+        false
+    }
+}
+
+/// The entries left in groups that other nodes lead; `None` until those have been asked. Zero if this node leads a group,
+/// because clients are sent to it then.
+fn left_to_wait_for(knowledge: &Knowledge) -> Option<u64> {
+    let left = knowledge.local.iter().map(|(place, status)| (*place, knowledge.unapplied(*place, status)));
+    if !knowledge.own.leads.is_empty() || left.clone().all(|(_, entries)| entries == 0) {
+        return Some(0);
+    }
+    let leads = knowledge.leads();
+    let left: u64 = left.filter(|(place, _)| leads[*place].is_some()).map(|(_, entries)| entries).sum();
+    (left > 0 || knowledge.addresses.keys().all(|id| knowledge.answer(*id).is_some())).then_some(left)
 }
 
 #[cfg(test)]
