@@ -11,6 +11,7 @@ pub mod beacon;
 mod config;
 mod creation;
 mod deadline;
+mod durable;
 mod ending;
 pub mod errors;
 mod group;

@@ -4,6 +4,8 @@
 
 mod bench;
 mod cli;
+#[cfg(feature = "serve")]
+mod durable;
 mod numbers;
 #[cfg(feature = "serve")]
 mod serve;

@@ -1,11 +1,11 @@
 //! Checks the requirements of a node before it starts, so that an unmet one is reported in a single line instead of a
 //! panic of the executor or an obscure error of the log.
 
+use crate::durable::make_durably;
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
-use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -199,36 +199,6 @@ pub(crate) fn take_directory(path: &Path) -> Result<DataDirLock, PreflightError>
         tracing::warn!("data_dir = {}: {doubt}", path.display());
     }
     Ok(lock)
-}
-
-/// Creates a directory and makes its own entry durable, so that a durable log can't vanish with its directory. An
-/// existing directory's entry is synced too, because the start that created it may have been killed before doing so.
-/// Each directory is durable before the next is created in it, so only the deepest existing one can be in doubt.
-fn make_durably(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return match sync_entry(path) {
-            // If this process can't open or sync the parent, then it has not created the directory in it either.
-            Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => {
-                Ok(())
-            }
-            result => result,
-        };
-    }
-    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        make_durably(parent)?;
-    }
-    // Without a trailing dot, which only an existing directory may have.
-    match std::fs::create_dir(path.components().collect::<PathBuf>()) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        // `a/..` exists as soon as `a` does, but `a` may be a file.
-        Err(_) if !path.is_dir() => Err(io::ErrorKind::NotADirectory.into()),
-        _ => sync_entry(path),
-    }
-}
-
-/// Syncs the directory that contains `path`. It is opened as `path/..`, because `path` may end in dots or be a link.
-fn sync_entry(path: &Path) -> io::Result<()> {
-    File::open(path.join(".."))?.sync_all()
 }
 
 fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {

@@ -2,6 +2,7 @@
 //! all that. Numbers are little-endian.
 
 use super::BackupError;
+use crate::durable::sync_name;
 use crate::{Bytes, LogIndex, LogPosition, Term};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -60,12 +61,6 @@ fn end_file(out: &mut Summed<BufWriter<File>>, unfinished: &Path, path: &Path) -
     out.inner.get_ref().sync_all()?;
     std::fs::rename(unfinished, path)?;
     sync_name(path)
-}
-
-/// Makes the name of a file or a directory durable.
-pub(super) fn sync_name(path: &Path) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all()
 }
 
 /// Checks a file from its beginning to its end, and returns its checksum.

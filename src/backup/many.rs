@@ -1,7 +1,8 @@
 //! Many groups in one directory, a file for each.
 
-use super::file::{failed, sync_name};
+use super::file::failed;
 use super::{BackupError, export, import, on_a_thread, when_free};
+use crate::durable::make_durably;
 use crate::{GroupConfig, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -32,10 +33,7 @@ impl Node {
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
-            let missing: Vec<&Path> = directory.ancestors().take_while(|folder| !folder.exists()).collect();
-            let created =
-                std::fs::create_dir_all(&directory).and_then(|()| missing.into_iter().try_for_each(sync_name));
-            created.map_err(failed(&directory))?;
+            make_durably(&directory).map_err(failed(&directory))?;
             let export = |group| when_free(|| export(group, &cores, &file_of(&directory, group))).map(drop);
             outcome(groups.into_iter().map(|group| (group, export(group))))
         })

@@ -1,16 +1,9 @@
 //! Changes of files and directories that outlive a power cut.
 
+use crate::durable::sync_name;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
-
-/// Creates a directory and those above it, as far as they are missing.
-pub(super) fn create_directory(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let missing: Vec<_> = path.ancestors().take_while(|directory| !directory.exists()).collect();
-    fs::create_dir_all(&path)?;
-    missing.into_iter().try_for_each(sync_name)
-}
 
 /// Whether a directory is missing, or holds no more than a new filesystem does.
 pub(super) fn is_empty(path: &Path) -> bool {
@@ -30,8 +23,4 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path)?;
     sync_name(path)
-}
-
-fn sync_name(path: &Path) -> io::Result<()> {
-    std::path::absolute(path)?.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
 }

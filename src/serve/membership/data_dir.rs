@@ -3,6 +3,7 @@
 
 use super::random;
 use super::topology::{Id, Topology};
+use crate::durable::make_durably;
 use crate::serve::{ServeError, files};
 use raftyard::{OpenError, PreflightError};
 use serde::{Deserialize, Serialize};
@@ -45,7 +46,7 @@ impl DataDir {
     }
 
     pub(in crate::serve) fn open(path: &Path) -> Result<DataDir, ServeError> {
-        let lock = files::create_directory(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+        let lock = make_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {

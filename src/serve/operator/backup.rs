@@ -3,6 +3,7 @@
 use super::OperatorError;
 use super::target::{Target, TargetArgs};
 use crate::cli::progress::Progress;
+use crate::durable::make_durably;
 use crate::numbers::thousands;
 use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
 use crate::serve::files;
@@ -37,7 +38,7 @@ fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Ma
     if !files::is_empty(directory) {
         return Err(failed(io::Error::other("it is not empty: each backup needs a directory of its own")));
     }
-    files::create_directory(directory).map_err(&failed)?;
+    make_durably(directory).map_err(&failed)?;
     let manifest = each_group(target, groups, |name, bytes| {
         let mut file = File::create_new(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)

@@ -4,6 +4,7 @@
 use super::OperatorError;
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
+use crate::durable::make_durably;
 use crate::numbers::thousands;
 use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
 use crate::serve::files;
@@ -51,9 +52,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
 impl Staging {
     fn read(&mut self, from: &Path) -> Result<(), OperatorError> {
         let failed = OperatorError::file(from);
-        self.directories
-            .iter()
-            .try_for_each(|path| files::create_directory(path).map_err(OperatorError::file(path)))?;
+        self.directories.iter().try_for_each(|path| make_durably(path).map_err(OperatorError::file(path)))?;
         self.progress.phase("reading groups", from.read_dir().map_or(0, Iterator::count) as u64);
         if from == Path::new("-") {
             return self.read_tar(io::stdin().lock());
