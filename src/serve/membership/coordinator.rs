@@ -133,7 +133,7 @@ impl Membership {
     pub(super) fn led(&self, place: usize) -> Result<GroupHandle, Failure> {
         let group = self.group(place)?;
         let knowledge = self.knowledge();
-        let leader = knowledge.leads()[place].map(|(report, _)| report.node);
+        let leader = knowledge.leader(place);
         match leader.and_then(|id| knowledge.addresses.get_key_value(&id)) {
             Some((id, _)) if *id == knowledge.own.node => Ok(group),
             Some((_, ports)) => Err(Failure::Redirect(ports.clients.clone())),

@@ -207,7 +207,7 @@ impl Knowledge {
     pub(super) fn leads(&self) -> Vec<Option<(&Report, &Lead)>> {
         let Some(topology) = &self.own.topology else { return Vec::new() };
         let mut leads: Vec<Option<(&Report, &Lead)>> = vec![None; topology.placement.len()];
-        for report in topology.nodes.keys().filter_map(|id| self.report(*id)).filter(|report| report.serves()) {
+        for report in self.serving() {
             for lead in report.leads.iter() {
                 let known = leads.get_mut(lead.place);
                 if let Some(known) = known.filter(|known| known.is_none_or(|(_, known)| known.term < lead.term)) {
@@ -216,6 +216,21 @@ impl Knowledge {
             }
         }
         leads
+    }
+
+    /// The same of one group.
+    pub(super) fn leader(&self, place: usize) -> Option<Id> {
+        let claims = self.serving().filter_map(|report| {
+            let found = report.leads.binary_search_by_key(&place, |lead| lead.place).ok()?;
+            Some((report.leads[found].term, report.node))
+        });
+        claims.max().map(|(_, node)| node)
+    }
+
+    /// The reports of the members that serve.
+    fn serving(&self) -> impl Iterator<Item = &Report> {
+        let members = self.own.topology.iter().flat_map(|topology| topology.nodes.keys());
+        members.filter_map(|id| self.report(*id)).filter(|report| report.serves())
     }
 
     /// Takes in the status of this node's replicas.

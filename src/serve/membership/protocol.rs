@@ -154,6 +154,7 @@ pub(super) struct Report {
     /// Changes with the two fields below.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
+    /// Invariant: sorted by place.
     pub(super) leads: Arc<Vec<Lead>>,
 }
 
