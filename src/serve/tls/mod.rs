@@ -47,11 +47,16 @@ struct Configs {
     client: Arc<ClientConfig>,
 }
 
+/// A file in PEM.
+struct Pem {
+    path: PathBuf,
+    bytes: Vec<u8>,
+}
+
 impl Tls {
     pub(crate) fn load(directory: &Path) -> Result<Tls, TlsError> {
-        let peers = with_files(directory, NodeTls::new)?;
-        let configs = Arc::new(RwLock::new(Configs::read(directory)?));
-        Ok(Tls { directory: directory.to_owned(), peers, configs })
+        let (configs, peers) = read(directory, NodeTls::new)?;
+        Ok(Tls { directory: directory.to_owned(), peers, configs: Arc::new(RwLock::new(configs)) })
     }
 
     /// For the connections between cores. From now on a reload takes only a certificate for this node, also after an error.
@@ -63,8 +68,8 @@ impl Tls {
 
     /// Reads the files again, for new connections. After an error the old certificates stay in use.
     pub(crate) fn reload(&self) -> Result<(), TlsError> {
-        let configs = Configs::read(&self.directory)?;
-        with_files(&self.directory, |authorities, certificate, key| self.peers.replace(authorities, certificate, key))?;
+        let (configs, ()) =
+            read(&self.directory, |authorities, certificate, key| self.peers.replace(authorities, certificate, key))?;
         *self.configs.write().unwrap_or_else(PoisonError::into_inner) = configs;
         Ok(())
     }
@@ -80,35 +85,22 @@ impl Tls {
     }
 }
 
-impl Configs {
-    fn read(directory: &Path) -> Result<Configs, TlsError> {
-        let client = client_config(&directory.join(AUTHORITY_FILE))?;
-        let chain = read_certificates(&directory.join(CERTIFICATE_FILE))?;
-        let path = directory.join(KEY_FILE);
-        let key = PrivateKeyDer::from_pem_file(&path).map_err(|error| {
-            // The parser's other errors quote the key.
-            let error = if matches!(error, pem::Error::Io(_)) { error } else { pem::Error::NoItemsFound };
-            TlsError::Read { path: path.clone(), error }
-        })?;
-        let server = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13])
-            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-            .map_err(|error| TlsError::Invalid { path, error })?;
-        Ok(Configs { server: Arc::new(server), client })
-    }
-}
-
-/// Passes on the authorities, the certificate and the key in a directory.
-fn with_files<T>(
+/// Reads each file once, so that all ports get the same ones while they are being replaced. `for_peers` is given the
+/// authorities, the certificate and the key, and is the last step that can fail.
+fn read<T>(
     directory: &Path,
-    take: impl FnOnce(&[u8], &[u8], &[u8]) -> Result<T, CertificateError>,
-) -> Result<T, TlsError> {
-    let [authorities, certificate, key] = [AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE].map(|name| {
-        let path = directory.join(name);
-        std::fs::read(&path).map_err(|error| TlsError::Read { path, error: pem::Error::Io(error) })
-    });
-    take(&authorities?, &certificate?, &key?)
-        .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })
+    for_peers: impl FnOnce(&[u8], &[u8], &[u8]) -> Result<T, CertificateError>,
+) -> Result<(Configs, T), TlsError> {
+    let file = |name| Pem::read(directory.join(name));
+    let (authorities, certificate, key) = (file(AUTHORITY_FILE)?, file(CERTIFICATE_FILE)?, file(KEY_FILE)?);
+    let (client, chain, secret) = (trusting(&authorities)?, certificate.certificates()?, key.key()?);
+    let server = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(&[&TLS13])
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
+        .map_err(|error| TlsError::Invalid { path: key.path, error })?;
+    let peers = for_peers(&authorities.bytes, &certificate.bytes, &key.bytes)
+        .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })?;
+    Ok((Configs { server: Arc::new(server), client }, peers))
 }
 
 /// Reads the setting `tls_peers`. The error says what is allowed.
@@ -123,10 +115,13 @@ pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
 
 /// For a client that has only the authority's certificate. `path` is that file, or a directory with it.
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
-    let path = if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() };
-    let invalid = |error| TlsError::Invalid { path: path.clone(), error };
+    trusting(&Pem::read(if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() })?)
+}
+
+fn trusting(authorities: &Pem) -> Result<Arc<ClientConfig>, TlsError> {
+    let invalid = |error| TlsError::Invalid { path: authorities.path.clone(), error };
     let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(&path)? {
+    for certificate in authorities.certificates()? {
         roots.add(certificate).map_err(invalid)?;
     }
     let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]).map_err(invalid)?;
@@ -139,11 +134,26 @@ pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "neither a host name nor an IP address"))
 }
 
-fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .and_then(|found: Vec<_>| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
-        .map_err(|error| TlsError::Read { path: path.to_owned(), error })
+impl Pem {
+    fn read(path: PathBuf) -> Result<Pem, TlsError> {
+        match std::fs::read(&path) {
+            Ok(bytes) => Ok(Pem { path, bytes }),
+            Err(error) => Err(TlsError::Read { path, error: pem::Error::Io(error) }),
+        }
+    }
+
+    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        CertificateDer::pem_slice_iter(&self.bytes)
+            .collect::<Result<Vec<_>, _>>()
+            .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
+            .map_err(|error| TlsError::Read { path: self.path.clone(), error })
+    }
+
+    fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
+        // The parser's own errors quote the key.
+        PrivateKeyDer::from_pem_slice(&self.bytes)
+            .map_err(|_| TlsError::Read { path: self.path.clone(), error: pem::Error::NoItemsFound })
+    }
 }
 
 #[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
