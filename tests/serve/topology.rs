@@ -5,6 +5,7 @@ mod founding;
 use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -164,6 +165,8 @@ fn a_backup_becomes_a_cluster_of_another_shape() {
     let home = new.home.path().to_owned();
     let code = |new: &Cluster, line: &str| new.run(line).status.code();
     assert_eq!(code(&new, &format!("backup early --target {}", old.addresses[1])), Some(0));
+    let mode = std::fs::metadata(home.join("early/group-0.state")).expect("written").mode();
+    assert_eq!(mode & 0o077, 0, "other users can't read the keys");
     old.fill();
     let tar = new.run(&format!("backup - --target {}", old.addresses[1])).stdout;
     std::fs::write(home.join("late.tar"), &tar).expect("written");

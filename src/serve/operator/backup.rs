@@ -10,11 +10,14 @@ use crate::serve::files;
 use crate::serve::membership::protocol::{Exported, Request};
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
 /// How often a group is begun anew when its leader goes away.
 const ATTEMPTS_MAX: usize = 5;
+/// The files hold all keys, so only their owner may read them.
+const MODE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
@@ -40,7 +43,8 @@ fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Ma
     }
     make_durably(directory).map_err(&failed)?;
     let manifest = each_group(target, groups, |name, bytes| {
-        let mut file = File::create_new(directory.join(name)).map_err(&failed)?;
+        let mut file =
+            File::options().write(true).create_new(true).mode(MODE).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
     })?;
     manifest.write(directory).map_err(&failed)?;
@@ -55,7 +59,7 @@ fn to_stdout(target: &mut Target, groups: u16) -> Result<Manifest, OperatorError
     let mut append = |name: &str, bytes: &[u8]| {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
-        header.set_mode(0o600);
+        header.set_mode(MODE);
         header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
         Ok(tar.append_data(&mut header, name, bytes)?)
     };
