@@ -159,6 +159,7 @@ impl Process<'_> {
             return Ok(());
         }
         let slots = membership.attach(node)?;
+        self.admin.attach(node);
         if !membership.wait_for_replay(node, || self.poll() && !node.has_ended()) {
             return Ok(());
         }
@@ -166,7 +167,6 @@ impl Process<'_> {
         membership.set_phase(Phase::Serving);
         self.server.attach(node, store);
         self.server.listen()?;
-        self.admin.attach(node);
         Voice::new(io::stdout()).say(format!(
             "node {} serves clients at {}\n",
             node.id(),
