@@ -123,6 +123,13 @@ pub struct PeerStatus {
     pub pending: bool,
 }
 
+impl PeerStatus {
+    /// Whether the member answers its leader and can follow the log without a snapshot.
+    pub fn is_healthy(&self) -> bool {
+        self.reachable && self.down_for.is_none() && !self.pending
+    }
+}
+
 /// The status of a core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]

@@ -1,7 +1,7 @@
 //! Hands all leaderships over before the node ends, so that clients need not wait until the other nodes notice that it
 //! is gone. Clients are served meanwhile. When the node is back, the library returns the leaderships to it.
 
-use super::membership::{Membership, Phase, View, is_healthy};
+use super::membership::{Membership, Phase, View};
 use raftyard::{GroupStatus, Node};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,5 +38,5 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
 fn can_be_handed_over(status: &GroupStatus) -> bool {
     status
         .configuration
-        .has_quorum(|replica| status.peers.iter().any(|peer| peer.replica == replica && is_healthy(peer)))
+        .has_quorum(|replica| status.peers.iter().any(|peer| peer.replica == replica && peer.is_healthy()))
 }

@@ -91,7 +91,7 @@ impl Host {
 
 fn is_unhealthy(status: &GroupStatus) -> bool {
     let here = matches!(status.role, RoleName::Failed | RoleName::Lost) || status.leader.is_none();
-    here || status.peers.iter().any(|peer| peer.down_for.is_some() || !peer.reachable || peer.pending)
+    here || status.peers.iter().any(|peer| !peer.is_healthy())
 }
 
 impl StatusQueries {

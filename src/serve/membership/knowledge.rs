@@ -8,7 +8,7 @@ use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology}
 use super::{Phase, random};
 use crate::serve::nodes::{Nodes, Ports};
 use raftyard::beacon::Address;
-use raftyard::{GroupStatus, LogIndex, Member, PeerStatus, RoleName};
+use raftyard::{GroupStatus, LogIndex, Member, RoleName};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,11 +44,6 @@ pub(super) struct Knowledge {
     pub(super) replay: Option<Replay>,
     pub(super) caught_up: bool,
     pub(super) started: Instant,
-}
-
-/// Whether a member answers its leader and can follow the log.
-pub(in crate::serve) fn is_healthy(peer: &PeerStatus) -> bool {
-    peer.reachable && peer.down_for.is_none() && !peer.pending
 }
 
 impl Knowledge {
@@ -245,8 +240,8 @@ impl Knowledge {
             self.in_touch.extend(status.leader.map(|leader| leader.0));
             let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
             for peer in status.peers.iter().filter(|peer| status.configuration.is_voter(peer.replica)) {
-                self.in_touch.extend(is_healthy(peer).then_some(peer.node.0));
-                self.own.lagging.extend((!is_healthy(peer) || peer.match_index < *committed).then_some(peer.node.0));
+                self.in_touch.extend(peer.is_healthy().then_some(peer.node.0));
+                self.own.lagging.extend((!peer.is_healthy() || peer.match_index < *committed).then_some(peer.node.0));
             }
         }
         self.own.silent = &self.own.lagging - &self.in_touch;

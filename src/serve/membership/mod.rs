@@ -24,7 +24,6 @@ pub(super) mod topology;
 mod view;
 
 pub(super) use data_dir::DataDir;
-pub(super) use knowledge::is_healthy;
 pub(super) use opening::Progress;
 pub(super) use view::{NodeView, View};
 

@@ -6,7 +6,7 @@
 //! an outdated topology costs only work.
 
 use super::Phase;
-use super::knowledge::{Knowledge, is_healthy};
+use super::knowledge::Knowledge;
 use super::protocol::Lead;
 use super::topology::{Id, Topology};
 use raftyard::{GroupStatus, Member, MemberChange, Node, NodeId, ReplicaId};
@@ -84,8 +84,9 @@ fn move_led_groups(knowledge: &Knowledge, topology: &Topology, node: &Node) {
 fn next_step(status: &GroupStatus, wanted: &[Id], can_add: impl Fn(Id) -> bool) -> Option<Step> {
     let configuration = &status.configuration;
     let is_wanted = |member: &Member| wanted.contains(&member.node.0);
-    let is_well =
-        |member: &Member| status.peers.iter().find(|peer| peer.replica == member.replica).is_none_or(is_healthy);
+    let is_well = |member: &Member| {
+        status.peers.iter().find(|peer| peer.replica == member.replica).is_none_or(|peer| peer.is_healthy())
+    };
     let is_useless = |learner: &Member| !is_wanted(learner) || !configuration.is_promoting(learner.replica);
     if let Some(learner) = configuration.learners().find(is_useless) {
         return Some(Step::Change(MemberChange::Remove(learner.replica)));

@@ -172,7 +172,7 @@ impl Host {
         let live = self.peers_of(slot).into_iter().filter_map(|peer| {
             let session = &self.heartbeats.sessions[self.session_with(peer.node, slot)?];
             let is_heard = !session.lasts_for(self.cx.now, &self.cx.settings).is_zero();
-            let answers = is_heard && peer.reachable && peer.down_for.is_none() && !peer.pending;
+            let answers = is_heard && peer.is_healthy();
             answers.then(|| (peer, session.reluctance(self.cx.now)))
         });
         live.collect()
