@@ -2,7 +2,7 @@
 //! is gone. Clients are served meanwhile. When the node is back, the library returns the leaderships to it.
 
 use super::membership::{Membership, Phase, View};
-use raftyard::{GroupStatus, Node};
+use raftyard::{GroupStatus, Node, NodeId, PeerStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -19,7 +19,7 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     membership.set_phase(Phase::Leaving);
     node.set_draining(true);
     let transfers = async {
-        while node.statuses().await.is_ok_and(|statuses| statuses.iter().any(can_be_handed_over)) {
+        while node.statuses().await.is_ok_and(|statuses| can_hand_over(&statuses, &membership.ending())) {
             sleep(LOOK_INTERVAL).await;
         }
         before.saturating_sub(led(membership.fresh_view().await))
@@ -34,9 +34,10 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     }
 }
 
-/// Whether this node leads a group that has a majority without it.
-fn can_be_handed_over(status: &GroupStatus) -> bool {
-    status
-        .configuration
-        .has_quorum(|replica| status.peers.iter().any(|peer| peer.replica == replica && peer.is_healthy()))
+/// Whether this node leads a group that has a majority without it, and without the nodes that are `ending` too.
+fn can_hand_over(statuses: &[GroupStatus], ending: &[NodeId]) -> bool {
+    let stays = |peer: &PeerStatus| peer.is_healthy() && !ending.contains(&peer.node);
+    statuses.iter().any(|GroupStatus { configuration, peers, .. }| {
+        configuration.has_quorum(|replica| peers.iter().any(|peer| peer.replica == replica && stays(peer)))
+    })
 }

@@ -252,3 +252,18 @@ fn the_port_stays_closed_while_the_log_is_applied_but_not_for_ever() {
     assert!(started.elapsed() >= Duration::from_secs(5));
     eventually("it says why", || gave_up(&cluster));
 }
+
+#[test]
+fn nodes_that_end_together_do_not_wait_for_each_other() {
+    let mut cluster = Cluster::start();
+    let all = |signal| (0..3).for_each(|place| cluster.signal(place, signal));
+    // Each is overdue to look for signals when it goes on, so they notice this one together.
+    all("STOP");
+    all("TERM");
+    std::thread::sleep(Duration::from_millis(100));
+    all("CONT");
+    for place in 0..3 {
+        assert_eq!(cluster.exit_code(place), Some(0));
+        assert!(!cluster.log(place).contains("although it leads"), "{}", cluster.log(place));
+    }
+}

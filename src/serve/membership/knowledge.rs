@@ -223,7 +223,7 @@ impl Knowledge {
     }
 
     /// The reports of the members that serve.
-    fn serving(&self) -> impl Iterator<Item = &Report> {
+    pub(super) fn serving(&self) -> impl Iterator<Item = &Report> {
         let members = self.own.topology.iter().flat_map(|topology| topology.nodes.keys());
         members.filter_map(|id| self.report(*id)).filter(|report| report.serves())
     }

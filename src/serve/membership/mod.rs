@@ -160,6 +160,12 @@ impl Membership {
         self.all_upgraded.load(Ordering::Relaxed)
     }
 
+    /// The members that have said that they are about to end.
+    pub(super) fn ending(&self) -> Vec<NodeId> {
+        let knowledge = self.knowledge();
+        knowledge.serving().filter(|report| report.phase == Phase::Leaving).map(|report| NodeId(report.node)).collect()
+    }
+
     /// Whether this node is no member any more.
     pub(super) fn is_removed(&self) -> bool {
         self.topology().is_some_and(|topology| topology.removed.contains(&self.own().0))
