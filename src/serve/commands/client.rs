@@ -5,6 +5,7 @@ pub(in crate::serve) use super::store::Store;
 pub(in crate::serve) use crate::serve::machine::calls::table::Topic;
 
 use super::job::Route;
+use super::scripts::in_turn;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
 use crate::serve::machine::Machine;
@@ -36,11 +37,9 @@ impl Plan {
     pub(super) fn run(store: &Store, draft: Draft, route: Route, gathers: bool) -> Plan {
         let run = |draft: Draft| reply(Machine::new().change(&draft.stamp(wall(), 0), 0));
         match draft.slot {
-            // Others get their turn between the scripts of a pipeline.
-            NO_SLOT if gathers => Plan::Job(Job::alone(draft.bytes(), move |_| async move {
-                tokio::task::yield_now().await;
-                Ok(run(draft))
-            })),
+            NO_SLOT if gathers => {
+                Plan::Job(Job::alone(draft.bytes(), move |_| async move { Ok(in_turn(|| run(draft)).await) }))
+            }
             NO_SLOT => Plan::Reply(run(draft)),
             _ => Plan::Job(Job::new(store, draft, route, gathers)),
         }

@@ -8,11 +8,16 @@ use crate::serve::machine::calls::{Words, wrong_arity};
 use crate::serve::machine::script::{check, digest};
 use crate::serve::reply::{OK, Reply};
 use bytes::Bytes;
+use futures_timer::Delay;
+use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 /// Beyond this many scripts the oldest is forgotten. Clients load it again after `NOSCRIPT`.
 const SCRIPTS_MAX: usize = 1000;
+/// After a script that took longer than this, its thread runs none for as long as it took.
+const QUICK_MAX: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Scripts(Mutex<Cache>);
@@ -75,5 +80,33 @@ impl Scripts {
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Runs a script on this thread, which does its other work between slow ones, however many connections send them.
+pub(super) async fn in_turn<T>(script: impl FnOnce() -> T) -> T {
+    thread_local!(static RESTS_UNTIL: Cell<Instant> = Cell::new(Instant::now()));
+    tokio::task::yield_now().await;
+    while let Some(rest) = RESTS_UNTIL.get().checked_duration_since(Instant::now()) {
+        Delay::new(rest).await;
+    }
+    let began = Instant::now();
+    let result = script();
+    if began.elapsed() > QUICK_MAX {
+        RESTS_UNTIL.set(began + 2 * began.elapsed());
+    }
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_lite::future::{block_on, zip};
+
+    #[test]
+    fn a_thread_rests_between_slow_scripts_of_different_connections() {
+        let slow = || in_turn(|| (Instant::now(), std::thread::sleep(2 * QUICK_MAX), Instant::now()));
+        let (one, other) = block_on(zip(slow(), slow()));
+        assert!(one.0.max(other.0) - one.2.min(other.2) >= QUICK_MAX);
     }
 }
