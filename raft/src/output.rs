@@ -138,6 +138,14 @@ impl Raft {
         Some(self.log.slice(first, self.applied))
     }
 
+    /// What [`poll_committed`](Raft::poll_committed) would hand out, shown to `look`. It does not count as applied.
+    pub fn peek_committed<T>(&mut self, bytes_max: usize, look: impl FnOnce(Entries<'_>) -> T) -> Option<T> {
+        let applied = self.applied;
+        let seen = self.poll_committed(bytes_max).map(look);
+        self.applied = applied;
+        seen
+    }
+
     /// Whether [`poll_persist`](Raft::poll_persist) would yield something.
     #[must_use]
     pub fn has_to_persist(&self) -> bool {

@@ -218,6 +218,13 @@ pub trait StateMachine: Send {
     /// are empty.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
 
+    /// For a machine with small commands or queries that can take long: a quick function that estimates their time. When
+    /// the estimates add up to 10 ms, the group goes on in the core's next turn, so that heartbeats and other groups are
+    /// not held up. Replicas need not estimate alike. By default a turn is bounded in bytes only.
+    fn cost_estimator(&self) -> Option<fn(&[u8]) -> std::time::Duration> {
+        None
+    }
+
     /// Answers a query without changing anything ([`read`](crate::mail::Mail::Read)). The default returns an empty
     /// answer.
     fn read(&mut self, query: &Bytes) -> Bytes {

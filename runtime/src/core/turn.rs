@@ -183,12 +183,12 @@ impl Core {
         let mut apply = || group.apply(APPLY_BYTES_MAX, responses, outputs);
         let applied = if applies { self.admission.account(id, apply) } else { apply() };
         match applied {
-            Ok(answered) => {
+            Ok((answered, reads_left)) => {
                 let raft = &group.raft;
                 let advanced = raft.applied() > before;
                 // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
                 // group again.
-                if advanced && raft.commit().min(raft.durable()) > raft.applied() {
+                if reads_left || (advanced && raft.commit().min(raft.durable()) > raft.applied()) {
                     self.host.poll_again(slot);
                 }
                 if let Some(expires) = answered {

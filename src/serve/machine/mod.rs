@@ -24,6 +24,7 @@ use command::{Command, Operation};
 use keys::{Keys, Time};
 use raftyard::{Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
 use snapshot::{Reading, Writing};
+use std::time::Duration;
 
 /// The keys of one group.
 #[derive(Clone, Debug)]
@@ -89,6 +90,10 @@ impl StateMachine for Machine {
             (answer, true) => late(&answer),
             (answer, false) => answer,
         }
+    }
+
+    fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
+        Some(operations::cost)
     }
 
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {

@@ -8,6 +8,7 @@ use super::number::{OVERFLOW, parse_integer};
 use super::script::Budget;
 use super::{glob, scan};
 use bytes::Bytes;
+use std::time::Duration;
 
 /// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
 const VALUE_BYTES_MAX: usize = 8 << 20;
@@ -15,6 +16,30 @@ const VALUE_BYTES_MAX: usize = 8 << 20;
 const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
 const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
                                      fields, writes more than 256 MiB or matches patterns for too long";
+
+/// How long a script or a scan may take, and a command that copies large values.
+const SCRIPT_COST: Duration = Duration::from_millis(10);
+const COPY_COST: Duration = Duration::from_micros(300);
+
+/// How long a command may take, if its size does not tell. No result depends on it.
+pub(super) fn cost(bytes: &[u8]) -> Duration {
+    let is_plain = [Operation::Set, Operation::Get].iter().any(|plain| bytes.first() == Some(&(*plain as u8)));
+    let Some(mut command) = Some(bytes).filter(|_| !is_plain).and_then(Command::decode) else { return Duration::ZERO };
+    match command.operation {
+        Operation::Append | Operation::GetMany => COPY_COST,
+        Operation::Scan | Operation::SlotKeys => SCRIPT_COST,
+        Operation::Call | Operation::MeteredCall => match table::find(command.expect()) {
+            Some(spec) if matches!(spec.action, table::Action::Eval { .. }) || spec.name == "hscan" => SCRIPT_COST,
+            Some(spec) if spec.gathers || matches!(spec.name, "append" | "setrange") => COPY_COST,
+            _ => Duration::ZERO,
+        },
+        Operation::Transaction | Operation::MeteredTransaction => {
+            let watched = command.expect_number() as usize;
+            command.skip(2 * watched).map(cost).sum()
+        }
+        _ => Duration::ZERO,
+    }
+}
 
 /// Runs a command. `index` is its place in the log.
 pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {

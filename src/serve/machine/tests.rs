@@ -343,3 +343,12 @@ fn a_read_that_waited_for_the_log_goes_by_the_time_of_the_log() {
     clock.lock().handle_applied(&m.keys, Some(Term(1)));
     assert!(is_late(&m.read(&line(3_000_000, "get k"))), "a leader without a mark goes by the wall clock");
 }
+
+#[test]
+fn scripts_and_copies_fill_a_turn_and_plain_commands_do_not() {
+    let cost = |command: &[u8]| Machine::new().cost_estimator().unwrap()(command).as_micros();
+    let commands = ["set k 1", "hset k a 1", "append k 1", "hgetall k", "eval_ro return 1 k"].map(|text| line(0, text));
+    assert_eq!(commands.each_ref().map(|command| cost(command)), [0, 0, 300, 300, 10_000]);
+    let arguments: [&[u8]; _] = [&1u64.to_le_bytes(), b"k", b"token", &commands[3], &commands[4]];
+    assert_eq!(cost(&on_k(Operation::MeteredTransaction, 0, &arguments)), 10_300);
+}

@@ -7,6 +7,10 @@ use crate::mail::{Answer, ReadAnswer, ReadError, Reply, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+/// The [cost](StateMachine::cost_estimator) after which a group's commands, or its reads, go on in the next turn.
+pub(super) const TURN_COST_MAX: Duration = Duration::from_millis(10);
 
 /// Sends the answer to a read.
 pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
@@ -59,6 +63,7 @@ impl Reads {
     }
 
     /// Answers the reads that are confirmed and whose index is applied, and those that can't be confirmed any more.
+    /// Returns whether it has stopped because their cost fills a turn.
     ///
     /// # Errors
     /// The state machine panicked; the value is the panic's payload.
@@ -67,8 +72,8 @@ impl Reads {
         raft: &Raft,
         machine: &mut dyn StateMachine,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<(), Box<dyn std::any::Any + Send>> {
-        let mut panicked = None;
+    ) -> Result<bool, Box<dyn std::any::Any + Send>> {
+        let (mut panicked, mut left) = (None, TURN_COST_MAX);
         // `extract_if` calls the closure once for each read, in order.
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
@@ -80,7 +85,12 @@ impl Reads {
                 (Wait::Ticket(_), _) => Err(ReadError::LeaderChanged),
                 (Wait::Applied(_), Some(_)) => Err(Unavailable::GroupFailed.into()),
                 (Wait::Applied(_), None) => {
-                    let answered = catch_unwind(AssertUnwindSafe(|| machine.read(&read.query)));
+                    let answered = catch_unwind(AssertUnwindSafe(|| {
+                        if let Some(cost) = machine.cost_estimator() {
+                            left = left.saturating_sub(cost(&read.query));
+                        }
+                        machine.read(&read.query)
+                    }));
                     answered.map(|response| ReadAnswer { index: raft.applied(), response }).map_err(|panic| {
                         panicked = Some(panic);
                         Unavailable::GroupFailed.into()
@@ -88,12 +98,15 @@ impl Reads {
                 }
             };
             answers.extend([Answer::Read(read.reply, result)]);
+            if left.is_zero() && panicked.is_none() {
+                break;
+            }
         }
         if self.waiting.is_empty() {
             // An idle group keeps no memory for reads.
             self.waiting = Vec::new();
         }
-        panicked.map_or(Ok(()), Err)
+        panicked.map_or(Ok(left.is_zero()), Err)
     }
 
     /// Takes out the reads that the machine can answer once it has applied what it was given, and answers those that can't be
@@ -149,6 +162,7 @@ fn state(raft: &Raft, wait: &mut Wait) -> ReadState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::group::machine::Contained;
     use crate::core::testing::{Memory, TestHost, is_awaited};
     use crate::group::{Commands, Responses};
     use raftyard_raft::Body;
@@ -212,6 +226,32 @@ mod tests {
         let failed = Err(ReadError::Unavailable(Unavailable::GroupFailed));
         assert!(waiting.iter().all(|read| read.try_recv().as_ref() == Ok(&failed)));
         assert_eq!(machine.0, 1);
+    }
+
+    #[test]
+    fn costly_commands_and_reads_are_spread_over_turns() {
+        struct Slow;
+        impl StateMachine for Slow {
+            fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+            fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
+                Some(|_| TURN_COST_MAX / 2)
+            }
+        }
+        let (mut host, mut answers) = (TestHost::new(), Vec::new());
+        let slot = host.lead_group(1, &[1], &[]);
+        let group = &mut host.groups[slot];
+        group.machine = Contained::new(Box::new(Slow));
+        for _ in 0..5 {
+            group.raft.propose(Bytes::from_static(b"slow")).expect("it leads");
+            wait(&mut group.reads, Wait::Applied(LogIndex(0)), 100);
+        }
+        let receipt = group.raft.poll_persist(usize::MAX).expect("it has proposed").receipt;
+        group.raft.handle_persisted(receipt);
+        let turns = [(); 3].map(|()| {
+            let (_, reads_left) = group.apply(usize::MAX, &mut Responses::default(), &mut answers).expect("no panic");
+            (group.raft.applied().0, answers.len(), reads_left)
+        });
+        assert_eq!(turns, [(3, 2, true), (5, 4, true), (6, 5, false)]);
     }
 
     #[test]

@@ -235,7 +235,7 @@ impl Replica {
     }
 
     /// Applies the next committed entries, if there are any, and answers every request that this completes. Returns
-    /// when the oldest of the answered proposals would have expired.
+    /// when the oldest of the answered proposals would have expired, and whether reads may be left for the next turn.
     ///
     /// # Errors
     /// The state machine panicked. Its state is unknown, so the group must not be used any more.
@@ -244,9 +244,11 @@ impl Replica {
         bytes_max: usize,
         responses: &mut Responses,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<Option<Instant>, MachineFailed> {
+    ) -> Result<(Option<Instant>, bool), MachineFailed> {
         let mut answered = None;
         self.notify_leader()?;
+        let has_several = self.raft.commit() > self.raft.applied().next();
+        let bytes_max = if has_several { contain(|| Ok(self.affordable_bytes(bytes_max)))? } else { bytes_max };
         if let Some(entries) = self.raft.poll_committed(bytes_max) {
             let machine = &mut *self.machine;
             let first = entries.0.first().or(entries.1.first()).map_or(0, |entry| entry.index.0);
@@ -263,16 +265,32 @@ impl Replica {
         }
         self.reads.note_age(&self.raft);
         if self.reads.len() == 0 {
-            return Ok(answered);
+            return Ok((answered, false));
         }
         let served = self.reads.serve(&self.raft, &mut *self.machine, answers);
-        served.map_err(|panic| MachineFailed { reason: panic_text(panic.as_ref()), at: None })?;
-        Ok(answered)
+        let reads_left = served.map_err(|panic| MachineFailed { reason: panic_text(panic.as_ref()), at: None })?;
+        Ok((answered, reads_left))
     }
 
     /// The leader and the term of which the state machine was last notified.
     pub(in crate::core) const fn notified_leader(&self) -> (Option<NodeId>, Term) {
         self.notified_leader
+    }
+
+    /// Bytes of the next committed entries, up to the one with which their cost fills a turn.
+    fn affordable_bytes(&mut self, bytes_max: usize) -> usize {
+        let Some(cost) = self.machine.cost_estimator() else { return bytes_max };
+        let affordable = self.raft.peek_committed(bytes_max, |entries| {
+            let (mut bytes, mut left) = (0, super::reads::TURN_COST_MAX);
+            entries.0.iter().chain(entries.1).find_map(|entry| {
+                bytes += entry.cost();
+                if entry.kind == EntryKind::Command {
+                    left = left.saturating_sub(cost(&entry.data));
+                }
+                left.is_zero().then_some(bytes)
+            })
+        });
+        affordable.flatten().unwrap_or(bytes_max)
     }
 
     /// Notifies the state machine when the leader changes, or when there is none.
