@@ -15,6 +15,7 @@ fn nothing_is_done_behind_a_refused_beginning() {
     let large = format!("set k {}", "x".repeat(9000));
     for (requests, last) in [
         (vec!["multi now", "set k 1", "exec"], "-EXECABORT"),
+        (vec!["multi", "discard now", "set k 1", "exec"], "-EXECABORT"),
         (vec!["multi", "flushall", "set k 1", "exec"], "-EXECABORT"),
         (vec!["multi", &large, &large, &large, "exec"], "-EXECABORT"),
         (vec!["watch k other", "multi", "set k 1", "exec"], "*-1"),

@@ -87,7 +87,11 @@ impl Client {
             self.plan_words(store, &request.from(0).collect::<Vec<_>>())
         };
         plan.unwrap_or_else(|refusal| {
-            self.refuse(request.name());
+            match &mut self.transaction {
+                // It has arguments. As in Redis, what follows is still part of the transaction.
+                Some(transaction) if self.last_command == "discard" => transaction.abort(),
+                _ => self.refuse(request.name()),
+            }
             Plan::Reply(Reply::error(refusal))
         })
     }
@@ -100,7 +104,7 @@ impl Client {
             self.watches.fail();
         }
         match (action, &mut self.transaction) {
-            (Some(Action::Client(Control::Exec)), Some(_)) => drop(self.end_transaction()),
+            (Some(Action::Client(Control::Exec | Control::Discard)), Some(_)) => drop(self.end_transaction()),
             (Some(Action::Client(Control::Multi)), None) => self.transaction = Some(Transaction::refused()),
             (_, Some(transaction)) => transaction.abort(),
             _ => {}
@@ -247,4 +251,17 @@ pub(super) fn long_form(
 /// Whether all nodes that will run a command can meter it.
 pub(super) fn can_meter(store: &Store, logged: bool) -> bool {
     !logged || store.membership.all_current()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Libraries don't repeat it, and would take `QUEUED` for the replies to their next commands.
+    #[test]
+    fn a_discard_that_finds_no_room_ends_the_transaction() {
+        let mut client = Client { transaction: Some(Transaction::default()), ..Client::new(None, 0) };
+        client.refuse(b"discard");
+        assert_eq!(client.queued(), None);
+    }
 }
