@@ -22,6 +22,14 @@ check_gofmt() {
     gofmt -d "$1" | diff /dev/null -
 }
 
+# The image is built from what this file lets through. Its patterns mean the same to git.
+check_dockerignore() {
+    local pattern
+    while read -r pattern; do
+        git ls-files ":(glob)$pattern" ":(glob)$pattern/**"
+    done <"$1" | diff /dev/null -
+}
+
 [[ -x $tools/bin/pip ]] || step python3 -m venv "$tools"
 step "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile "${linters[@]}" redis==8.2.1
 
@@ -32,6 +40,7 @@ step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_source
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" tests/life
 step "$tools/bin/mypy" --strict --no-site-packages --ignore-missing-imports --cache-dir "$tools/mypy-cache" tests/clients/drivers
 step cargo fmt --check --manifest-path "$rivals/openraft/Cargo.toml"
+[[ ! -e .git ]] || step check_dockerignore examples/deploy/Dockerfile.dockerignore
 step check_gofmt "$rivals"
 CGO_ENABLED=0 step go -C "$rivals" vet ./...
 echo "== lints passed"
