@@ -4,6 +4,7 @@ mod founding;
 
 use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
+use std::io::Read;
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Output, Stdio};
@@ -266,4 +267,21 @@ fn nodes_that_end_together_do_not_wait_for_each_other() {
         assert_eq!(cluster.exit_code(place), Some(0));
         assert!(!cluster.log(place).contains("although it leads"), "{}", cluster.log(place));
     }
+}
+
+#[test]
+fn a_backup_goes_on_without_a_node_that_falls_silent() {
+    let mut cluster = Cluster::new();
+    // More than fit into the pipe, so the backup waits for this test.
+    cluster.flags.fill(vec!["--groups=128".to_owned()]);
+    (0..3).for_each(|place| cluster.spawn(place));
+    cluster.wait_until_served();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
+    command.args(["backup", "-", "--target", &cluster.addresses[1].to_string()]).stdout(Stdio::piped());
+    let mut backup = command.spawn().expect("it starts");
+    backup.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has begun");
+    cluster.signal(0, "STOP");
+    let ended = std::thread::spawn(|| backup.wait_with_output());
+    eventually("the backup ends", || ended.is_finished());
+    assert!(ended.join().expect("no panic").expect("a child").status.success());
 }

@@ -6,6 +6,7 @@ use crate::serve::membership::protocol::{ClusterStatus, Failure, Request};
 use crate::serve::nodes::client_address;
 use crate::serve::options::read_password;
 use crate::serve::tls;
+use futures_lite::future::or;
 use raftyard::beacon::Address;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
@@ -19,6 +20,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long one answer may take, and one for which groups are placed or written to a file.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 const WORK_MAX: Duration = Duration::from_secs(300);
+/// How often a node is asked during such work whether it is still there.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
@@ -68,15 +71,22 @@ impl Target {
 
     /// Asks whichever node is in charge.
     pub(super) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, OperatorError> {
-        let (began, mut untried) = (Instant::now(), self.others.clone());
-        let mut pause = Duration::ZERO;
+        let (mut began, mut untried) = (Instant::now(), self.others.clone());
+        let (mut pause, mut has_lost_node) = (Duration::ZERO, false);
         loop {
             let failure = match self.ask_once(request) {
                 Ok(answer) => return Ok(answer),
                 Err(failure) => failure,
             };
             let next = match &failure {
-                Failure::Unreachable(_) | Failure::Older => untried.pop_front(),
+                Failure::Unreachable(_) | Failure::Older => {
+                    // Waiting for it may have used up the time that the others need to take over.
+                    if !std::mem::replace(&mut has_lost_node, true) {
+                        began = Instant::now();
+                    }
+                    untried.make_contiguous().sort_by_key(|other| *other == self.client.address);
+                    untried.pop_front()
+                }
                 Failure::Redirect(address) if began.elapsed() < RETRY_MAX => {
                     untried.push_back(self.client.address.clone());
                     Some(address.clone())
@@ -113,13 +123,27 @@ impl Target {
     }
 
     fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
-        let within = if matches!(request, Request::Export { .. } | Request::Change(_)) { WORK_MAX } else { ANSWER_MAX };
-        self.runtime.block_on(self.client.ask(request, within))
+        if !matches!(request, Request::Export { .. } | Request::Change(_)) {
+            return self.runtime.block_on(self.client.ask(request, ANSWER_MAX));
+        }
+        let probe = Client::new(self.client.address.clone(), self.access.clone());
+        self.runtime.block_on(or(self.client.ask(request, WORK_MAX), async { Err(gone(probe).await) }))
     }
 
     fn turn_to(&mut self, address: &Address) {
         if *address != self.client.address {
             self.client = Client::new(address.clone(), self.access.clone());
+        }
+    }
+}
+
+/// Returns when a node answers no more. One that has lost its power or its network closes no connection.
+async fn gone(mut node: Client) -> Failure {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let answer = node.ask_for_bytes(&Request::Report { from: None, known: None }, ANSWER_MAX).await;
+        if let Err(failure @ Failure::Unreachable(_)) = answer {
+            return failure;
         }
     }
 }
