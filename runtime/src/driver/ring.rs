@@ -4,7 +4,7 @@
 
 use super::socket;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
-use io_uring::{IoUring, opcode, squeue};
+use io_uring::{EnterFlags, IoUring, opcode, squeue};
 use raftyard_storage::device::explain_ring_error;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -193,13 +193,27 @@ impl Ring {
     /// Submits new operations, and sleeps until one completes, but no longer than `timeout`.
     pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<()> {
         let time = Timespec::from(timeout);
-        match self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&time)) {
+        let entered = if timeout.is_zero() {
+            self.poll()
+        } else {
+            self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&time))
+        };
+        match entered {
             Ok(_) => Ok(()),
             Err(error) => match error.raw_os_error() {
                 Some(errno::ETIME | errno::EINTR | errno::EBUSY | errno::EAGAIN) => Ok(()),
                 _ => Err(error),
             },
         }
+    }
+
+    /// Submits new operations and collects completions. A time-out of zero would do the same, but sets a hardware timer,
+    /// which takes microseconds in a virtual machine.
+    #[expect(unsafe_code)]
+    fn poll(&mut self) -> io::Result<usize> {
+        let entries = self.ring.submission().len() as u32;
+        // SAFETY: no argument is handed over, and `push` answers for the entries.
+        unsafe { self.ring.submitter().enter::<()>(entries, 0, EnterFlags::GETEVENTS.bits(), None) }
     }
 
     /// Has an eventfd rung when something completes, for a thread that sleeps elsewhere.
