@@ -58,8 +58,7 @@ impl Server {
         }
         let _entered = self.runtime.enter();
         for port in &self.ports {
-            let listener = port::listen(port.address).map_err(|error| refused(port.address, port.core, error))?;
-            self.runtime.spawn(Arc::clone(port).accept(listener));
+            port.listen().map_err(|error| refused(port.address, port.core, error))?;
         }
         self.warn_if_open();
         Ok(())

@@ -1,11 +1,13 @@
 //! Serves connections on a core's own thread, so that requests for its groups never leave it.
 
-use super::{Accepted, Port};
-use futures_lite::{AsyncRead as _, AsyncWrite as _, FutureExt};
+use super::Port;
+use futures_lite::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, FutureExt};
 use futures_timer::Delay;
 use raftyard::glommio::{self, net::TcpStream};
+use socket2::Socket;
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::io;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
@@ -14,19 +16,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::mpsc::Receiver;
 
 /// After this many writes in a row have found no room, each further one follows a pause. Once a client has closed its
 /// side, io_uring ends every wait for its socket at once, and the core would spin.
 const BLOCKED_WRITES_MAX: usize = 64;
 const BLOCKED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Serves connections until the channel is closed, and then ends them.
-pub(super) async fn serve(port: Arc<Port>, mut accepted: UnboundedReceiver<Accepted>) {
+/// Accepts and serves connections until the channel is closed, and then ends them.
+pub(super) async fn serve(port: Arc<Port>, mut attached: Receiver<Infallible>) {
     let open = Rc::new(RefCell::new(HashMap::new()));
-    while let Some((socket, permit)) = accepted.recv().await {
+    loop {
+        let detached = async { attached.recv().await.and(None) };
+        let Some((socket, permit)) = detached.or(async { Some(port.accept(readable).await) }).await else { break };
         let (id, client, others) = (permit.client.id, Arc::clone(&permit.client), Rc::clone(&open));
-        let stream = Stream { socket: socket2::Socket::from(socket).into(), blocked_writes: 0, pause: None };
+        let stream = Stream { socket: Socket::from(socket).into(), blocked_writes: 0, pause: None };
         let served = Box::pin(Arc::clone(&port).serve(stream, permit));
         let task = glommio::spawn_local(async move {
             // A new task runs at once, and must not end before it is listed.
@@ -36,11 +40,19 @@ pub(super) async fn serve(port: Arc<Port>, mut accepted: UnboundedReceiver<Accep
             others.borrow_mut().remove(&id);
         });
         open.borrow_mut().insert(id, (client, task.detach()));
+        futures_lite::future::yield_now().await;
     }
     for (client, task) in open.take().into_values() {
         client.kill();
         task.await;
     }
+}
+
+/// A listener of glommio would accept a client, and lose it if the wait is given up. A new stream only waits until it can
+/// be read, and then the read fails.
+async fn readable(listener: Socket) -> io::Result<()> {
+    drop(TcpStream::from(listener).read(&mut [0]).await);
+    Ok(())
 }
 
 /// A socket of glommio with the traits of tokio, which TLS and the connection use.

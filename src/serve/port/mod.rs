@@ -1,7 +1,7 @@
-//! Accepts client connections, and gives each to the thread that serves it.
+//! A port for clients. A connection is served by the thread that accepted it.
 
 mod core;
-mod eager;
+mod shared;
 
 use super::connection::Connection;
 use super::front::Front;
@@ -12,15 +12,15 @@ use futures_timer::Delay;
 use raftyard::{CoreId, Node};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use socket2::{Domain, Socket, Type};
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::{SetOnce, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 
 /// The pause after a failed accept. Errors such as too many open files would repeat at once.
@@ -30,17 +30,15 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 /// Most connections that wait in the kernel to be accepted.
 const BACKLOG: i32 = 4096;
 
-/// A connection on its way to a core. The permits bound their number.
-type Accepted = (std::net::TcpStream, Permit);
-
 /// The port of the node, or that of one core.
 pub(super) struct Port {
     front: Arc<Front>,
     pub(super) address: SocketAddr,
     pub(super) core: Option<u16>,
     tls: Option<Tls>,
-    /// Leads to the core while it runs. Otherwise the accepting thread serves the connections.
-    to_core: Mutex<Option<UnboundedSender<Accepted>>>,
+    listener: SetOnce<TcpListener>,
+    /// Set while the core serves the port, which it does until this is dropped. Otherwise the clients' thread does.
+    on_core: watch::Sender<Option<mpsc::Sender<Infallible>>>,
 }
 
 /// Binds a socket. `::` stands for all addresses of both families, or of IPv4 on a machine without IPv6.
@@ -58,65 +56,68 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = bind(address)?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
-}
-
 impl Port {
     pub(super) fn new(front: Arc<Front>, address: SocketAddr, core: Option<u16>, tls: Option<Tls>) -> Port {
-        Port { front, address, core, tls, to_core: Mutex::default() }
+        Port { front, address, core, tls, listener: SetOnce::new(), on_core: watch::Sender::default() }
     }
 
-    /// Has the port's core serve the connections from now on.
+    /// Opens the port. Call it once, in the runtime of the clients' thread.
+    pub(super) fn listen(self: &Arc<Port>) -> io::Result<()> {
+        let socket = bind(self.address)?;
+        socket.listen(BACKLOG)?;
+        self.listener.set(socket.into()).expect("a port is opened once");
+        tokio::spawn(shared::serve(Arc::clone(self)));
+        Ok(())
+    }
+
+    /// Has the port's core accept and serve connections from now on.
     pub(super) fn attach(self: &Arc<Port>, node: &Node) {
         let Some(id) = self.core else { return };
-        let (port, (sender, receiver)) = (Arc::clone(self), unbounded_channel());
-        drop(node.spawn_on(CoreId(id), move || core::serve(port, receiver)));
-        *self.sender() = Some(sender);
+        let (port, (sender, attached)) = (Arc::clone(self), mpsc::channel(1));
+        self.on_core.send_replace(Some(sender));
+        drop(node.spawn_on(CoreId(id), move || core::serve(port, attached)));
     }
 
     /// Closes the connections that the port's core serves.
     pub(super) fn detach(&self) {
-        *self.sender() = None;
+        self.on_core.send_replace(None);
     }
 
-    fn sender(&self) -> MutexGuard<'_, Option<UnboundedSender<Accepted>>> {
-        self.to_core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) async fn accept(self: Arc<Port>, listener: TcpListener) {
+    /// Waits for the next client, on any executor. `readable` waits until the listener has one.
+    async fn accept<F>(&self, readable: fn(Socket) -> F) -> (TcpStream, Permit)
+    where
+        F: Future<Output = io::Result<()>>,
+    {
+        let listener = self.listener.wait().await;
         let mut failed_before = false;
         loop {
-            match listener.accept().await {
-                Ok((socket, address)) => {
-                    failed_before = false;
-                    if let Err(error) = self.receive(socket, address) {
-                        tracing::debug!("a client is gone already: {error}");
-                    }
+            let waited = match listener.accept() {
+                Ok((socket, address)) => match self.admit(&socket, address) {
+                    Ok(permit) => return (socket, permit),
+                    // The client is gone already.
+                    Err(_) => continue,
+                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    async { readable(listener.try_clone()?.into()).await }.await
                 }
-                Err(error) => {
-                    if !std::mem::replace(&mut failed_before, true) {
-                        tracing::warn!("accepting a client failed: {error}");
-                    }
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                Err(error) => Err(error),
+            };
+            if let Err(error) = waited {
+                if !std::mem::replace(&mut failed_before, true) {
+                    tracing::warn!("accepting a client failed: {error}");
                 }
+                Delay::new(ACCEPT_PAUSE).await;
             }
         }
     }
 
-    fn receive(self: &Arc<Port>, socket: TcpStream, address: SocketAddr) -> io::Result<()> {
+    fn admit(&self, socket: &TcpStream, address: SocketAddr) -> io::Result<Permit> {
+        socket.set_nonblocking(true)?;
         socket.set_nodelay(true)?;
-        set_socket_keepalive(&socket, true)?;
-        set_tcp_keepidle(&socket, KEEPALIVE)?;
+        set_socket_keepalive(socket, true)?;
+        set_tcp_keepidle(socket, KEEPALIVE)?;
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
-        let permit = self.front.clients.admit(canonical(address), canonical(socket.local_addr()?), self.core);
-        match self.sender().as_ref().filter(|core| !core.is_closed()) {
-            Some(core) => drop(core.send((socket.into_std()?, permit))),
-            None => drop(tokio::spawn(Arc::clone(self).serve(eager::Stream(socket), permit))),
-        }
-        Ok(())
+        Ok(self.front.clients.admit(canonical(address), canonical(socket.local_addr()?), self.core))
     }
 
     /// Serves a connection until it ends, on any executor.

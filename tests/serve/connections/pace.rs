@@ -67,3 +67,22 @@ fn a_client_that_reads_slowly_is_not_cut_off() {
     }
     assert_eq!(sockets.map(|socket| ask(socket, b"").ends_with("+PONG\r\n")), [true; 2]);
 }
+
+#[test]
+fn clients_of_a_core_never_wake_the_shared_thread() {
+    let (single, [node, core]) = start(&[]);
+    let sleeps = || -> u64 {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", single.child.id())).expect("it runs");
+        let mut statuses =
+            threads.filter_map(|thread| std::fs::read_to_string(thread.ok()?.path().join("status")).ok());
+        let status = statuses.find(|status| status.starts_with("Name:\tclients\n")).expect("the thread");
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:\t")?.parse().ok()).expect("a number")
+    };
+    let woken_by_clients_of = |address| {
+        let before = sleeps();
+        (0..100).for_each(|_| drop(send(address, "STRLEN large\n")));
+        sleeps() - before
+    };
+    eventually("the count shows clients of the node", || woken_by_clients_of(node) >= 100);
+    eventually("only timers wake it", || woken_by_clients_of(core) < 25);
+}
