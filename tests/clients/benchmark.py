@@ -1,4 +1,5 @@
 """Runs redis-benchmark against three nodes and against one Redis with `appendfsync always`, in interleaved rounds.
+A Redis with two replicas shows what three copies cost on this machine, even if no reply waits for them.
 
 Prints the median of requests a second, its ratio to that of Redis, and the 99th percentile of latency. Against a
 cluster redis-benchmark rounds its time up to a quarter of a second, so short measurements understate the nodes.
@@ -52,7 +53,7 @@ def compare(ports: dict[str, int], case: Case, rounds: int, seconds: float) -> l
     # The first round warms up, and finds out how many requests fill the time.
     requests = dict.fromkeys(ports, min(1000 * case.connections * case.pipeline, 30_000))
     for _, (name, port) in itertools.product(range(1 + rounds), ports.items()):
-        results[name].append(measure(port, name != "Redis", case, requests[name]))
+        results[name].append(measure(port, name in SETUPS, case, requests[name]))
         requests[name] = int(results[name][-1].per_second * seconds)
     medians = [Result(*map(median, zip(*measured[1:], strict=True))) for measured in results.values()]
     return [f"{rate:,.0f} ({rate / medians[0].per_second:.2f}), {p99:.1f} ms" for rate, p99 in medians]
@@ -70,6 +71,7 @@ def main() -> None:
     servers.require("redis-benchmark", "run apt-get install redis-tools")
     with ExitStack() as running:
         ports = {"Redis": running.enter_context(servers.redis_server())}
+        ports["Redis, two replicas"] = running.enter_context(servers.replicated_redis())
         for name in options.setups:
             core_ports, flags = SETUPS[name]
             flags = [*flags, f"--cores={options.cores}", f"--groups={options.groups}"]

@@ -114,7 +114,7 @@ class Cluster:
 
 @contextmanager
 def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str = "") -> Iterator[Cluster]:
-    require(binary, "run cargo build --release, or name another with --binary")
+    require(binary.resolve(), "run cargo build --release, or name another with --binary")
     with folder() as home:
         nodes = Cluster([str(binary.resolve()), "serve", *flags], home, core_ports, password)
         try:
@@ -128,14 +128,24 @@ def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str 
 
 
 @contextmanager
-def redis_server() -> Iterator[int]:
+def redis_server(*more_flags: str) -> Iterator[int]:
     """The port of a Redis that syncs every write."""
     require("redis-server", "run apt-get install redis-server")
     port = free_ports(1)
-    flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split()
+    flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split() + list(more_flags)
     with folder() as home, subprocess.Popen(["redis-server", *flags, "--save", ""], cwd=home) as process:
         try:
             wait_until("Redis serves", lambda: "PONG" in ask(port, "PING"))
             yield port
         finally:
             process.terminate()
+
+
+@contextmanager
+def replicated_redis() -> Iterator[int]:
+    """The port of such a Redis with two such replicas. It answers without waiting for them."""
+    with redis_server("--repl-diskless-sync-delay", "0") as port:
+        flags = ["--replicaof", HOST, str(port)]
+        with redis_server(*flags), redis_server(*flags):
+            wait_until("both replicas follow", lambda: ask(port, "INFO replication").count("state=online") == 2)
+            yield port
