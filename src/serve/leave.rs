@@ -1,7 +1,7 @@
 //! Hands all leaderships over before the node ends, so that clients need not wait until the other nodes notice that it
 //! is gone. Clients are served meanwhile. When the node is back, the library returns the leaderships to it.
 
-use super::membership::{Membership, Phase, View};
+use super::membership::{Membership, View};
 use raftyard::{GroupStatus, Node, NodeId, PeerStatus};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,6 @@ const LINGER: Duration = Duration::from_millis(400);
 pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     let led = |view: Arc<View>| view.groups.iter().filter(|group| group.leader == Some(node.id())).count();
     let before = led(membership.view());
-    membership.set_phase(Phase::Leaving);
     node.set_draining(true);
     let transfers = async {
         while node.statuses().await.is_ok_and(|statuses| can_hand_over(&statuses, &membership.ending())) {

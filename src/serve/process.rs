@@ -93,6 +93,11 @@ impl Process<'_> {
         !(self.signals.should_end() || self.membership.is_removed() || has_failed)
     }
 
+    /// The phase while the node is closed. One that is opened again must not tell systemd that it stops.
+    fn closing_phase(&self) -> Phase {
+        if self.poll() { Phase::Loading } else { Phase::Leaving }
+    }
+
     fn reload(&self) -> Result<(), ServeError> {
         let options = Options::read(self.args, variable)?;
         self.tls.iter().try_for_each(Tls::reload)?;
@@ -141,7 +146,7 @@ impl Process<'_> {
         let mut node = Arc::new(Node::open_with_options(config, further, machines)?);
         let served = allow_clients(&self.options, descriptors).and_then(|()| self.serve(&node, &clocks));
         self.admin.detach();
-        self.membership.detach();
+        self.membership.detach(self.closing_phase());
         self.server.detach();
         loop {
             match Arc::try_unwrap(node) {
@@ -182,6 +187,7 @@ impl Process<'_> {
                 () = ends => {}
                 () = membership.maintain(node) => {}
             }
+            membership.set_phase(self.closing_phase());
             leave::leave(node, membership).await;
         });
         Ok(())

@@ -185,10 +185,10 @@ impl Membership {
         Ok(topology.slots())
     }
 
-    pub(in crate::serve) fn detach(&self) {
+    pub(in crate::serve) fn detach(&self, phase: Phase) {
         *lock(&self.node) = Default::default();
         self.knowledge().observe(Vec::new());
-        self.set_phase(Phase::Loading);
+        self.set_phase(phase);
     }
 
     /// Returns whether nothing is left to create.
