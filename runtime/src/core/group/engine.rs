@@ -4,9 +4,10 @@
 //! what is applied before a read or a snapshot is in them, and the next engine is opened when this one is closed. A core
 //! hands an entry out once; to the protocol it is applied then.
 
+use super::feed::feed;
 use super::machine::{Contained, MachineFailed, contain};
 use super::reads::ReadReply;
-use super::replica::{Replica, complete, feed};
+use super::replica::{Replica, complete};
 use crate::core::group::deadlines::Slot;
 use crate::core::jobs::{Jobs, Lane, Outcome};
 use crate::core::port::CoreId;

@@ -3,6 +3,7 @@
 pub(super) mod control;
 pub(super) mod deadlines;
 pub(super) mod engine;
+mod feed;
 pub(super) mod freshness;
 pub(super) mod index;
 pub(super) mod life;

@@ -2,6 +2,7 @@
 
 use super::control::Control;
 use super::engine::HostedEngine;
+use super::feed::{configuration_of, feed};
 use super::life::Life;
 use super::machine::{Contained, Gone, Machine, MachineFailed, contain, panic_text};
 use super::notes::{Coalescing, Kept, Led};
@@ -9,15 +10,11 @@ use super::prefetch::Prefetcher;
 use super::reads::Reads;
 use super::witness::Witness;
 use crate::core::placement::preferred_leaders;
-use crate::engine::Engine;
-use crate::group::{
-    Commands, GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine,
-};
+use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::mail::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
 use bytes::Bytes;
 use raftyard_raft::{
-    Base, Configuration, ConfigurationEntry, DiskLoss, Entries, Entry, EntryKind, Instant, LogIndex, LogPosition,
-    NodeId, Raft, ReplicaId, Role, Term,
+    Base, DiskLoss, Entries, EntryKind, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term,
 };
 use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::BatchSeq;
@@ -450,68 +447,6 @@ pub(in crate::core) enum Snapshot {
     },
     OnCore(Base, Contained<dyn SnapshotSource>),
     OfEngine(Base, Contained<dyn SnapshotSource + Send>),
-}
-
-/// What takes committed entries.
-pub(super) trait Applies {
-    fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
-    fn take_members(&mut self, index: LogIndex, members: &Configuration, context: &Bytes) -> io::Result<()>;
-}
-
-impl Applies for dyn StateMachine + '_ {
-    fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
-        self.apply(commands, responses);
-        Ok(())
-    }
-
-    fn take_members(&mut self, index: LogIndex, members: &Configuration, context: &Bytes) -> io::Result<()> {
-        self.apply_membership(index, members, context);
-        Ok(())
-    }
-}
-
-impl Applies for dyn Engine + '_ {
-    fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
-        self.apply(commands, responses)
-    }
-
-    fn take_members(&mut self, index: LogIndex, members: &Configuration, context: &Bytes) -> io::Result<()> {
-        self.apply_membership(index, members, context)
-    }
-}
-
-/// Passes entries to the state machine. It gets the commands in as few calls as possible: one for each run between two
-/// configurations.
-pub(super) fn feed(
-    machine: &mut (impl Applies + ?Sized),
-    entries: Entries<'_>,
-    responses: &mut Responses,
-    taken: &AtomicU64,
-) -> io::Result<()> {
-    let mut all = entries.0.iter().chain(entries.1);
-    if !all.any(|entry| entry.kind == EntryKind::Configuration) {
-        return machine.take_commands(Commands::new(entries, taken), responses);
-    }
-    let mut commands = 0;
-    for run in [entries.0, entries.1] {
-        for piece in run.split_inclusive(|entry| entry.kind == EntryKind::Configuration) {
-            commands += piece.iter().filter(|entry| entry.kind == EntryKind::Command).count();
-            machine.take_commands(Commands::new((piece, &[]), taken), responses)?;
-            responses.fill_up(commands);
-            if let Some(last) = piece.last()
-                && let Some(held) = configuration_of(last)
-            {
-                taken.store(last.index.0, Ordering::Relaxed);
-                machine.take_members(last.index, &held.configuration, &held.context)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-fn configuration_of(entry: &Entry) -> Option<ConfigurationEntry> {
-    let held = (entry.kind == EntryKind::Configuration).then(|| ConfigurationEntry::decode(&entry.data));
-    held.map(|held| held.expect("the protocol takes no entry that it can't read"))
 }
 
 /// Answers every request that these applied entries complete. Returns when the oldest of the proposals would have expired.
