@@ -156,7 +156,12 @@ impl TestHost {
             self.groups[slot].raft.handle_persisted(receipt);
         }
         let Host { groups, cx, .. } = &mut self.host;
-        let applied = groups[slot].apply(usize::MAX, &mut Responses::default(), &mut cx.outputs);
+        let applied = groups[slot].apply(
+            usize::MAX,
+            &mut { std::time::Duration::MAX },
+            &mut Responses::default(),
+            &mut cx.outputs,
+        );
         applied.expect("it is no machine that fails");
     }
 

@@ -19,6 +19,8 @@ use std::time::Duration;
 /// Bytes of entries applied for one group in one turn. The rest follows in the next turn, so that other groups are not
 /// delayed.
 const APPLY_BYTES_MAX: usize = 64 << 10;
+/// The [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn polls no more groups.
+const COST_MAX: Duration = Duration::from_millis(10);
 /// Groups polled in one turn. After a start, or when a peer goes down, all groups change at once. If one turn polled
 /// them all, this core would send no heartbeats for so long that its peers would hold elections, and all groups would
 /// change again.
@@ -132,11 +134,11 @@ impl Core {
 
     fn poll_groups(&mut self) {
         let mut dirty = std::mem::take(&mut self.host.groups.dirty);
-        let mut polled = 0;
+        let (mut polled, mut budget) = (0, COST_MAX);
         // On a full disk the batch may have no room for long. Groups that need no room in it must not wait for that.
         let cramped = self.host.log.wal.is_cramped();
         for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
-            if !cramped && !self.host.log.wal.has_room() {
+            if budget.is_zero() || (!cramped && !self.host.log.wal.has_room()) {
                 break;
             }
             if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 {
@@ -144,7 +146,7 @@ impl Core {
                 self.host.log.wal.look_ahead(next.map(|&slot| self.host.groups[slot].raft.group()));
             }
             self.host.groups[slot].dirty = false;
-            self.poll_group(slot);
+            self.poll_group(slot, &mut budget);
             polled += 1;
         }
         dirty.drain(..polled);
@@ -153,14 +155,14 @@ impl Core {
         self.host.groups.dirty = dirty;
     }
 
-    fn poll_group(&mut self, slot: Slot) {
+    fn poll_group(&mut self, slot: Slot, budget: &mut Duration) {
         if !self.host.groups[slot].runs() {
             return;
         }
         self.host.groups[slot].taken = 0;
         self.poll_persist(slot);
         self.poll_messages(slot);
-        self.apply(slot);
+        self.apply(slot, budget);
         if self.host.groups[slot].runs() {
             self.host.evict_applied(slot);
             self.host.poll_fetches(slot);
@@ -172,7 +174,7 @@ impl Core {
         self.host.hand_over_as_witness(slot);
     }
 
-    fn apply(&mut self, slot: Slot) {
+    fn apply(&mut self, slot: Slot, budget: &mut Duration) {
         if self.host.groups[slot].engine.is_some() {
             return self.host.feed_engine(slot);
         }
@@ -180,15 +182,15 @@ impl Core {
         let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
         let (before, told) = (group.raft.applied(), group.told());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
-        let mut apply = || group.apply(APPLY_BYTES_MAX, responses, outputs);
+        let mut apply = || group.apply(APPLY_BYTES_MAX, budget, responses, outputs);
         let applied = if applies { self.admission.account(id, apply) } else { apply() };
         match applied {
-            Ok((answered, reads_left)) => {
+            Ok(answered) => {
                 let raft = &group.raft;
                 let advanced = raft.applied() > before;
                 // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
                 // group again.
-                if reads_left || (advanced && raft.commit().min(raft.durable()) > raft.applied()) {
+                if budget.is_zero() || (advanced && raft.commit().min(raft.durable()) > raft.applied()) {
                     self.host.poll_again(slot);
                 }
                 if let Some(expires) = answered {

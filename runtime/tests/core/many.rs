@@ -105,3 +105,17 @@ fn groups_without_leaders_campaign_a_few_at_a_time() {
     }
     assert_eq!(before, 4_000, "each had its turn");
 }
+
+#[test]
+fn slow_commands_of_all_groups_share_one_turn() {
+    let mut rig = Rig::new(config());
+    let _created = rig.create_groups(groups(1..=5, &[1]));
+    rig.settle();
+    let mut waiting: Vec<_> = (1..=5).map(|group| rig.propose(group, b"takes 5 ms")).collect();
+    let left = [(); 4].map(|()| {
+        rig.turn();
+        waiting.retain(|answer| rig.answer(answer).is_none());
+        waiting.len()
+    });
+    assert_eq!(left, [5, 3, 1, 0]);
+}

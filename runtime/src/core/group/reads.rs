@@ -9,9 +9,6 @@ use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-/// The [cost](StateMachine::cost_estimator) after which a group's commands, or its reads, go on in the next turn.
-pub(super) const TURN_COST_MAX: Duration = Duration::from_millis(10);
-
 /// Sends the answer to a read.
 pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 
@@ -63,7 +60,7 @@ impl Reads {
     }
 
     /// Answers the reads that are confirmed and whose index is applied, and those that can't be confirmed any more.
-    /// Returns whether it has stopped because their cost fills a turn.
+    /// Their cost is taken from `budget`. When that is used up, the rest waits.
     ///
     /// # Errors
     /// The state machine panicked; the value is the panic's payload.
@@ -71,9 +68,10 @@ impl Reads {
         &mut self,
         raft: &Raft,
         machine: &mut dyn StateMachine,
+        budget: &mut Duration,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<bool, Box<dyn std::any::Any + Send>> {
-        let (mut panicked, mut left) = (None, TURN_COST_MAX);
+    ) -> Result<(), Box<dyn std::any::Any + Send>> {
+        let mut panicked = None;
         // `extract_if` calls the closure once for each read, in order.
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
@@ -87,7 +85,7 @@ impl Reads {
                 (Wait::Applied(_), None) => {
                     let answered = catch_unwind(AssertUnwindSafe(|| {
                         if let Some(cost) = machine.cost_estimator() {
-                            left = left.saturating_sub(cost(&read.query));
+                            *budget = budget.saturating_sub(cost(&read.query));
                         }
                         machine.read(&read.query)
                     }));
@@ -98,7 +96,7 @@ impl Reads {
                 }
             };
             answers.extend([Answer::Read(read.reply, result)]);
-            if left.is_zero() && panicked.is_none() {
+            if budget.is_zero() && panicked.is_none() {
                 break;
             }
         }
@@ -106,7 +104,7 @@ impl Reads {
             // An idle group keeps no memory for reads.
             self.waiting = Vec::new();
         }
-        panicked.map_or(Ok(left.is_zero()), Err)
+        panicked.map_or(Ok(()), Err)
     }
 
     /// Takes out the reads that the machine can answer once it has applied what it was given, and answers those that can't be
@@ -181,11 +179,13 @@ mod tests {
         let slot = host.lead_group(1, &[1], &[]);
         let read = wait(&mut reads, Wait::Applied(LogIndex(2)), 100);
         let raft = &mut host.groups[slot].raft;
-        reads.serve(raft, &mut Memory(b"old".to_vec()), &mut answers).expect("no panic");
+        reads.serve(raft, &mut Memory(b"old".to_vec()), &mut { Duration::MAX }, &mut answers).expect("no panic");
         assert!(answers.is_empty());
         raft.propose(Bytes::from_static(b"new")).expect("it leads");
         host.settle(slot);
-        reads.serve(&host.groups[slot].raft, &mut Memory(b"new".to_vec()), &mut answers).expect("no panic");
+        reads
+            .serve(&host.groups[slot].raft, &mut Memory(b"new".to_vec()), &mut { Duration::MAX }, &mut answers)
+            .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         let expected = ReadAnswer { index: LogIndex(2), response: Bytes::from_static(b"new") };
         assert_eq!(read.try_recv(), Ok(Ok(expected)));
@@ -199,10 +199,14 @@ mod tests {
         let now = host.cx.now;
         let ticket = host.groups[slot].raft.read_index(now).expect("it has committed");
         let read = wait(&mut reads, Wait::Ticket(ticket), 100);
-        reads.serve(&host.groups[slot].raft, &mut Memory::default(), &mut answers).expect("no panic");
+        reads
+            .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .expect("no panic");
         assert!(answers.is_empty(), "nobody has confirmed it");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-        reads.serve(&host.groups[slot].raft, &mut Memory::default(), &mut answers).expect("no panic");
+        reads
+            .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         assert_eq!(read.try_recv(), Ok(Err(ReadError::LeaderChanged)));
     }
@@ -221,7 +225,7 @@ mod tests {
         let slot = host.lead_group(1, &[1], &[]);
         let waiting = [(); 3].map(|()| wait(&mut reads, Wait::Applied(LogIndex(0)), 100));
         let mut machine = Once(0);
-        assert!(reads.serve(&host.groups[slot].raft, &mut machine, &mut answers).is_err());
+        assert!(reads.serve(&host.groups[slot].raft, &mut machine, &mut { Duration::MAX }, &mut answers).is_err());
         answers.drain(..).for_each(Answer::deliver);
         let failed = Err(ReadError::Unavailable(Unavailable::GroupFailed));
         assert!(waiting.iter().all(|read| read.try_recv().as_ref() == Ok(&failed)));
@@ -234,7 +238,7 @@ mod tests {
         impl StateMachine for Slow {
             fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
             fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
-                Some(|_| TURN_COST_MAX / 2)
+                Some(|_| Duration::from_millis(5))
             }
         }
         let (mut host, mut answers) = (TestHost::new(), Vec::new());
@@ -247,11 +251,13 @@ mod tests {
         }
         let receipt = group.raft.poll_persist(usize::MAX).expect("it has proposed").receipt;
         group.raft.handle_persisted(receipt);
-        let turns = [(); 3].map(|()| {
-            let (_, reads_left) = group.apply(usize::MAX, &mut Responses::default(), &mut answers).expect("no panic");
-            (group.raft.applied().0, answers.len(), reads_left)
+        let turns = [(); 4].map(|()| {
+            group
+                .apply(usize::MAX, &mut Duration::from_millis(10), &mut Responses::default(), &mut answers)
+                .expect("no panic");
+            (group.raft.applied().0, answers.len())
         });
-        assert_eq!(turns, [(3, 2, true), (5, 4, true), (6, 5, false)]);
+        assert_eq!(turns, [(3, 1), (5, 2), (6, 3), (6, 5)], "commands keep no read waiting for ever");
     }
 
     #[test]

@@ -19,9 +19,9 @@ use raftyard_raft::{
 use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::BatchSeq;
 use std::collections::VecDeque;
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 /// A proposal that is not answered yet.
 #[derive(Debug)]
@@ -232,20 +232,22 @@ impl Replica {
     }
 
     /// Applies the next committed entries, if there are any, and answers every request that this completes. Returns
-    /// when the oldest of the answered proposals would have expired, and whether reads may be left for the next turn.
+    /// when the oldest of the answered proposals would have expired. Their [cost](StateMachine::cost_estimator) is taken
+    /// from `budget`.
     ///
     /// # Errors
     /// The state machine panicked. Its state is unknown, so the group must not be used any more.
     pub(in crate::core) fn apply(
         &mut self,
         bytes_max: usize,
+        budget: &mut Duration,
         responses: &mut Responses,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<(Option<Instant>, bool), MachineFailed> {
+    ) -> Result<Option<Instant>, MachineFailed> {
         let mut answered = None;
         self.notify_leader()?;
-        let has_several = self.raft.commit() > self.raft.applied().next();
-        let bytes_max = if has_several { contain(|| Ok(self.affordable_bytes(bytes_max)))? } else { bytes_max };
+        let has_entries = self.raft.commit() > self.raft.applied();
+        let bytes_max = if has_entries { contain(|| Ok(self.affordable_bytes(bytes_max, budget)))? } else { bytes_max };
         if let Some(entries) = self.raft.poll_committed(bytes_max) {
             let machine = &mut *self.machine;
             let first = entries.0.first().or(entries.1.first()).map_or(0, |entry| entry.index.0);
@@ -262,11 +264,11 @@ impl Replica {
         }
         self.reads.note_age(&self.raft);
         if self.reads.len() == 0 {
-            return Ok((answered, false));
+            return Ok(answered);
         }
-        let served = self.reads.serve(&self.raft, &mut *self.machine, answers);
-        let reads_left = served.map_err(|panic| MachineFailed { reason: panic_text(panic.as_ref()), at: None })?;
-        Ok((answered, reads_left))
+        let served = self.reads.serve(&self.raft, &mut *self.machine, budget, answers);
+        served.map_err(|panic| MachineFailed { reason: panic_text(panic.as_ref()), at: None })?;
+        Ok(answered)
     }
 
     /// The leader and the term of which the state machine was last notified.
@@ -274,17 +276,17 @@ impl Replica {
         self.notified_leader
     }
 
-    /// Bytes of the next committed entries, up to the one with which their cost fills a turn.
-    fn affordable_bytes(&mut self, bytes_max: usize) -> usize {
+    /// Bytes of the next committed entries, up to the one whose cost uses up the budget.
+    fn affordable_bytes(&mut self, bytes_max: usize, budget: &mut Duration) -> usize {
         let Some(cost) = self.machine.cost_estimator() else { return bytes_max };
         let affordable = self.raft.peek_committed(bytes_max, |entries| {
-            let (mut bytes, mut left) = (0, super::reads::TURN_COST_MAX);
+            let mut bytes = 0;
             entries.0.iter().chain(entries.1).find_map(|entry| {
                 bytes += entry.cost();
                 if entry.kind == EntryKind::Command {
-                    left = left.saturating_sub(cost(&entry.data));
+                    *budget = budget.saturating_sub(cost(&entry.data));
                 }
-                left.is_zero().then_some(bytes)
+                budget.is_zero().then_some(bytes)
             })
         });
         affordable.flatten().unwrap_or(bytes_max)
@@ -495,7 +497,7 @@ fn answer_applied(
 mod tests {
     use super::*;
     use crate::core::testing::{Memory, TestHost, is_awaited};
-    use raftyard_raft::Body;
+    use raftyard_raft::{Body, Entry};
 
     type Waits = oneshot::Receiver<Result<Applied, ProposeError>>;
 
