@@ -214,6 +214,9 @@ pub(in crate::serve) struct ClusterStatus {
     pub(in crate::serve) moving: usize,
     /// The nodes that newer features wait for.
     pub(in crate::serve) not_upgraded: Vec<Id>,
+    /// The nodes that the stricter bounds on scripts wait for.
+    #[serde(default)]
+    pub(in crate::serve) without_script_meter: Vec<Id>,
 }
 
 impl ClusterStatus {

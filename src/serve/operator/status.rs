@@ -36,6 +36,9 @@ pub(super) fn table(status: &ClusterStatus) -> String {
     if !status.not_upgraded.is_empty() {
         let older = list(&status.not_upgraded);
         text += &format!("changes of nodes, backups and newer commands wait for the upgrade of node {older}\n");
+    } else if !status.without_script_meter.is_empty() {
+        let older = list(&status.without_script_meter);
+        text += &format!("stricter bounds on scripts wait for the upgrade of node {older}\n");
     }
     text
 }
