@@ -144,12 +144,12 @@ class Life:
             self.restart_all(self.old)
 
     def report(self) -> None:
-        print(f"\n{'step':30} {'runs':>4} {'writes':>8} {'longest wait':>12}  election time-out  errors")
+        row = "{:30} {:>4} {:>8} {:>12}  {:>17}  {:>6}  {}".format
+        print("\n" + row("step", "runs", "writes", "longest wait", "election time-out", "errors", "without retries"))
         for name, tally in self.tallies.items():
             errors = ", ".join(f"{count} {kind}" for kind, count in tally.errors.most_common()) or "-"
-            print(
-                f"{name:30} {tally.runs:4} {tally.writes:8,} {tally.longest_wait:10.2f} s  {'1 to 2 s':>17}  {errors}"
-            )
+            waited = f"{tally.longest_wait:.2f} s"
+            print(row(name, tally.runs, f"{tally.writes:,}", waited, "1 to 2 s", tally.errors_after_retries, errors))
 
 
 def main() -> None:

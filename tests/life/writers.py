@@ -1,5 +1,6 @@
 """Clients that write new keys through redis-py's cluster client, and note how long each write kept them waiting."""
 
+import logging
 import threading
 import time
 from collections import Counter
@@ -17,6 +18,9 @@ WRITERS = 4
 PAUSE_SECONDS = 0.01
 BATCH = 2000
 
+# The table counts the errors.
+logging.getLogger("redis").setLevel(logging.CRITICAL)
+
 
 @dataclass
 class Tally:
@@ -25,13 +29,16 @@ class Tally:
     runs: int = 0
     writes: int = 0
     longest_wait: float = 0
+    # Of clients that repeat nothing, and of those with the retries that the library has by default.
     errors: Counter[str] = field(default_factory=Counter)
+    errors_after_retries: int = 0
 
 
-def connect(hosts: list[str]) -> RedisCluster:
-    """A client that follows redirects and repeats nothing else, so that every error is seen."""
+def connect(hosts: list[str], retries: bool = False) -> RedisCluster:
+    """Without `retries` a client only follows redirects, so that every error is seen."""
     nodes = [ClusterNode(host, PORT) for host in hosts]  # type: ignore[no-untyped-call]
-    return RedisCluster(startup_nodes=nodes, protocol=2, socket_timeout=10, retry=Retry(NoBackoff(), 0))
+    retry = None if retries else Retry(NoBackoff(), 0)
+    return RedisCluster(startup_nodes=nodes, protocol=2, socket_timeout=10, retry=retry)
 
 
 def key(writer: int, number: int) -> str:
@@ -52,17 +59,23 @@ class Writers:
             threading.Thread(target=self.write, args=(writer,), daemon=True).start()
 
     def write(self, writer: int) -> None:
-        client, began = connect(self.hosts), time.monotonic()
+        retries = writer == 0
+        client, began = connect(self.hosts, retries), time.monotonic()
         while True:
             name = key(writer, self.acknowledged[writer])
             try:
                 client.set(name, value(name))
             except (RedisError, RedisClusterException) as error:
-                self.tally.errors[type(error).__name__] += 1
+                if retries:
+                    self.tally.errors_after_retries += 1
+                else:
+                    self.tally.errors[type(error).__name__] += 1
                 with suppress(RedisError, RedisClusterException):
-                    client = connect(self.hosts)
+                    client = connect(self.hosts, retries)
             else:
-                self.tally.longest_wait = max(self.tally.longest_wait, time.monotonic() - began)
+                # Pauses between retries are the library's, not the cluster's.
+                if not retries:
+                    self.tally.longest_wait = max(self.tally.longest_wait, time.monotonic() - began)
                 self.tally.writes += 1
                 self.acknowledged[writer] += 1
                 began = time.monotonic() + PAUSE_SECONDS
