@@ -132,7 +132,8 @@ def redis_server(*more_flags: str) -> Iterator[int]:
     """The port of a Redis that syncs every write."""
     require("redis-server", "run apt-get install redis-server")
     port = free_ports(1)
-    flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split() + list(more_flags)
+    flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split()
+    flags += more_flags
     with folder() as home, subprocess.Popen(["redis-server", *flags, "--save", ""], cwd=home) as process:
         try:
             wait_until("Redis serves", lambda: "PONG" in ask(port, "PING"))
