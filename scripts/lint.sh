@@ -40,6 +40,7 @@ step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_source
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" tests/life
 step "$tools/bin/mypy" --strict --no-site-packages --ignore-missing-imports --cache-dir "$tools/mypy-cache" tests/clients/drivers
 step cargo fmt --check --manifest-path "$rivals/openraft/Cargo.toml"
+step cargo clippy --locked --manifest-path "$rivals/openraft/Cargo.toml" --target-dir "$tools/cargo" -- -D warnings
 [[ ! -e .git ]] || step check_dockerignore examples/deploy/Dockerfile.dockerignore
 step check_gofmt "$rivals"
 CGO_ENABLED=0 step go -C "$rivals" vet ./...
