@@ -85,7 +85,8 @@ async fn start_nodes(data_dir: &Path, groups: usize, applied: &Arc<AtomicUsize>)
 async fn elect(nodes: &[Arc<[Raft]>]) -> Result<Arc<[Raft]>, Failure> {
     let leaders: Arc<[Raft]> = (0..nodes[0].len()).map(|group| nodes[group % NODES][group].clone()).collect();
     let mut elections = tokio::task::JoinSet::new();
-    for leader in leaders.iter().cloned() {
+    for leader in leaders.iter() {
+        let leader = leader.clone();
         elections.spawn(async move {
             leader.initialize((0..NODES as u64).collect::<BTreeSet<_>>()).await?;
             let wait = leader.wait(Some(Duration::from_secs(60)));
