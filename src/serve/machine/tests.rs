@@ -325,6 +325,7 @@ fn ordinary_work_fits_into_a_script() {
         "local t = {} for i = 1, 1000 do t[#t + 1] = redis.call('hincrby', KEYS[1], 'field:' .. i, 1) end",
         "redis.call('setrange', 'k', 4e6, 'x') redis.call('set', '{k}copy', redis.call('get', 'k'))",
         r#"local t = cjson.decode('[' .. ('{"a":1,"b":"c"},'):rep(3000) .. '0]') t[1].a = 2 cjson.encode(t)"#,
+        "local sum = 0 for time in ('1700000000 '):rep(1000):gmatch('%d+') do sum = sum + time end",
     ] {
         assert_eq!(Machine::new().eval(text), Reply::Missing, "{text}");
     }

@@ -17,6 +17,7 @@ pub(super) fn all() -> Vec<(&'static str, usize, String, String)> {
         ("a constant as a number", 1000, &format!("local s = '{}'", "1".repeat(60_000)), "local _ = s + s"),
         ("a string as a number", 10_000, zeros, "local _ = s + s"),
         ("blanks as a number", 10_000, "local s = '1' .. (' '):rep(7000)", "local _ = s + s"),
+        ("blanks before a number", 10_000, "local s = (' '):rep(7000) .. '1'", "local _ = s + s"),
         ("a hard number", 200_000, "local s = '2.2250738585072011e-308'", "local _ = s + s"),
         ("many numbers at once", 20, &format!("{zeros} local t = {{{}}}", "s,".repeat(2000)), "math.max(unpack(t))"),
         ("another base", 10_000, &letters(7000), "tonumber(s, 36)"),

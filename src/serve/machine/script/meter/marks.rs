@@ -3,6 +3,7 @@
 //! - `t[key] = ` becomes `t[store(key)] = `, and `t.name = ` becomes `t[store("name")] = `.
 //! - `a .. b .. c` becomes `join(2) .. a .. b .. c`. `..` binds to the right, so what `join` returns gets the result.
 
+use super::skip;
 use crate::serve::machine::script::source::token_length;
 use std::borrow::Cow;
 
@@ -76,11 +77,10 @@ pub(super) fn tokens(mut text: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 fn length(text: &[u8]) -> usize {
-    let skip = |from: usize, fits: fn(&u8) -> bool| from + text[from..].iter().take_while(|byte| fits(byte)).count();
-    let word = |from| skip(from, |byte| byte.is_ascii_alphanumeric() || *byte == b'_');
+    let word = |from| skip(text, from, |byte| byte.is_ascii_alphanumeric() || *byte == b'_');
     match text {
         [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
-            let end = skip(0, |byte| matches!(byte, b'0'..=b'9' | b'.'));
+            let end = skip(text, 0, |byte| matches!(byte, b'0'..=b'9' | b'.'));
             word(if matches!(text[end..], [b'e' | b'E', b'+' | b'-', ..]) { end + 2 } else { end })
         }
         [b'.', b'.', b'.', ..] => 3,

@@ -204,12 +204,18 @@ impl Meter<'_> {
 
 /// At least as many bytes as Lua reads when it takes a string for a number.
 fn digits(text: &[u8]) -> usize {
-    let fits = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' | b' ' | b'\t'..=b'\r');
-    let (decimal, rest) = text.split_at(text.iter().take_while(fits).count());
+    let blanks = |from| skip(text, from, |byte| matches!(byte, b' ' | b'\t'..=b'\r'));
+    let end = skip(text, blanks(0), |byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
+    let (decimal, rest) = text.split_at(end);
     let follows = |word: &[u8]| rest.get(..word.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(word));
     match [&b"infinity"[..], b"inf", b"nan"].into_iter().find(|word| follows(word)) {
         _ if follows(b"nan(") || (decimal.ends_with(b"0") && follows(b"x")) => text.len(),
-        Some(word) => decimal.len() + word.len() + rest[word.len()..].iter().take_while(fits).count(),
-        None => decimal.len(),
+        Some(word) => blanks(end + word.len()),
+        None => blanks(end),
     }
+}
+
+/// Where the bytes that fit end.
+fn skip(text: &[u8], from: usize, fits: impl Fn(&u8) -> bool) -> usize {
+    from + text[from..].iter().take_while(|byte| fits(byte)).count()
 }
