@@ -320,6 +320,11 @@ fn a_script_pays_for_being_compiled() {
 }
 
 #[test]
+fn tonumber_does_not_take_a_missing_argument_for_nil() {
+    assert_refused(Machine::new().eval("tonumber((''):byte())"), "bad argument #1 to 'tonumber' (value expected)");
+}
+
+#[test]
 fn ordinary_work_fits_into_a_script() {
     for text in [
         "local t = {} for i = 1, 1000 do t[#t + 1] = redis.call('hincrby', KEYS[1], 'field:' .. i, 1) end",

@@ -34,9 +34,10 @@ function math.min(...) parsed(select("#", ...)) return lua.min(...) end
 function math.fmod(...) charge(50) return lua.fmod(...) end
 math.mod = math.fmod
 
-function tonumber(value, base)
+function tonumber(...)
+  local value, base = ...
   if base and type(text(value)) == "string" then charge(lua.len(value) / 16) end
-  return lua.tonumber(value, base)
+  return lua.tonumber(...)
 end
 
 function string.format(...) meter.format(...) return made(lua.format(...)) end
