@@ -47,6 +47,39 @@ fn a_node_at_rest_sends_one_frame_a_beat() {
 }
 
 #[test]
+fn a_node_at_rest_sends_no_more_bytes_for_more_groups() {
+    let [few, many] = [20, 1_000].map(|groups| {
+        let mut house = House::new(2, 0);
+        (1..=groups).map(GroupId).for_each(|group| house.create(group));
+        house.pass(Duration::from_secs(1));
+        assert!((1..=groups).all(|group| house.leader(GroupId(group)).is_some()));
+        house.bytes = 0;
+        house.pass(Duration::from_secs(1));
+        house.bytes
+    });
+    assert!(few > 0);
+    assert_eq!(many, few);
+}
+
+#[test]
+fn heartbeats_have_a_connection_of_their_own() {
+    // The first core sends the heartbeats, too.
+    let (mut house, group) = (House::new(2, 0), group_of(0));
+    house.create(group);
+    house.pass(Duration::from_secs(1));
+    let (leader, _) = house.leader(group).expect("somebody leads");
+    let (from, to) = ((leader, CoreId(0)), (NodeId(3 - leader.0), CoreId(0)));
+    house.delays.begin(from, to, false);
+    let written = house.propose(leader, group);
+    house.pass(Duration::from_millis(60));
+    assert!(written.try_recv().is_err(), "the append is held up");
+    assert!(!house.delays.has(from, to, FrameKind::Heartbeats), "heartbeats wait behind the append");
+    house.delays.begin(from, to, true);
+    house.pass(Duration::from_millis(20));
+    assert!(house.delays.has(from, to, FrameKind::Heartbeats), "they do go from this core to that one");
+}
+
+#[test]
 fn a_core_whose_log_failed_carries_the_beats_of_the_others() {
     let mut house = House::new(2, 0);
     house.create(group_of(1));
