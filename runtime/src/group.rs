@@ -219,8 +219,10 @@ pub trait StateMachine: Send {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
 
     /// For a machine with small commands or queries that can take long: a quick function that estimates their time. When
-    /// the estimates of a core's groups add up to 10 ms, they go on in its next turn, so that heartbeats are not held
-    /// up. Replicas need not estimate alike. By default a turn is bounded in bytes only.
+    /// the estimates of a core's groups add up to 10 ms, those with costly work go on in later turns, in order.
+    /// Heartbeats, elections and the other groups are not held up.
+    ///
+    /// Replicas need not estimate alike. By default a turn is bounded in bytes only.
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> std::time::Duration> {
         None
     }

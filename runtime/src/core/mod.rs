@@ -222,8 +222,9 @@ impl Core {
             || self.admission.has_work()
             || self.lifecycle.has_work(&self.host.groups)
             || self.snapshots.has_work();
-        let may_record = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && self.host.log.wal.has_room();
-        wait && may_record || !self.queries.is_empty() || self.host.has_readers()
+        let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
+        let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
+        runs && may_go_on || !self.queries.is_empty() || self.host.has_readers()
     }
 
     /// The core's counters.

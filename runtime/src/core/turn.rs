@@ -19,7 +19,8 @@ use std::time::Duration;
 /// Bytes of entries applied for one group in one turn. The rest follows in the next turn, so that other groups are not
 /// delayed.
 const APPLY_BYTES_MAX: usize = 64 << 10;
-/// The [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn polls no more groups.
+/// The [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn postpones costly work.
+/// Groups are still polled: if votes and acknowledgements waited too, leaders would be lost.
 const COST_MAX: Duration = Duration::from_millis(10);
 /// Groups polled in one turn. After a start, or when a peer goes down, all groups change at once. If one turn polled
 /// them all, this core would send no heartbeats for so long that its peers would hold elections, and all groups would
@@ -132,13 +133,32 @@ impl Core {
         self.host.renew_readers();
     }
 
+    /// Gives the budget of a turn to the groups that have waited longest. Returns what is left.
+    fn poll_postponed(&mut self) -> Duration {
+        let mut budget = COST_MAX;
+        for _ in 0..POLLED_MAX {
+            if budget.is_zero() || !self.can_poll_postponed() {
+                break;
+            }
+            let slot = self.host.groups.postponed.pop_front().expect("one waits");
+            self.host.groups[slot].postponed = false;
+            self.poll_group(slot, &mut budget);
+        }
+        budget
+    }
+
+    pub(super) fn can_poll_postponed(&self) -> bool {
+        let wal = &self.host.log.wal;
+        !self.host.groups.postponed.is_empty() && (wal.is_cramped() || wal.has_room())
+    }
+
     fn poll_groups(&mut self) {
+        let (mut polled, mut budget) = (0, self.poll_postponed());
         let mut dirty = std::mem::take(&mut self.host.groups.dirty);
-        let (mut polled, mut budget) = (0, COST_MAX);
         // On a full disk the batch may have no room for long. Groups that need no room in it must not wait for that.
         let cramped = self.host.log.wal.is_cramped();
         for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
-            if budget.is_zero() || (!cramped && !self.host.log.wal.has_room()) {
+            if !cramped && !self.host.log.wal.has_room() {
                 break;
             }
             if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 {
@@ -188,9 +208,14 @@ impl Core {
             Ok(answered) => {
                 let raft = &group.raft;
                 let advanced = raft.applied() > before;
+                let has_entries = raft.commit().min(raft.durable()) > raft.applied();
+                if budget.is_zero() && !group.postponed && (has_entries || group.reads.len() > 0) {
+                    group.postponed = true;
+                    self.host.groups.postponed.push_back(slot);
+                }
                 // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
                 // group again.
-                if budget.is_zero() || (advanced && raft.commit().min(raft.durable()) > raft.applied()) {
+                if advanced && has_entries {
                     self.host.poll_again(slot);
                 }
                 if let Some(expires) = answered {

@@ -3,20 +3,27 @@
 use super::rig::{Rig, config};
 use bytes::Bytes;
 use raftyard_raft::GroupId;
+use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::RoleName;
 use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadMode};
 use std::time::Duration;
 
-/// Two groups, one of which has proposed more than there is room for.
-fn full() -> Rig {
+/// Two groups on a disk that has no room for another file.
+fn limited(new: fn(CoreConfig) -> Rig) -> Rig {
     let mut config = config();
     config.raft.uncommitted_bytes_max = 10 << 20;
     config.log_bytes_max = 10 << 20;
-    let mut rig = Rig::new(config);
+    let mut rig = new(config);
     rig.create_group(1, 1).expect("a new group");
     rig.create_group(2, 1).expect("a new group");
     rig.disk.set_capacity(rig.disk.used());
+    rig
+}
+
+/// One of them has proposed more than there is room for.
+fn full() -> Rig {
+    let mut rig = limited(Rig::new);
     let mut refused = 0;
     for _ in 0..40 {
         let answers: Vec<_> = (0..50).map(|_| rig.propose(1, &[7; 4000])).collect();
@@ -49,6 +56,28 @@ fn a_full_disk_stops_no_reads() {
     let answer = rig.propose(2, b"there is room again");
     rig.settle();
     assert!(rig.answer(&answer).expect("answered").is_ok());
+}
+
+#[test]
+fn slow_reads_on_a_full_disk_wait_for_no_timer() {
+    let mut rig = limited(Rig::without_engines);
+    // These are accepted before the core knows that the disk is full, so they fill the last segment.
+    rig.hold_disk = true;
+    for _ in 0..2_000 {
+        rig.propose(1, &[7; 4000]);
+        rig.turn();
+    }
+    rig.hold_disk = false;
+    rig.settle();
+    let answers = [(); 10].map(|()| {
+        let ((reply, answer), query) = (oneshot::channel(), Bytes::from_static(b"takes 5 ms"));
+        rig.input(Input::Mail(Mail::Read { group: GroupId(2), mode: ReadMode::Index, query, reply }));
+        answer
+    });
+    rig.turn();
+    assert!(rig.core().has_work());
+    rig.settle();
+    assert!(answers.iter().all(|answer| matches!(answer.try_recv(), Ok(Ok(_)))));
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn groups_without_leaders_campaign_a_few_at_a_time() {
 
 #[test]
 fn slow_commands_of_all_groups_share_one_turn() {
-    let mut rig = Rig::new(config());
+    let mut rig = Rig::without_engines(config());
     let _created = rig.create_groups(groups(1..=5, &[1]));
     rig.settle();
     let mut waiting: Vec<_> = (1..=5).map(|group| rig.propose(group, b"takes 5 ms")).collect();
@@ -118,4 +118,31 @@ fn slow_commands_of_all_groups_share_one_turn() {
         waiting.len()
     });
     assert_eq!(left, [5, 3, 1, 0]);
+}
+
+#[test]
+fn slow_commands_hold_up_no_election_and_no_quick_command() {
+    let mut rig = Rig::without_engines(config());
+    let _created = rig.create_groups(groups(1..=100, &[1]));
+    rig.settle();
+    let slow: Vec<_> = (1..=100).map(|group| rig.propose(group, b"takes 5 ms")).collect();
+    let _created = rig.create_groups(groups(101..=101, &[1]));
+    (0..10).for_each(|_| _ = rig.turn());
+    let quick = rig.propose(101, b"quick");
+    (0..2).for_each(|_| _ = rig.turn());
+    assert!(matches!(rig.answer(&quick), Some(Ok(_))));
+    assert!(rig.applied(100).is_empty());
+    rig.settle();
+    assert!(slow.iter().all(|answer| matches!(rig.answer(answer), Some(Ok(_)))));
+}
+
+#[test]
+fn groups_with_slow_commands_take_turns() {
+    let mut rig = Rig::without_engines(config());
+    let _created = rig.create_groups(groups(1..=3, &[1]));
+    rig.settle();
+    let _slow: Vec<_> = (0..60).map(|count| rig.propose(1 + count % 3, b"takes 5 ms")).collect();
+    (0..10).for_each(|_| _ = rig.turn());
+    let applied = [1, 2, 3].map(|group| rig.applied(group).len());
+    assert!(applied.iter().all(|count| (4..=8).contains(count)), "{applied:?}");
 }

@@ -22,6 +22,7 @@ use raftyard_storage::wal::BatchSeq;
 use removed::Removed;
 use replica::Replica;
 use rustc_hash::FxHashMap;
+use std::collections::VecDeque;
 use std::ops::{Index, IndexMut, Range};
 
 /// The entry at which a state machine failed, and how many times in a row.
@@ -40,6 +41,8 @@ pub(super) struct Groups {
     pub(super) index: GroupIndex,
     /// Groups to poll at the end of the turn; each at most once.
     pub(super) dirty: Vec<Slot>,
+    /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
+    pub(super) postponed: VecDeque<Slot>,
     pub(super) deadlines: Deadlines,
     /// Groups that have just failed, until the other parts of the core have dropped what they keep for them.
     pub(super) failed: Vec<Slot>,
@@ -114,6 +117,7 @@ impl Groups {
         self.reads -= std::mem::take(&mut before.reads_counted) as usize;
         self.proposals -= std::mem::take(&mut before.proposals_counted) as usize;
         after.dirty = std::mem::take(&mut before.dirty);
+        after.postponed = std::mem::take(&mut before.postponed);
         after.waits_to_campaign = std::mem::take(&mut before.waits_to_campaign);
         after.coalescing.listed = std::mem::take(&mut before.coalescing).listed;
         before

@@ -59,6 +59,10 @@ impl Reads {
         self.waiting.push(WaitingRead { wait, query, expires, reply });
     }
 
+    pub(super) fn queries(&self) -> impl Iterator<Item = &Bytes> {
+        self.waiting.iter().map(|read| &read.query)
+    }
+
     /// Answers the reads that are confirmed and whose index is applied, and those that can't be confirmed any more.
     /// Their cost is taken from `budget`. When that is used up, the rest waits.
     ///

@@ -48,6 +48,8 @@ pub(in crate::core) struct Replica {
     pub(super) notified_leader: (Option<NodeId>, Term),
     /// Whether it is on the core's list of groups to poll.
     pub(in crate::core) dirty: bool,
+    /// Whether it is on the core's list of groups that wait for the budget of a later turn.
+    pub(in crate::core) postponed: bool,
     /// How much of its share of this turn the group has used, in units.
     pub(in crate::core) taken: u16,
     /// Whether it is on the core's list of replicas that wait for room to campaign.
@@ -95,6 +97,7 @@ impl Replica {
             control: None,
             notified_leader: (None, Term(0)),
             dirty: false,
+            postponed: false,
             taken: 0,
             waits_to_campaign: false,
             last_batch: BatchSeq(0),
@@ -233,7 +236,7 @@ impl Replica {
 
     /// Applies the next committed entries, if there are any, and answers every request that this completes. Returns
     /// when the oldest of the answered proposals would have expired. Their [cost](StateMachine::cost_estimator) is taken
-    /// from `budget`.
+    /// from `budget`. If that is used up already, the group goes on only if its work costs nothing.
     ///
     /// # Errors
     /// The state machine panicked. Its state is unknown, so the group must not be used any more.
@@ -246,9 +249,11 @@ impl Replica {
     ) -> Result<Option<Instant>, MachineFailed> {
         let mut answered = None;
         self.notify_leader()?;
-        let has_entries = self.raft.commit() > self.raft.applied();
+        let waits = budget.is_zero() && contain(|| Ok(self.has_costly_work(bytes_max)))?;
+        let budget = if budget.is_zero() { &mut { Duration::MAX } } else { budget };
+        let has_entries = !waits && self.raft.commit() > self.raft.applied();
         let bytes_max = if has_entries { contain(|| Ok(self.affordable_bytes(bytes_max, budget)))? } else { bytes_max };
-        if let Some(entries) = self.raft.poll_committed(bytes_max) {
+        if has_entries && let Some(entries) = self.raft.poll_committed(bytes_max) {
             let machine = &mut *self.machine;
             let first = entries.0.first().or(entries.1.first()).map_or(0, |entry| entry.index.0);
             let taken = AtomicU64::new(first);
@@ -263,7 +268,7 @@ impl Replica {
             self.control.take_if(|control| control.is_empty());
         }
         self.reads.note_age(&self.raft);
-        if self.reads.len() == 0 {
+        if waits || self.reads.len() == 0 {
             return Ok(answered);
         }
         let served = self.reads.serve(&self.raft, &mut *self.machine, budget, answers);
@@ -274,6 +279,14 @@ impl Replica {
     /// The leader and the term of which the state machine was last notified.
     pub(in crate::core) const fn notified_leader(&self) -> (Option<NodeId>, Term) {
         self.notified_leader
+    }
+
+    /// Whether a waiting read or one of the next committed entries has a cost.
+    fn has_costly_work(&mut self, bytes_max: usize) -> bool {
+        let Some(cost) = self.machine.cost_estimator() else { return false };
+        let mut least = Duration::from_nanos(1);
+        self.affordable_bytes(bytes_max, &mut least);
+        least.is_zero() || self.reads.queries().any(|query| !cost(query).is_zero())
     }
 
     /// Bytes of the next committed entries, up to the one whose cost uses up the budget.
