@@ -5,6 +5,7 @@ use crate::cluster::{WITHIN, ask, eventually, free_ports};
 use crate::limits::Single;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -85,4 +86,25 @@ fn clients_of_a_core_never_wake_the_shared_thread() {
     };
     eventually("the count shows clients of the node", || woken_by_clients_of(node) >= 100);
     eventually("only timers wake it", || woken_by_clients_of(core) < 25);
+}
+
+#[test]
+fn a_request_to_a_node_that_ends_is_told_so() {
+    // The node waits a second for a client that has replies left to read. On a loaded machine the test can miss that.
+    eventually("a request is refused with the reason", || {
+        let (mut single, addresses) = start(&[]);
+        let _unread = send(addresses[0], &"GET large\n".repeat(30));
+        let ended = Command::new("kill").arg(single.child.id().to_string()).status();
+        assert!(ended.expect("every system has it").success());
+        let replies = addresses.map(|address| {
+            let mut reply = String::new();
+            eventually("it serves no more", || {
+                reply = TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, b"STRLEN large\n"));
+                reply != ":1000000\r\n"
+            });
+            reply
+        });
+        assert!(single.child.wait().expect("a child").success());
+        replies == ["-CLUSTERDOWN this node is shutting down: ask another one\r\n"; 2]
+    });
 }
