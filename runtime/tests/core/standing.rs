@@ -408,6 +408,10 @@ fn a_machine_that_panics_at_its_end_stops_nobody() {
     rig.settle();
     assert_eq!(removed.try_recv().expect("answered"), Ok(()));
     rig.create_group(2, 1).expect("in its place");
+    // That one was destroyed. This one is only dropped, with its core.
+    rig.a_machine_ends_badly();
+    rig.restart();
+    assert_eq!(rig.core().replicas().count(), 1);
 }
 
 /// A group moves to a core whose disk hangs so many turns after that began. Says whether it stood still then.
