@@ -522,10 +522,10 @@ fn a_group_is_not_handed_to_a_replica_that_failed() {
 }
 
 /// A member is removed while its node is down: nobody speaks to it any more. After `patience` it knows.
-fn missed_its_removal(before: Option<MemberChange>, patience: Duration) {
+fn missed_its_removal(demoted: &[NodeId], patience: Duration) {
     let (mut house, group, [leader, away, _]) = a_group(0);
-    if let Some(before) = before {
-        change(&mut house, leader, group, vec![before]).expect("all live");
+    for node in demoted {
+        change(&mut house, leader, group, vec![MemberChange::Demote(ReplicaId(node.0))]).expect("all live");
     }
     house.kill(away);
     let removal = vec![MemberChange::Remove(ReplicaId(away.0))];
@@ -539,13 +539,14 @@ fn missed_its_removal(before: Option<MemberChange>, patience: Duration) {
 }
 
 fn a_replica_that_missed_its_removal_can_be_removed() {
-    missed_its_removal(None, Duration::from_secs(1));
+    missed_its_removal(&[], Duration::from_secs(1));
 }
 
 /// It never campaigns, so it has no other reason to ask.
 fn a_learner_that_missed_its_removal_can_be_removed() {
-    let (_, _, [_, away, _]) = a_group(0);
-    missed_its_removal(Some(MemberChange::Demote(ReplicaId(away.0))), Duration::from_secs(5));
+    let (_, _, [_, away, other]) = a_group(0);
+    // Only a later change shows after a restart that its own is committed. Until then it would campaign.
+    missed_its_removal(&[away, other], Duration::from_secs(5));
 }
 
 macro_rules! tests {
