@@ -159,6 +159,13 @@ impl Core {
         Ok(core)
     }
 
+    /// Makes the core behave on the wire like an older release, for tests of mixed-version clusters. Call it before the
+    /// first input.
+    #[doc(hidden)]
+    pub fn limit_wire_version(&mut self, version: u8) {
+        self.host.links.limit_wire_version(version);
+    }
+
     /// Handles one input. Read the clock for `now` after the input has arrived, not before: a follower's promise counts
     /// from `now`, and would end too early.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {

@@ -10,7 +10,7 @@ pub const WIRE_VERSION: u8 = 5;
 
 /// The newest version that this build supports. What came after [`WIRE_VERSION`] is sent only to peers that support it
 /// too ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 6;
+pub const WIRE_VERSION_NEWEST: u8 = 7;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;

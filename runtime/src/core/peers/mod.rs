@@ -34,6 +34,8 @@ pub(in crate::core) struct Peer {
     pub(super) mark: LogMark,
     /// It has let this process in, so it knows no other directory of this node, and no later start.
     pub(super) has_welcomed: bool,
+    /// The newest wire version that the peer announced in its last handshake; 0 before the first handshake.
+    pub(super) wire_version: u8,
 }
 
 impl Host {

@@ -92,7 +92,11 @@ impl Host {
         if self.links.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
             return Identity::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
         }
-        self.identify(node, store, lineage, link)
+        let identity = self.identify(node, store, lineage, link);
+        if let (Identity::Known | Identity::Recording, Some(peer)) = (&identity, self.links.peers.get_mut(&node)) {
+            peer.wire_version = introduction.speaks;
+        }
+        identity
     }
 
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.

@@ -16,7 +16,7 @@ use crate::core::peers::retired::Retired;
 use crate::core::port::{CoreId, LinkId, Output};
 use crate::wire::{
     BatchReader, BatchWriter, Decoder, FrameKind, HEADER_BYTES, HeartbeatPart, Hello, Introduction, Purpose,
-    finish_frame, format_descriptor, start_frame,
+    WIRE_VERSION_NEWEST, finish_frame, format_descriptor, start_frame,
 };
 use raftyard_raft::{GroupId, Instant, Message, NodeId, Sender};
 use raftyard_storage::starts::{LogMark, PeerStart};
@@ -113,6 +113,8 @@ pub(in crate::core) struct Links {
     hello: Hello,
     /// The payload of every handshake frame.
     introduction: Vec<u8>,
+    /// The newest wire version that this core uses.
+    wire_version: u8,
     send_buffer_bytes_max: usize,
     frame_bytes_max: usize,
     /// The message layout that a peer must have.
@@ -164,6 +166,7 @@ impl Links {
             moved: FxHashMap::default(),
             hello,
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
+            wire_version: WIRE_VERSION_NEWEST,
             send_buffer_bytes_max: config.send_buffer_bytes_max,
             frame_bytes_max: config.frame_bytes_max,
             format: format_descriptor(),
@@ -173,6 +176,18 @@ impl Links {
 
     pub(in crate::core) fn introduction(&self) -> &[u8] {
         &self.introduction
+    }
+
+    /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.
+    #[allow(dead_code)]
+    pub(in crate::core) fn supports(&self, node: NodeId, version: u8) -> bool {
+        self.wire_version >= version && self.peers.get(&node).is_some_and(|peer| peer.wire_version >= version)
+    }
+
+    /// Announces and uses at most this wire version.
+    pub(in crate::core) fn limit_wire_version(&mut self, version: u8) {
+        self.wire_version = self.wire_version.min(version);
+        self.introduction[0] = self.wire_version;
     }
 
     /// Dials the first core of every peer; its handshake says how many cores the node has. The core that multiplexes

@@ -1,0 +1,1 @@
+//! Leadership, health and moves while an engine is stalled or far behind.

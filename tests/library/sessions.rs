@@ -1,0 +1,1 @@
+//! Client sessions: commands that are retried after an unknown outcome are applied once.

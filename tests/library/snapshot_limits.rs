@@ -1,0 +1,1 @@
+//! Limits on snapshot transfers, and exports during leader changes and moves.

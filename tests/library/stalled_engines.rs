@@ -1,0 +1,1 @@
+//! Leadership, health and events while an engine is stalled or far behind.
