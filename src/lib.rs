@@ -21,7 +21,6 @@ mod node;
 mod options;
 mod pending;
 mod preflight;
-mod session;
 mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
@@ -42,7 +41,6 @@ pub use node::{Node, OpenError, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
 pub use preflight::PreflightError;
-pub use session::{Session, SessionError, Sessions};
 pub use statuses::Statuses;
 #[cfg(feature = "executor")]
 pub use tasks::TaskLost;
@@ -71,6 +69,7 @@ pub use raftyard_runtime::mail::{
     ForceError, GroupLocation, Limit, MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError,
     ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
 };
+pub use raftyard_runtime::session::{Session, SessionError, Sessions};
 pub use raftyard_runtime::subscription::Events;
 pub use raftyard_runtime::trace::{Trace, TraceEvent, TracePoint};
 pub use raftyard_storage::io::WriteMode;

@@ -14,6 +14,7 @@ pub mod mailbox;
 mod outcome;
 mod pace;
 mod repeats;
+pub mod session;
 pub mod subscription;
 mod threads;
 pub mod trace;

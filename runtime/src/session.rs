@@ -1,6 +1,7 @@
 //! Commands that are applied once, however often they are proposed.
 
-use crate::{Bytes, Command};
+use crate::group::Command;
+use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// Begins every command of a session, so that others pass by. A random number.
@@ -12,29 +13,11 @@ const DONE: u8 = 0;
 const EXPIRED: u8 = 1;
 
 /// A client's side of a session: makes commands that may be proposed again after an unknown outcome
-/// ([`ProposeError::Unknown`](crate::ProposeError::Unknown)), and are still applied once. The group's state machine keeps
+/// ([`ProposeError::Unknown`](crate::mail::ProposeError::Unknown)), and are still applied once. The group's state machine keeps
 /// [`Sessions`]. One command follows the other: the next may be made when the last is answered.
 ///
-/// A session ends when its group loses part of its log, because it begins anew from a [file](crate::Node::import_group) or its
-/// [members were forced](crate::GroupHandle::force_membership). Open another one then: its number may be given again.
-///
-/// ```no_run
-/// # fn write(group: &raftyard::GroupHandle) -> Result<(), Box<dyn std::error::Error>> {
-/// use raftyard::{ProposeError, Session};
-///
-/// let mut session = Session::opened(&group.propose(Session::open()).wait()?.response)?;
-/// let command = session.command("pay 5");
-/// let answer = loop {
-///     match group.propose(command.clone()).wait() {
-///         Ok(applied) => break Session::response(&applied.response)?,
-///         Err(ProposeError::Unknown(_)) => continue,
-///         Err(error) => return Err(error.into()),
-///     }
-/// };
-/// # drop(answer);
-/// # Ok(())
-/// # }
-/// ```
+/// A session ends when its group loses part of its log, because it begins anew from a file (`Node::import_group`) or its
+/// members were forced (`GroupHandle::force_membership`). Open another one then: its number may be given again.
 #[derive(Debug)]
 pub struct Session {
     id: u64,
@@ -127,7 +110,7 @@ impl Sessions {
         Sessions { max: max.max(1), all: BTreeMap::new(), by_use: BTreeMap::new(), changed: Vec::new() }
     }
 
-    /// Applies a command, unless it was before. Returns the response for [`Responses::push`](crate::Responses::push).
+    /// Applies a command, unless it was before. Returns the response for [`Responses::push`](crate::group::Responses::push).
     pub fn apply(&mut self, command: Command<'_>, apply: impl FnOnce(Command<'_>) -> Bytes) -> Bytes {
         let Some((id, number)) = read_head(command.data) else { return apply(command) };
         let index = command.index.0;
@@ -238,7 +221,7 @@ fn done(response: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LogIndex, Term};
+    use raftyard_raft::{LogIndex, Term};
 
     /// A log, and a state machine that counts.
     struct Log {
