@@ -1,5 +1,5 @@
-# From the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
-# The container needs seccomp.json, which lies beside this file: see docs/deployment.md.
+# Build from the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
+# Run the container with the seccomp.json in this directory, because the default profile blocks io_uring. See docs/deployment.md.
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
@@ -12,7 +12,7 @@ USER 10001:10001
 WORKDIR /data
 VOLUME /data
 ENV RAFTYARD_DATA_DIR=/data/node RAFTYARD_ADMIN=0.0.0.0:26379
-# Clients, other nodes (one more port for each further core), and the admin port.
+# The client port, the replication port and the admin port. Each additional core uses the next replication port.
 EXPOSE 6379 16379 26379
 HEALTHCHECK --interval=10s --start-period=10m CMD ["raftyard", "status"]
 ENTRYPOINT ["raftyard"]

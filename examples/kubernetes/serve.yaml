@@ -1,11 +1,12 @@
-# Three nodes of `raftyard serve` that find each other through the beacon: each knows its pod's name and this list of members.
-# It needs an image of yours, and examples/deploy/seccomp.json on every machine: docs/deployment.md says how.
+# Runs three `raftyard serve` nodes that discover each other through the beacon. Each node derives its id from its pod's name.
+# You must build the image and install examples/deploy/seccomp.json on every host. See docs/deployment.md.
+# This example has no password and no TLS. Read docs/security.md before you use it on a shared network.
 apiVersion: v1
 kind: Service
 metadata: { name: raftyard }
 spec:
   clusterIP: None
-  # The first start needs every member, before any is ready.
+  # At the first start, the pods must reach each other before any of them can become ready.
   publishNotReadyAddresses: true
   selector: { app: raftyard }
   ports: [{ name: clients, port: 6379 }, { name: admin, port: 26379 }]
@@ -22,7 +23,7 @@ kind: StatefulSet
 metadata: { name: raftyard }
 spec:
   serviceName: raftyard
-  # Further pods wait until `raftyard cluster add` names them. Before you scale down, use `raftyard cluster remove`.
+  # After you scale up, add each new pod with `raftyard cluster add`. Before you scale down, run `raftyard cluster remove`.
   replicas: 3
   podManagementPolicy: Parallel
   minReadySeconds: 5
@@ -30,7 +31,7 @@ spec:
   template:
     metadata: { labels: { app: raftyard } }
     spec:
-      # Kubernetes would set variables such as RAFTYARD_CLIENT_PORT for Services, and the node would take them for settings.
+      # Service links would set variables such as RAFTYARD_CLIENT_PORT, which the node would mistake for settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 60
@@ -50,34 +51,34 @@ spec:
           command: [raftyard, serve]
           env:
             - { name: K8S, value: "true" }
-            # Clients are sent to these names: write them so that they can look them up.
+            # Clients are redirected to these host names, so the clients must be able to resolve them.
             - name: CLUSTER
               value: "0=raftyard-0.raftyard:19877,1=raftyard-1.raftyard:19877,2=raftyard-2.raftyard:19877"
             - { name: RAFTYARD_CLIENT_PORT, value: "6379" }
             - { name: RAFTYARD_DATA_DIR, value: /data/node }
-            # For pods beyond the first three.
+            # Pods after the first three use these variables to join the cluster.
             - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: RAFTYARD_ADDRESS, value: "$(POD).raftyard:6379" }
             - { name: RAFTYARD_JOIN, value: "raftyard-0.raftyard:6379,raftyard-1.raftyard:6379,raftyard-2.raftyard:6379" }
-            # With IPv6: "[::]:26379".
+            # For IPv6, use "[::]:26379".
             - { name: RAFTYARD_ADMIN, value: "0.0.0.0:26379" }
             - { name: RAFTYARD_LOG_FORMAT, value: json }
           ports:
             - { name: clients, containerPort: 6379 }
-            # Each further core takes the next port.
+            # Each additional core uses the next port.
             - { name: replication, containerPort: 16379 }
             - { name: beacon, containerPort: 19877 }
             - { name: admin, containerPort: 26379 }
           readinessProbe: { httpGet: { path: /readyz, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
-          # It also succeeds while the node loads or waits, so there is no startup probe.
+          # The liveness probe also succeeds while the node loads its logs or waits for peers, so no startup probe is needed.
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
-          # All keys of a node's groups are in its memory.
+          # A node keeps all keys of its groups in memory and has no memory limit. Size this request for your data.
           resources: { requests: { cpu: "1", memory: 1Gi } }
           securityContext:
             allowPrivilegeEscalation: false
             capabilities: { drop: [ALL] }
             readOnlyRootFilesystem: true
-            # RuntimeDefault forbids io_uring.
+            # The RuntimeDefault profile blocks io_uring.
             seccompProfile: { type: Localhost, localhostProfile: raftyard.json }
           volumeMounts: [{ name: data, mountPath: /data }]
   volumeClaimTemplates:
