@@ -21,6 +21,7 @@ mod node;
 mod options;
 mod pending;
 mod preflight;
+mod session_client;
 mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
@@ -41,6 +42,7 @@ pub use node::{Node, OpenError, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
 pub use preflight::PreflightError;
+pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
 pub use statuses::Statuses;
 #[cfg(feature = "executor")]
 pub use tasks::TaskLost;

@@ -116,10 +116,7 @@ impl<T> Pending<T> {
 
 /// A future that was polled has registered a waker, so it can't be received by blocking any more. It is polled to its
 /// end with a waker that unparks this thread. `None`: it did not end in time.
-fn block_on_polled<T>(
-    answer: &mut oneshot::AsyncReceiver<T>,
-    until: Option<Instant>,
-) -> Option<Result<T, oneshot::RecvError>> {
+pub(crate) fn block_on_polled<F: Future + Unpin>(answer: &mut F, until: Option<Instant>) -> Option<F::Output> {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {
         fn wake(self: std::sync::Arc<Self>) {

@@ -1,0 +1,305 @@
+//! A client that proposes the commands of a session and retries them safely.
+
+use crate::ending::note_awaits;
+use crate::pending::block_on_polled;
+use crate::{
+    Applied, Bytes, GroupHandle, NodeConfig, NodeId, NotProposed, ProposeError, Session, SessionError, Unknown,
+};
+use futures_timer::Delay;
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// The pause after every replica has been tried. It doubles after each round, up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// How long to wait for one replica if there are others to try. It doubles after each timeout, so that a slow group succeeds.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Proposes commands and retries them until a deadline. Each command takes effect at most once.
+///
+/// The client opens a [`Session`] on first use, and opens another when that session expires. It retries after leader changes,
+/// overload and unknown outcomes. The group's state machine must pass its commands through [`Sessions`](crate::Sessions).
+///
+/// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse them, because each
+/// new client costs one log entry and one slot in the session table. Replace your clients after the group is recreated from a
+/// file or its membership is forced.
+///
+/// Raftyard does not forward proposals. If the leader is on a node for which the client has no handle, the error names that
+/// node, and [`resume`](SessionClient::resume) explains how to continue there.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard::testing::TestCluster;
+/// use raftyard::{Commands, GroupId, NodeId, Responses, SessionClient, Sessions, StateMachine};
+/// use std::time::Duration;
+///
+/// struct Counter {
+///     count: u64,
+///     sessions: Sessions,
+/// }
+///
+/// impl StateMachine for Counter {
+///     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
+///         for command in commands {
+///             responses.push(self.sessions.apply(command, |_| {
+///                 self.count += 1;
+///                 self.count.to_string().into()
+///             }));
+///         }
+///     }
+/// }
+///
+/// let cluster = TestCluster::new(3);
+/// let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Counter { count: 0, sessions: Sessions::new(1000) }));
+/// for node in &nodes {
+///     node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+/// }
+///
+/// let mut client = SessionClient::new(nodes.iter().map(|node| node.group(GroupId(1))));
+/// // In async code, write `.await` instead of `.wait()`.
+/// let applied = client.propose(Duration::from_secs(30), "increment").wait()?;
+/// assert_eq!(applied.response, "1");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct SessionClient {
+    replicas: Vec<GroupHandle>,
+    /// The position in `replicas` to try next. After a success it is the leader's position.
+    next: usize,
+    session: Option<Session>,
+}
+
+/// The reason why a [`SessionClient`] has no response to a command.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum SessionProposeError {
+    /// Every attempt was rejected, so the command will never be applied. This is the reason for the last rejection.
+    #[error("not proposed: {0}")]
+    NotProposed(NotProposed),
+    /// The client could not open a session before the deadline. The command will never be applied.
+    #[error("not proposed: no session could be opened")]
+    NotOpened,
+    /// The command may have been applied, or may be applied later. Pass `command` to [`SessionClient::resume`] to get the
+    /// outcome. Do not pass the original data to [`SessionClient::propose`] again, because that could apply it twice.
+    #[error("outcome unknown: the command may have been applied; resume it on the leader to get its response")]
+    #[non_exhaustive]
+    Unknown {
+        /// The command, including its session header.
+        command: Bytes,
+        /// The leader that the last attempt was referred to, if any.
+        leader: Option<NodeId>,
+        /// The error of the last attempt. It describes only that attempt, and not the outcome of the command.
+        last_attempt: ProposeError,
+    },
+    /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied in the
+    /// future. Only a read of the application's state can show which is the case.
+    #[error("outcome unknown: the session expired, and the command may have been applied before that")]
+    Expired,
+    /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not support
+    /// sessions. It has received at least one command with a session header.
+    #[error("the state machine does not support sessions; it must pass commands to Sessions::apply")]
+    NoSession,
+}
+
+/// The result of [`SessionClient::propose`] or [`SessionClient::resume`]. Await it on any executor, or call
+/// [`wait`](SessionPropose::wait) on a thread that may block.
+///
+/// Nothing is sent until you do either. If you drop the future after polling it, retries stop and the outcome is unknown. The
+/// client remains usable, and the abandoned command cannot be applied after the client's next command in the same session.
+#[must_use = "the command is only proposed when this is awaited or waited for"]
+pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, SessionProposeError>> + Send + 'a>>);
+
+/// The result of all attempts to propose one command.
+struct Attempts {
+    last: Result<Applied, ProposeError>,
+    /// Whether any attempt had an unknown outcome.
+    in_doubt: bool,
+}
+
+impl SessionClient {
+    /// Creates a client that proposes through `replicas`, which must all be handles of the same group.
+    ///
+    /// A process that runs one node passes one handle. A process that runs several nodes, such as a test, can pass a handle
+    /// from each node. The client then finds the leader among them.
+    ///
+    /// # Panics
+    /// Panics if `replicas` is empty, or if the handles belong to different groups.
+    #[must_use]
+    pub fn new(replicas: impl IntoIterator<Item = GroupHandle>) -> SessionClient {
+        let replicas: Vec<GroupHandle> = replicas.into_iter().collect();
+        let group = replicas.first().expect("a session client needs at least one group handle").id();
+        assert!(replicas.iter().all(|replica| replica.id() == group), "all handles must belong to the same group");
+        SessionClient { replicas, next: 0, session: None }
+    }
+
+    /// Proposes `data` as a new command, and retries until the command is applied or `timeout` has passed since this call.
+    ///
+    /// The result holds the response that the state machine returned when it applied the command. After a retry, the index and
+    /// term are those of the last attempt, and the command may have taken effect at a lower index.
+    ///
+    /// The call fails before the deadline if retrying cannot help. That is the case when the command is too large, when every
+    /// handle's replica is stopped or missing, and when every handle names the same other node as the leader.
+    pub fn propose(&mut self, timeout: Duration, data: impl Into<Bytes>) -> SessionPropose<'_> {
+        SessionPropose(Box::pin(self.propose_until(deadline_after(timeout), data.into())))
+    }
+
+    /// Continues to retry a command whose outcome is unknown, like [`propose`](SessionClient::propose).
+    ///
+    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. It carries its own session, so any
+    /// client of the group can resume it. To continue on another node, send the bytes there with your own RPC and call this
+    /// method on that node. Resume a command before its original client proposes another, or the result is
+    /// [`Expired`](SessionProposeError::Expired).
+    ///
+    /// This method assumes that an earlier attempt may have succeeded, so it never returns
+    /// [`NotProposed`](SessionProposeError::NotProposed).
+    pub fn resume(&mut self, timeout: Duration, command: Bytes) -> SessionPropose<'_> {
+        let deadline = deadline_after(timeout);
+        SessionPropose(Box::pin(async move {
+            let attempts = self.retry(deadline, &command).await;
+            Attempts { in_doubt: true, ..attempts }.outcome(command)
+        }))
+    }
+
+    async fn propose_until(&mut self, deadline: Instant, data: Bytes) -> Result<Applied, SessionProposeError> {
+        loop {
+            let session = match self.session.take() {
+                Some(session) => session,
+                None => self.open(deadline).await?,
+            };
+            let command = self.session.insert(session).command(&data);
+            let attempts = self.retry(deadline, &command).await;
+            let in_doubt = attempts.in_doubt;
+            let outcome = attempts.outcome(command);
+            if !matches!(outcome, Err(SessionProposeError::Expired)) {
+                return outcome;
+            }
+            self.session = None;
+            // Without an earlier attempt in doubt, the command was certainly not applied and can move to a new session.
+            if in_doubt {
+                return outcome;
+            }
+            if Instant::now() >= deadline {
+                return Err(SessionProposeError::NotOpened);
+            }
+        }
+    }
+
+    async fn open(&mut self, deadline: Instant) -> Result<Session, SessionProposeError> {
+        match self.retry(deadline, &Session::open()).await.last {
+            Ok(applied) => Session::opened(&applied.response).map_err(|error| match error {
+                SessionError::Expired => SessionProposeError::NotOpened,
+                SessionError::NoSession => SessionProposeError::NoSession,
+            }),
+            Err(ProposeError::NotProposed(reason)) => Err(SessionProposeError::NotProposed(reason)),
+            Err(ProposeError::Unknown(_)) => Err(SessionProposeError::NotOpened),
+        }
+    }
+
+    /// Proposes `command` to the replicas in turn, at least once.
+    async fn retry(&mut self, deadline: Instant, command: &Bytes) -> Attempts {
+        let remaining = || deadline.saturating_duration_since(Instant::now());
+        let mut attempt_timeout = if self.replicas.len() > 1 { FIRST_ATTEMPT_TIMEOUT } else { Duration::MAX };
+        let (mut in_doubt, mut pause, mut round) = (false, PAUSE_MIN, Vec::new());
+        loop {
+            let timeout = attempt_timeout.min(remaining());
+            let error = match self.replicas[self.next].propose_within(timeout, command.clone()).await {
+                Ok(applied) => return Attempts { last: Ok(applied), in_doubt },
+                Err(error) => error,
+            };
+            in_doubt |= matches!(error, ProposeError::Unknown(_));
+            let failed = Attempts { last: Err(error), in_doubt };
+            match error {
+                ProposeError::NotProposed(NotProposed::TooLarge { .. }) => return failed,
+                ProposeError::Unknown(Unknown::TimedOut) => attempt_timeout = attempt_timeout.saturating_mul(2),
+                _ => {}
+            }
+            self.next = (self.next + 1) % self.replicas.len();
+            round.push(error);
+            if round.len() == self.replicas.len() {
+                if is_hopeless(&round) {
+                    return failed;
+                }
+                Delay::new(round.drain(..).map(retry_after).fold(pause, Duration::max).min(remaining())).await;
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+            if remaining().is_zero() {
+                return failed;
+            }
+        }
+    }
+}
+
+fn deadline_after(timeout: Duration) -> Instant {
+    Instant::now() + timeout.min(NodeConfig::DURATION_MAX)
+}
+
+/// Whether the errors from one attempt on each replica show that none of these replicas will accept the command.
+fn is_hopeless(round: &[ProposeError]) -> bool {
+    use NotProposed::{GroupFailed, NoSuchGroup, ShuttingDown, WalFailed};
+    let is_stopped = |error: &ProposeError| {
+        matches!(error, ProposeError::NotProposed(GroupFailed | NoSuchGroup | ShuttingDown | WalFailed))
+    };
+    // A leader never refers to itself, so a leader that all replicas name is on another node.
+    let leader = round.first().and_then(|error| named_leader(*error));
+    round.iter().all(is_stopped) || (leader.is_some() && round.iter().all(|error| named_leader(*error) == leader))
+}
+
+fn named_leader(error: ProposeError) -> Option<NodeId> {
+    match error {
+        ProposeError::NotProposed(NotProposed::NotLeader { leader }) => leader,
+        _ => None,
+    }
+}
+
+fn retry_after(error: ProposeError) -> Duration {
+    match error {
+        ProposeError::NotProposed(NotProposed::Overloaded(overload)) => overload.retry_after,
+        _ => Duration::ZERO,
+    }
+}
+
+impl Attempts {
+    fn outcome(self, command: Bytes) -> Result<Applied, SessionProposeError> {
+        match self.last {
+            Ok(applied) => match Session::response(&applied.response) {
+                Ok(response) => Ok(Applied { response, ..applied }),
+                Err(SessionError::Expired) => Err(SessionProposeError::Expired),
+                Err(SessionError::NoSession) => Err(SessionProposeError::NoSession),
+            },
+            Err(ProposeError::NotProposed(reason)) if !self.in_doubt => Err(SessionProposeError::NotProposed(reason)),
+            Err(last_attempt) => {
+                Err(SessionProposeError::Unknown { command, leader: named_leader(last_attempt), last_attempt })
+            }
+        }
+    }
+}
+
+impl SessionPropose<'_> {
+    /// Blocks this thread until the command is applied or the client stops retrying. Do not call this on an async executor or
+    /// on a core's thread.
+    ///
+    /// # Errors
+    /// The [`SessionProposeError`] states whether the command may have been applied.
+    pub fn wait(mut self) -> Result<Applied, SessionProposeError> {
+        let outcome = block_on_polled(&mut self, None).expect("a wait without a time limit returns a result");
+        note_awaits(false);
+        outcome
+    }
+}
+
+impl Future for SessionPropose<'_> {
+    type Output = Result<Applied, SessionProposeError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl fmt::Debug for SessionPropose<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SessionPropose").finish_non_exhaustive()
+    }
+}
