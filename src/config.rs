@@ -13,107 +13,147 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The configuration of a node. Every field has a default except those that identify the node and say where it is:
-/// [`node`], [`data_dir`] and, in a cluster, [`listen`] and [`peers`].
+/// The configuration of a node.
 ///
-/// [`node`]: NodeConfig::node
-/// [`data_dir`]: NodeConfig::data_dir
-/// [`listen`]: NodeConfig::listen
-/// [`peers`]: NodeConfig::peers
+/// You must set [`node`](NodeConfig::node) and [`data_dir`](NodeConfig::data_dir). In a cluster, also set
+/// [`listen`](NodeConfig::listen) and [`peers`](NodeConfig::peers). Every other field has a usable default.
+///
+/// A node reads its configuration once, when it opens. `docs/configuration.md` lists the range of each setting, whether
+/// it can change at a restart, and whether it must match between nodes.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard::{NodeConfig, NodeId};
+///
+/// let config = NodeConfig {
+///     node: NodeId(1),
+///     data_dir: "/var/lib/example".into(),
+///     listen: "10.0.0.1:7000".parse()?,
+///     peers: [(NodeId(2), "10.0.0.2:7000".parse()?), (NodeId(3), "10.0.0.3:7000".parse()?)].into(),
+///     cores: 4,
+///     ..NodeConfig::default()
+/// };
+/// config.validate()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// The cluster's id. Nodes and data directories of other clusters are refused.
+    /// The cluster's id. The node rejects peers and data directories that belong to another cluster. Default: 1.
     pub cluster: u64,
-    /// This node's id. It must not be zero, and must differ from those of all peers.
+    /// This node's id, which must be unique in the cluster. You must set it, because the default, 0, is invalid.
     pub node: NodeId,
-    /// The directory for the node's logs. It is created if it is missing. Its filesystem must support direct I/O and
-    /// must not be in memory.
+    /// The directory for the node's write-ahead logs. The node creates it if it is missing. Its filesystem must support
+    /// direct I/O and must not be an in-memory filesystem such as tmpfs. You must set it, because the default is an
+    /// empty path.
     pub data_dir: PathBuf,
-    /// The address at which the first core listens for other nodes. Each further core listens one port higher.
+    /// The address at which core 0 listens for other nodes. Core `n` listens on this port plus `n`. Port 0 lets the
+    /// operating system choose a port, and is allowed only with one core and no peers. Default: 127.0.0.1:0.
     pub listen: SocketAddr,
-    /// The addresses of the other nodes' first cores. An entry for this node itself is ignored.
+    /// The `listen` address of every other node. An entry for this node is ignored, so all nodes can share one map.
+    /// Default: empty.
     pub peers: BTreeMap<NodeId, SocketAddr>,
-    /// The number of cores (threads, each with a log), 1 to [`NodeConfig::CORES_MAX`]. If it differs from the last
-    /// start, the groups are redistributed: the start then copies the logs of those that move.
+    /// Number of cores, from 1 to [`NodeConfig::CORES_MAX`]. A core is a thread with its own write-ahead log. If you
+    /// change this number, the next startup redistributes the groups and copies the log of each group that moves.
+    /// Default: 1.
     pub cores: u16,
-    /// Whether to pin each core to a CPU of its own. Turn this off if several nodes share a machine.
+    /// Whether to pin each core's thread to a separate CPU. Turn this off if several nodes share a host. Default: true.
     pub pin: bool,
-    /// Whether an acknowledged command is on disk.
+    /// Whether commands are fsynced before they are acknowledged. Default: Sync.
     pub durability: Durability,
-    /// How batches are made durable. Which mode is faster depends on the machine and the load.
+    /// The system calls that make a batch of log records durable. The fastest mode depends on the hardware and the
+    /// load, and `Adaptive` selects it automatically. `Volatile` skips the fsync, like [`Durability::None`]. Default:
+    /// Adaptive.
     pub write_mode: WriteMode,
-    /// Most batches of one log that are written at the same time, 1 to 4.
+    /// Maximum number of batches that one write-ahead log writes concurrently, from 1 to 4. Default: 1.
     pub wal_depth: usize,
-    /// Size of a log's segment file in bytes: a multiple of 4096, from 256 KiB to 1 GiB. Nodes may differ in it.
+    /// Size of each segment file of the write-ahead log. It must be a multiple of 4096, from 256 KiB to 1 GiB. Nodes
+    /// may use different sizes. A segment must have space for a full batch plus the largest command, and
+    /// [`with_segment_bytes`](NodeConfig::with_segment_bytes) adjusts those limits for you. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// Size in bytes at which a batch of the log is full.
+    /// The size at which the write-ahead log stops adding records to a batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
-    /// Size of the largest command that can be proposed on this node, in bytes. Nodes may differ in it: a follower takes
-    /// whatever its leader has accepted.
+    /// Maximum size of a command that is proposed on this node. Nodes may use different limits, because a follower
+    /// accepts every entry from its leader. Default: 8 MiB.
     pub entry_bytes_max: usize,
-    /// Bytes of log entries that one core keeps in memory, over all its groups. Above this, proposals are answered with
-    /// `Overloaded`.
+    /// Maximum total size of the log entries that one core keeps in memory for all its groups. Above this limit,
+    /// proposals fail with `Overloaded`. Default: 1 GiB.
     pub log_bytes_max: usize,
-    /// Bytes of one group's uncommitted entries. Above this, proposals are answered with `Overloaded`.
+    /// Maximum total size of one group's uncommitted entries. Above this limit, proposals fail with `Overloaded`.
+    /// Default: 32 MiB.
     pub uncommitted_bytes_max: usize,
-    /// Requests that may wait for a core. Further ones are answered with `Overloaded`.
+    /// Maximum number of requests in a core's mailbox, which is its queue of incoming requests. Further requests fail
+    /// with `Overloaded`. Default: 16,384.
     pub mailbox_max: usize,
-    /// Bytes of the requests that may wait for a core. Above this, they are answered with `Overloaded`.
+    /// Maximum total size of the requests in a core's mailbox. Above this limit, requests fail with `Overloaded`.
+    /// Default: 64 MiB.
     pub mailbox_bytes_max: usize,
-    /// Bytes that may wait to be sent to one core of another node. Messages beyond this are dropped, and the protocol
-    /// sends them again.
+    /// Maximum number of bytes that a core queues for one core of another node. Messages that do not fit are dropped,
+    /// and Raft retransmits them. Default: 64 MiB.
     pub send_buffer_bytes_max: usize,
-    /// The shortest time without contact to a leader after which a follower campaigns.
+    /// The lower bound of the randomised election timeout. A follower starts an election when it has had no contact
+    /// with a leader for that timeout. Default: 1 s.
     pub election_timeout_min: Duration,
-    /// The longest time without contact to a leader after which a follower campaigns.
+    /// The upper bound of the randomised election timeout. It must be greater than `election_timeout_min`. Default: 2
+    /// s.
     pub election_timeout_max: Duration,
-    /// Time between two heartbeats. It must be well below `election_timeout_min`.
+    /// The interval between heartbeats. It must be at most half of `election_timeout_min`, and should be much shorter.
+    /// Default: 100 ms.
     pub heartbeat_interval: Duration,
-    /// A proposal that is not applied after this long is answered with `Unknown`.
+    /// How long a proposal may wait to be applied. After this time it fails with `Unknown`, and may still be applied
+    /// later. The same limit applies to the confirmation of a read. Default: 5 s.
     pub proposal_timeout: Duration,
-    /// How long connecting to another node may take.
+    /// Timeout for establishing a connection to another node. Default: 1 s.
     pub connect_timeout: Duration,
-    /// Whether leaders may answer reads by lease ([`ReadMode::Lease`](crate::ReadMode::Lease)), and whether this node's
-    /// replicas keep the promises that leases rest on. If so, a starting node votes for nobody for one election
-    /// time-out.
+    /// Whether to enable leader leases, which [`ReadMode::Lease`](crate::ReadMode::Lease) requires. With leases, this
+    /// node's leaders may serve reads without a round of heartbeats. In return, its followers promise their leader not
+    /// to vote for another candidate for one election timeout. To keep such promises across a restart, the node does
+    /// not vote during the first election timeout after it starts. Default: false.
     pub leases: bool,
-    /// How much the clock of any node in the cluster may run fast or slow, in parts per million. Lease reads are only
-    /// safe if this holds. A clock that stands still also counts as slow: while a virtual machine is paused, for a
-    /// snapshot of its memory or for a migration, most hypervisors stop its clocks. If that can take longer than a few
-    /// milliseconds, leave `leases` off.
+    /// Maximum rate at which any node's clock may run fast or slow, in parts per million. Lease reads are safe only if
+    /// every clock stays within this bound.
+    ///
+    /// A stopped clock violates the bound. Most hypervisors stop a virtual machine's clocks while they pause it for a
+    /// memory snapshot or a migration. If such a pause can last longer than a few milliseconds, leave `leases` off.
+    /// Default: 10,000.
     pub clock_drift_max_ppm: u32,
-    /// Proposals that one core may have under way: accepted and not answered yet. Further ones are answered with
-    /// `Overloaded`. A higher limit mostly makes everybody wait longer, but nodes with a high network latency between
-    /// them need one to stay busy. A greedy group leaves one ninth of the places to the others.
+    /// Maximum number of proposals in flight on one core. Further proposals fail with `Overloaded`. One ninth of this
+    /// capacity is reserved for other groups when a single group floods the core.
+    ///
+    /// A higher limit usually only increases latency. It can raise throughput if the network latency between nodes is
+    /// high. Default: 8,192.
     pub proposals_max: usize,
-    /// Reads that may wait for confirmation on one core. Further ones are answered with `Overloaded`.
+    /// Maximum number of reads that wait for confirmation on one core. Further reads fail with `Overloaded`. Default:
+    /// 65,536.
     pub reads_max: usize,
-    /// Roughly how many bytes of a group's applied entries its log keeps for peers that lag behind. A log is compacted
-    /// once it holds twice as much, and the excess is larger than the snapshot that compaction has to write.
+    /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
+    /// compacted when it holds twice this amount, provided that the excess is larger than the snapshot that the
+    /// compaction would write. Default: 16 MiB.
     pub retain_bytes: u64,
-    /// Most applied entries of a group that its log keeps for such peers.
+    /// Maximum number of applied entries that a group's log retains for lagging followers. Default: 100,000.
     pub retain_entries: u64,
-    /// Most snapshot transfers of each core at a time: this many to peers, from peers, and into the log. The others
-    /// wait.
+    /// Maximum number of concurrent snapshots per core. The limit applies separately to sending snapshots, receiving
+    /// snapshots, and writing snapshots to the local log. Further snapshots wait. Default: 2.
     pub snapshots_max: usize,
-    /// A snapshot transfer that makes no progress for this long is aborted and begun again.
+    /// How long a snapshot transfer may make no progress before it is aborted and restarted. Default: 10 s.
     pub snapshot_timeout: Duration,
-    /// How many leaderships per second each core of this node may transfer to preferred leaders; never more than 32
-    /// with one heartbeat. Every group has a preferred leader: the configured one, or one that is derived from the
-    /// group's id, so that leaders spread evenly. If another node leads because that one was away, it gives the
-    /// leadership back when that node has been available for five times `election_timeout_max`. 0: leaders stay where
-    /// elections put them.
+    /// Maximum number of leaderships per second that each core transfers to preferred leaders. A core starts at most 32
+    /// transfers per heartbeat. Set this to 0 to disable automatic leader balancing.
+    ///
+    /// Every group has a preferred leader. If you configure none, it is derived from the group's id so that leaders are
+    /// spread evenly. When another node has taken over a group, it returns the leadership once the preferred node has
+    /// been available for five times `election_timeout_max`. Default: 100.
     pub leader_handovers_per_second: u32,
 }
 
-/// Whether an acknowledged command is on disk.
+/// Whether commands are fsynced before they are acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
-    /// It is on the disks of a majority.
+    /// An acknowledged command has been fsynced on a majority of the voters.
     #[default]
     Sync,
-    /// It is in the memory of a majority. A node that loses power loses commands that it has acknowledged, and nodes
-    /// may then contradict each other. For measurements only.
+    /// An acknowledged command may exist only in volatile memory. A node that loses power can lose commands that it has
+    /// acknowledged, and replicas may then diverge. Use this only for benchmarks.
     None,
 }
 
@@ -127,12 +167,12 @@ pub enum ConfigError {
     #[error("peers: node ids start at 1, not 0")]
     PeerZero,
     /// No data directory is given.
-    #[error("data_dir is empty: name a directory")]
+    #[error("data_dir is empty: specify a directory")]
     DataDirEmpty,
     /// The number of cores is out of range.
-    #[error("cores = {0}: allowed are 1 to {max}", max = NodeConfig::CORES_MAX)]
+    #[error("cores = {0}: must be from 1 to {max}", max = NodeConfig::CORES_MAX)]
     Cores(u16),
-    /// There are not enough ports above the first core's for all cores.
+    /// The ports of the cores would exceed 65535.
     #[error("listen = {listen}: the ports of {cores} cores would go beyond 65535")]
     Ports {
         /// The first core's address.
@@ -140,51 +180,52 @@ pub enum ConfigError {
         /// The number of cores.
         cores: u16,
     },
-    /// Port 0 lets the system choose the port, which is impossible with several cores.
-    #[error("listen = {0}: port 0 is allowed with one core and no peers only")]
+    /// The listen port is 0, although the node has several cores or has peers. Other nodes could not find ports that
+    /// the operating system chooses.
+    #[error("listen = {0}: port 0 is allowed only with one core and no peers")]
     PortZero(SocketAddr),
     /// A count or a number of bytes is out of range.
     #[error("{field} = {value}: allowed are 1 to {max}")]
     Range {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: usize,
-        /// The highest value.
+        /// The maximum allowed value.
         max: usize,
     },
     /// A duration is out of range.
-    #[error("{field} = {value:?}: more than nothing and at most {max:?} is allowed", max = NodeConfig::DURATION_MAX)]
+    #[error("{field} = {value:?}: must be greater than zero and at most {max:?}", max = NodeConfig::DURATION_MAX)]
     Duration {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The configured value.
         value: Duration,
     },
-    /// A buffer is too small for a command of the largest size.
+    /// A buffer is too small for a command of `entry_bytes_max` bytes.
     #[error("{field} = {bytes}: at least {needed} is needed for commands of entry_bytes_max = {entry_bytes_max}")]
     BelowEntry {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// Its value in bytes.
+        /// The configured value in bytes.
         bytes: usize,
-        /// The lowest value in bytes.
+        /// The minimum allowed value in bytes.
         needed: usize,
-        /// The largest command in bytes.
+        /// The maximum size of a command in bytes.
         entry_bytes_max: usize,
     },
-    /// The heartbeat interval is so long that followers would campaign against a healthy leader.
-    #[error("heartbeat_interval = {interval:?}: at most half of election_timeout_min ({election:?}) is allowed")]
+    /// The heartbeat interval is so long that followers would start elections although their leader is healthy.
+    #[error("heartbeat_interval = {interval:?}: must be at most half of election_timeout_min ({election:?})")]
     Heartbeat {
-        /// The interval.
+        /// The configured `heartbeat_interval`.
         interval: Duration,
-        /// The time-out.
+        /// The configured `election_timeout_min`.
         election: Duration,
     },
-    /// An invalid setting of the protocol.
+    /// A Raft setting is invalid.
     #[error(transparent)]
     Raft(#[from] SettingsError),
-    /// An invalid setting of the log.
+    /// A setting of the write-ahead log is invalid.
     #[error(transparent)]
     Wal(#[from] WalConfigError),
 }
@@ -239,30 +280,30 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// Most cores of a node.
+    /// Maximum value of `cores`.
     pub const CORES_MAX: u16 = 1024;
-    /// Highest `mailbox_max`. Room for this many requests is allocated at the start.
+    /// Maximum value of `mailbox_max`. Each core allocates all slots of its mailbox at startup.
     pub const MAILBOX_MAX: usize = 1 << 20;
-    /// Highest `proposals_max`.
+    /// Maximum value of `proposals_max`.
     pub const PROPOSALS_MAX: usize = 1 << 24;
-    /// Highest `reads_max`.
+    /// Maximum value of `reads_max`.
     pub const READS_MAX: usize = 1 << 24;
-    /// Highest `retain_bytes` and `retain_entries`.
+    /// Maximum value of `retain_bytes` and `retain_entries`.
     pub const RETAIN_MAX: u64 = 1 << 40;
-    /// Highest `snapshots_max`.
+    /// Maximum value of `snapshots_max`.
     pub const SNAPSHOTS_MAX: usize = 1024;
-    /// Highest `log_bytes_max`, `uncommitted_bytes_max` and `mailbox_bytes_max`: more than any machine's memory, and
-    /// low enough that sums of them can't overflow.
+    /// Maximum value of `log_bytes_max`, `uncommitted_bytes_max` and `mailbox_bytes_max`. It is high enough for any
+    /// practical use, and low enough that sums of these limits cannot overflow.
     pub const LOG_BYTES_MAX: usize = 1 << 40;
-    /// Highest `send_buffer_bytes_max`: twice the largest command that a log accepts.
+    /// Maximum value of `send_buffer_bytes_max`. It is twice the size of the largest command that a log can accept.
     pub const SEND_BUFFER_BYTES_MAX: usize = 2 << 30;
-    /// What a send buffer must hold in addition to the largest command: frame headers and small messages.
+    /// The amount by which `send_buffer_bytes_max` must exceed `entry_bytes_max`, to leave space for frame headers and
+    /// small messages.
     pub const SEND_OVERHEAD_BYTES: usize = 64 << 10;
-    /// The longest duration allowed for times other than the election time-outs.
+    /// Maximum value of `heartbeat_interval`, `proposal_timeout`, `connect_timeout` and `snapshot_timeout`.
     pub const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-    /// Returns the same configuration with segments of `bytes`, and with the limits for batches and commands lowered
-    /// until they fit.
+    /// Sets `segment_bytes`, and lowers `batch_bytes_max` and `entry_bytes_max` to at most a quarter of a segment.
     #[must_use]
     pub fn with_segment_bytes(mut self, segment_bytes: u64) -> NodeConfig {
         let wal = self.wal(CoreId(0), false).with_segment_bytes(segment_bytes);
@@ -272,17 +313,17 @@ impl NodeConfig {
         self
     }
 
-    /// The most files that a process has open because of this node. [`Node::open`](crate::Node::open) raises the limit
-    /// (`ulimit -n`) to this number. A program that opens other files should allow more.
+    /// Returns the maximum number of file descriptors that this node needs. [`Node::open`](crate::Node::open) raises
+    /// the process's limit (`ulimit -n`) to this number. A program that opens other files should set a higher limit.
     #[must_use]
     pub fn descriptors_max(&self) -> u64 {
         descriptors_needed(self.cores)
     }
 
-    /// Checks every value.
+    /// Checks that every setting is within its range. [`Node::open`](crate::Node::open) also calls this.
     ///
     /// # Errors
-    /// The first invalid value, with its name and the allowed range.
+    /// Returns the first invalid setting, with its name and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.validate_identity()?;
         check_ranges(&[

@@ -9,8 +9,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The answer to [`Node::create_groups`](crate::Node::create_groups): a single one, when every group is created or
-/// refused. Await it on any executor, or call [`wait`](CreateGroups::wait) on a thread that may block.
+/// The result of [`Node::create_groups`](crate::Node::create_groups). It resolves when every group has been created or
+/// rejected. Await it on any executor, or call [`wait`](CreateGroups::wait) on a thread that may block.
 #[must_use = "the answer tells whether the groups were created"]
 #[derive(Debug)]
 pub struct CreateGroups {
@@ -26,11 +26,11 @@ struct CoreCall {
     answer: Pending<Result<Vec<NotCreated>, CreateGroupError>>,
 }
 
-/// Some groups were not created. All other groups of the call were.
+/// Some groups were not created. All other groups in the request were created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{} groups were not created{}", refused.len(), first(refused))]
 pub struct CreateGroupsError {
-    /// The groups that were not created, and why.
+    /// The groups that were not created, each with its error.
     pub refused: Vec<NotCreated>,
 }
 
@@ -48,11 +48,11 @@ impl CreateGroups {
         CreateGroups { parts: parts.collect(), refused: Vec::new() }
     }
 
-    /// Blocks this thread until every group is created, durably, or refused. Don't call this on an executor or on a
-    /// core.
+    /// Blocks this thread until every group has been durably created or rejected. Do not call this on an async executor
+    /// or on a core's thread.
     ///
     /// # Errors
-    /// Some groups were not created.
+    /// Returns the groups that were not created.
     pub fn wait(mut self) -> Result<(), CreateGroupsError> {
         for CoreCall { groups, answer } in self.parts.drain(..) {
             self.refused.extend(refused(&groups, answer.wait()));

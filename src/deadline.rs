@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 
-/// The answer to [`GroupHandle::propose_within`]. Await it on any executor, or call [`wait`](ProposeWithin::wait) on a thread
-/// that may block.
+/// The result of [`GroupHandle::propose_within`]. Await it on any executor, or call [`wait`](ProposeWithin::wait) on a
+/// thread that may block.
 #[must_use = "the answer tells whether the command was done"]
 #[derive(Debug)]
 pub struct ProposeWithin {
@@ -20,10 +20,11 @@ pub struct ProposeWithin {
 }
 
 impl GroupHandle {
-    /// Proposes a command like [`propose`](GroupHandle::propose), and answers [`Unknown::TimedOut`] when `timeout` has passed
-    /// since this call, even if the core stands still. The command may be applied after that. The node's
-    /// [`proposal_timeout`](NodeConfig::proposal_timeout) holds too, so this only shortens the wait. All who await such an
-    /// answer share one timer thread.
+    /// Proposes a command like [`propose`](GroupHandle::propose), but waits at most `timeout` from this call.
+    ///
+    /// When the timeout expires, the result is [`Unknown::TimedOut`], even if the core is stalled. The command may
+    /// still be applied later. The node's [`proposal_timeout`](NodeConfig::proposal_timeout) also applies, so this
+    /// method can only shorten the wait. All such futures share one timer thread.
     pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
         let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
         ProposeWithin { answer: self.propose(command), deadline, timer: None }
@@ -31,10 +32,11 @@ impl GroupHandle {
 }
 
 impl ProposeWithin {
-    /// Blocks this thread until the answer or the deadline. Don't call this on an executor or on a core.
+    /// Blocks this thread until the result arrives or the deadline passes. Do not call this on an async executor or on
+    /// a core's thread.
     ///
     /// # Errors
-    /// The command was not applied, or nobody knows yet.
+    /// Returns an error if the command was rejected or its outcome is unknown.
     pub fn wait(self) -> Result<Applied, ProposeError> {
         self.answer.wait_timeout(self.deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(TIMED_OUT))
     }

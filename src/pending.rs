@@ -13,8 +13,10 @@ use std::time::{Duration, Instant};
 /// Nobody can wait for an answer twice.
 const TAKEN: &str = "the answer was taken already";
 
-/// The answer to a request that was already sent. Dropping it does not cancel the request. Await it on any executor, or
-/// call [`wait`](Pending::wait) on a thread that may block.
+/// The result of a request that has already been sent.
+///
+/// Await it on any executor, or call [`wait`](Pending::wait) on a thread that may block. Dropping it does not cancel
+/// the request.
 #[must_use = "the answer tells whether the command was done"]
 pub struct Pending<T> {
     state: State<T>,
@@ -72,10 +74,10 @@ impl<T> Pending<T> {
         Pending { state: State::Refused(answer), lost: || unreachable!("it was answered already") }
     }
 
-    /// Blocks this thread until the answer arrives. Don't call this on an executor or on a core.
+    /// Blocks this thread until the result arrives. Do not call this on an async executor or on a core's thread.
     ///
     /// # Panics
-    /// If the answer was already taken by polling this as a future.
+    /// Panics if this future has already returned its result from `poll`.
     pub fn wait(self) -> T {
         note_awaits(false);
         let received = match self.state {
@@ -87,14 +89,14 @@ impl<T> Pending<T> {
         received.unwrap_or_else(|_| (self.lost)())
     }
 
-    /// Blocks this thread like [`wait`](Pending::wait), but no longer than `timeout`. The request goes on after that, and
-    /// so does its answer: it is returned as an error, to be awaited further or dropped.
+    /// Blocks this thread like [`wait`](Pending::wait), but for at most `timeout`. A timeout does not cancel the
+    /// request.
     ///
     /// # Errors
-    /// There is no answer yet.
+    /// If the timeout expires, returns this `Pending`, so that you can wait again or drop it.
     ///
     /// # Panics
-    /// If the answer was already taken by polling this as a future.
+    /// Panics if this future has already returned its result from `poll`.
     pub fn wait_timeout(self, timeout: Duration) -> Result<T, Pending<T>> {
         note_awaits(false);
         let Pending { state, lost } = self;
@@ -144,7 +146,7 @@ impl<T> Future for Pending<T> {
     type Output = T;
 
     /// # Panics
-    /// If it is polled again after it has returned the answer.
+    /// Panics if it is polled again after it has returned the result.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         note_awaits(true);
         let this = self.get_mut();

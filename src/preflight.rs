@@ -10,16 +10,16 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-/// Why a node can't start on this machine or in this directory.
+/// The reason why a node cannot start on this host or in this data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum PreflightError {
-    /// The kernel refuses io_uring.
+    /// The kernel does not support or does not permit io_uring.
     #[error("{0}")]
     Uring(#[from] ProbeError),
     /// The limit for locked memory is too low.
     #[error(
-        "at most {limit} bytes may be locked (ulimit -l) by all processes of this user, and this node needs {needed}; \
-         raise it (LimitMEMLOCK in a unit)"
+        "at most {limit} bytes may be locked (ulimit -l) by all processes of this user, and this node needs \
+         {needed}; raise the limit (LimitMEMLOCK in a systemd unit)"
     )]
     Memlock {
         /// The limit in bytes.
@@ -29,7 +29,8 @@ pub enum PreflightError {
     },
     /// The limit for open files is too low.
     #[error(
-        "at most {limit} files may be open (ulimit -n), this node needs {needed}; raise it (LimitNOFILE in a unit)"
+        "at most {limit} files may be open (ulimit -n), this node needs {needed}; raise the limit (LimitNOFILE in \
+         a systemd unit)"
     )]
     Descriptors {
         /// The hard limit.
@@ -37,7 +38,7 @@ pub enum PreflightError {
         /// The required number of files.
         needed: u64,
     },
-    /// The machine has too few CPUs to pin each core to one.
+    /// The process has too few CPUs to pin each core to a separate CPU.
     #[error("cores = {cores}: this process may use {cpus} CPUs; lower cores, or set pin = false")]
     Cores {
         /// The configured number of cores.
@@ -45,16 +46,16 @@ pub enum PreflightError {
         /// The number of available CPUs.
         cpus: usize,
     },
-    /// The data directory can't be created or used.
+    /// The data directory cannot be created or used.
     #[error("data_dir = {}: {error}", path.display())]
     DataDir {
         /// The directory.
         path: PathBuf,
-        /// The system's error.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The data directory is on a filesystem in memory.
-    #[error("data_dir = {}: it is in memory ({filesystem}), where nothing is durable; use a disk", path.display())]
+    /// The data directory is on an in-memory filesystem.
+    #[error("data_dir = {}: the directory is in memory ({filesystem}), so its data would not be durable; use a disk", path.display())]
     InMemory {
         /// The directory.
         path: PathBuf,
@@ -62,13 +63,13 @@ pub enum PreflightError {
         filesystem: &'static str,
     },
     /// The filesystem does not support direct I/O.
-    #[error("data_dir = {}: its filesystem has no direct I/O (O_DIRECT); use ext4 or xfs", path.display())]
+    #[error("data_dir = {}: the filesystem does not support direct I/O (O_DIRECT); use ext4 or xfs", path.display())]
     NoDirectIo {
         /// The directory.
         path: PathBuf,
     },
-    /// Another process uses the directory.
-    #[error("data_dir = {}: in use by another node; stop that one, or choose another directory", path.display())]
+    /// Another node has locked the data directory.
+    #[error("data_dir = {}: in use by another node; stop that node, or choose another directory", path.display())]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -103,7 +104,9 @@ pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
     allow_descriptors(cores)?;
     let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     if let Some(version) = hanging_kernel(&format!("{} {}", read("osrelease"), read("version"))) {
-        tracing::warn!("Linux {version} can leave processes that use io_uring hanging for good: update the kernel");
+        tracing::warn!(
+            "Linux {version} has a bug that can permanently hang processes that use io_uring: update the kernel"
+        );
     }
     Ok(probe()?)
 }

@@ -8,9 +8,9 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// The answer to [`Node::statuses`](crate::Node::statuses), [`Node::unhealthy_groups`](crate::Node::unhealthy_groups)
-/// and [`Node::load`](crate::Node::load): the answers of all cores, in no particular order. Await it on any executor,
-/// or call [`wait`](Statuses::wait) on a thread that may block.
+/// The result of [`Node::statuses`](crate::Node::statuses), [`Node::unhealthy_groups`](crate::Node::unhealthy_groups)
+/// or [`Node::load`](crate::Node::load). It combines the replies of all cores, in no particular order. Await it on any
+/// executor, or call [`wait`](Statuses::wait) on a thread that may block.
 #[must_use = "it is the answer"]
 #[derive(Debug)]
 pub struct Statuses<T = GroupStatus> {
@@ -28,10 +28,10 @@ impl<T> Statuses<T> {
         Statuses { parts: parts.collect(), found: Vec::new() }
     }
 
-    /// Blocks this thread until every core has answered. Don't call this on an executor or on a core.
+    /// Blocks this thread until every core has replied. Do not call this on an async executor or on a core's thread.
     ///
     /// # Errors
-    /// A core can't answer.
+    /// Returns an error if any core is unavailable.
     pub fn wait(mut self) -> Result<Vec<T>, Unavailable> {
         for part in self.parts.drain(..) {
             add(&mut self.found, part.wait()?);

@@ -5,29 +5,36 @@ use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::mail::{Mail, Task};
 use std::future::Future;
 
-/// A task did not end by itself: it panicked, or its core ended first.
+/// A task did not complete, because it panicked or its core stopped first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the task was lost: it panicked, or its core ended first")]
+#[error("the task did not complete: it panicked, or its core stopped first")]
 pub struct TaskLost;
 
 impl Node {
-    /// Runs a task on the thread of a core, beside the core's groups: for engines that have a thread for each core
-    /// themselves. [glommio](crate::glommio) runs it, with its files, sockets and timers, and it may spawn others. A
-    /// [`GroupHandle`](crate::GroupHandle) works there as on any thread, and reaches the groups of the task's own core
-    /// without its mailbox: through a queue of that thread alone, which has the same limits.
-    /// The result can be awaited anywhere; dropping it cancels nothing.
+    /// Runs an async task on a core's thread, alongside the core's groups. This is intended for applications that are
+    /// thread-per-core themselves.
     ///
-    /// While a task computes, the core's groups wait, so it must never block or compute for long. When the node ends,
-    /// requests to its groups are refused, and the tasks have a second to end; then they are dropped. A panic ends this
-    /// task alone. Neither holds for those that it spawns with glommio: a panic in one of them ends the core, and those that
-    /// are detached and outlive the node are leaked.
+    /// The task runs on [glommio](crate::glommio). It can use glommio's files, sockets and timers, and can spawn
+    /// further tasks. A [`GroupHandle`](crate::GroupHandle) works there as on any other thread. Requests to groups on
+    /// the same core bypass the mailbox and use a thread-local queue with the same limits. You can await the task's
+    /// result on any executor. Dropping the result does not cancel the task.
     ///
-    /// The first task creates the core's executor, which takes some 15 MiB. From then on the core's thread sleeps in it,
-    /// which costs some 10 us more each time. A core without tasks pays nothing. glommio never closes one descriptor of each
-    /// executor.
+    /// The core's groups make no progress while the task runs, so the task must never block or compute for long.
+    ///
+    /// # Shutdown and panics in tasks
+    /// When the node shuts down, its groups reject new requests. Tasks then have one second to finish before they are
+    /// dropped. A panic in a task stops only that task.
+    ///
+    /// These two rules do not cover tasks that you spawn directly with glommio. A panic in such a task stops the core.
+    /// If such a task is detached and outlives the node, it is leaked.
+    ///
+    /// # Cost
+    /// The first task creates the core's executor, which uses about 15 MiB. From then on the core's thread sleeps in
+    /// the executor, which adds about 10 µs to each sleep. Cores without tasks do not pay these costs. glommio leaks
+    /// one file descriptor per executor.
     ///
     /// # Panics
-    /// If there is no such core.
+    /// Panics if the node has no such core.
     pub fn spawn_on<F>(
         &self,
         core: CoreId,

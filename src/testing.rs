@@ -1,32 +1,8 @@
-//! Nodes in the memory of a test: for state machines and engines, and for what a program does with groups.
+//! In-memory clusters for testing state machines, engines and code that manages groups.
 //!
-//! They are the nodes of a real cluster, with the same log, protocol and answers, on disks and connections in memory. So they
-//! start within milliseconds, on any system and filesystem, and many tests can run side by side. A node that loses power
-//! keeps what it had synced.
-//!
-//! ```
-//! use raftyard::testing::TestCluster;
-//! use raftyard::{Commands, GroupId, NodeId, Responses, StateMachine};
-//! # use std::time::Duration;
-//!
-//! struct Last;
-//!
-//! impl StateMachine for Last {
-//!     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
-//!         commands.for_each(|command| responses.push(command.data.clone()));
-//!     }
-//! }
-//!
-//! let cluster = TestCluster::new(3);
-//! let nodes = [1, 2, 3].map(|node| cluster.open(NodeId(node), |_| Last));
-//! for node in &nodes {
-//!     node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
-//! }
-//! let leader = nodes[0].group(GroupId(1)).wait_for_leader(Duration::from_secs(10))?.ok_or("nobody leads")?;
-//! let applied = nodes[leader.0 as usize - 1].group(GroupId(1)).propose("hello").wait()?;
-//! assert_eq!(applied.response, "hello");
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
+//! The nodes run the same log and protocol code as a real cluster, and return the same results. Only their disks and
+//! network connections are simulated in memory. They therefore start within milliseconds and do not need io_uring or a
+//! particular filesystem. Many tests can run in parallel. See [`TestCluster`] for an example.
 
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, StateMachineFactory};
 use raftyard_runtime::CoreConfig;
@@ -37,7 +13,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Nodes 1 to `n` of a cluster, their disks, and what connects them.
+/// A cluster of in-memory nodes, together with their disks and their network.
+///
+/// Each node has one core. To keep tests fast, the election timeout is 200 to 400 ms and the heartbeat interval is 40
+/// ms. A command can be at most 64 KiB.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard::testing::TestCluster;
+/// use raftyard::{Commands, GroupId, NodeId, Responses, StateMachine};
+///
+/// struct Echo;
+///
+/// impl StateMachine for Echo {
+///     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
+///         commands.for_each(|command| responses.push(command.data.clone()));
+///     }
+/// }
+///
+/// let cluster = TestCluster::new(3);
+/// let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Echo));
+/// for node in &nodes {
+///     node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+/// }
+///
+/// // Only the leader accepts the proposal. Repeating this command is harmless, so try each node until one succeeds.
+/// let applied = nodes.iter().cycle().find_map(|node| node.group(GroupId(1)).propose("hello").wait().ok());
+/// assert_eq!(applied.ok_or("no nodes")?.response, "hello");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct TestCluster {
     nodes: u64,
@@ -46,16 +51,19 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// A cluster of so many nodes, none of which runs.
+    /// Creates a cluster with the node ids 1 to `nodes`. No node runs until you [open](TestCluster::open) it.
     #[must_use]
     pub fn new(nodes: u64) -> TestCluster {
         TestCluster { nodes, network: Network::default(), starts: AtomicU64::new(0) }
     }
 
-    /// Starts a node, with what its disk has. Its answers are those of any node; [`Node::address`] is none.
+    /// Starts a node. If the node has run before, it recovers its groups from its simulated disk.
+    ///
+    /// The returned node works like any other, except that [`Node::address`] is not a real address.
     ///
     /// # Panics
-    /// If it runs already, is none of the cluster's, or can't go on with these state machines.
+    /// Panics if the node is already running, is not part of the cluster, or cannot be opened with these state
+    /// machines.
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
         crate::ending::wait_for_dropped();
@@ -79,7 +87,7 @@ impl TestCluster {
         Node::in_memory(node, core, all)
     }
 
-    /// A group with all nodes as members, for [`Node::create_group`] on each of them.
+    /// Returns a group configuration in which every node is a voter. Pass it to [`Node::create_group`] on each node.
     #[must_use]
     pub fn group_of_all(&self, group: GroupId) -> GroupConfig {
         let members = (1..=self.nodes).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
@@ -87,14 +95,56 @@ impl TestCluster {
         GroupConfig { group, configuration, preferred_leader: None }
     }
 
-    /// Ends a node as a power failure does: its disk has what was synced, and nobody is answered any more. Then it can be
-    /// [opened](TestCluster::open) again. An engine that is at work completes the call that it is in, and gets no other.
+    /// Stops a node as a power failure would. Its disk keeps the data that was fsynced, and pending requests do not
+    /// complete. You can then [open](TestCluster::open) the node again.
+    ///
+    /// An engine finishes the call that it is executing, and receives no further calls.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use {raftyard::{testing::TestCluster, *}, std::time::Duration};
+    /// # struct Echo;
+    /// # impl StateMachine for Echo {
+    /// #     fn apply(&mut self, all: Commands<'_>, out: &mut Responses) { all.for_each(|c| out.push(c.data.clone())) }
+    /// # }
+    /// # let cluster = TestCluster::new(1);
+    /// let node = cluster.open(NodeId(1), |_| Echo);
+    /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// cluster.lose_power(node);
+    ///
+    /// // The creation was acknowledged, so the group has survived.
+    /// let node = cluster.open(NodeId(1), |_| Echo);
+    /// assert!(node.group(GroupId(1)).status().wait().is_ok());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn lose_power(&self, node: Node) {
         self.network.lose_power(node.id());
         drop(node.shutdown());
     }
 
-    /// Cuts a node off from the others, or connects it again.
+    /// Partitions a node from all other nodes if `cut_off` is true, and reconnects it if `cut_off` is false.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use {raftyard::{testing::TestCluster, *}, std::time::Duration};
+    /// # struct Echo;
+    /// # impl StateMachine for Echo {
+    /// #     fn apply(&mut self, all: Commands<'_>, out: &mut Responses) { all.for_each(|c| out.push(c.data.clone())) }
+    /// # }
+    /// let cluster = TestCluster::new(3);
+    /// let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Echo));
+    /// cluster.cut_off(NodeId(1), true);
+    /// for node in &nodes {
+    ///     node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// }
+    ///
+    /// // The other two nodes are a majority, so they elect a leader.
+    /// let leader = nodes[1].group(GroupId(1)).wait_for_leader(Duration::from_secs(30))?;
+    /// assert!(matches!(leader, Some(NodeId(2 | 3))));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn cut_off(&self, node: NodeId, cut_off: bool) {
         self.network.cut_off(node, cut_off);
     }

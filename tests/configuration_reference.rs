@@ -1,0 +1,212 @@
+//! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges.
+
+use raftyard::{GroupOptions, NodeConfig, NodeId, NodeOptions};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const PAGE: &str = include_str!("../docs/configuration.md");
+const SOURCES: [(&str, &str); 3] = [
+    ("NodeConfig", include_str!("../src/config.rs")),
+    ("NodeOptions", include_str!("../src/options.rs")),
+    ("GroupOptions", include_str!("../runtime/src/group.rs")),
+];
+
+/// A row of the page.
+struct Row {
+    kind: &'static str,
+    default: &'static str,
+    range: &'static str,
+}
+
+/// Returns the rows in the page's section on a type, by setting.
+fn rows(section: &str) -> BTreeMap<&'static str, Row> {
+    let text = PAGE.split("\n## ").find(|text| text.lines().next() == Some(section)).expect("the section exists");
+    let row = |line: &'static str| {
+        let cells: Vec<_> = line.trim_matches('|').split('|').map(|cell| cell.trim().trim_matches('`')).collect();
+        assert!(cells.len() == 7 && !cells.contains(&""), "a row needs seven values: {line}");
+        (cells[0], Row { kind: cells[1], default: cells[2], range: cells[3] })
+    };
+    text.lines().filter(|line| line.starts_with("| `")).map(row).collect()
+}
+
+/// Returns the type and the documentation of each field of a struct, by field name.
+fn fields(name: &str, source: &'static str) -> BTreeMap<&'static str, (String, String)> {
+    let (_, body) = source.split_once(&format!("pub struct {name} {{\n")).expect("the struct exists");
+    let (mut fields, mut doc) = (BTreeMap::new(), String::new());
+    for line in body.lines().take_while(|line| *line != "}").map(str::trim) {
+        if let Some(text) = line.strip_prefix("///") {
+            doc.push_str(text);
+        } else if let Some((field, kind)) = line.strip_prefix("pub ").and_then(|line| line.split_once(": ")) {
+            fields.insert(field, (kind.trim_end_matches(',').replace("crate::", ""), std::mem::take(&mut doc)));
+        }
+    }
+    fields
+}
+
+/// Parses a count, a size in bytes or a duration in nanoseconds, such as `8,192`, `64 MiB` or `100 ms`.
+fn quantity(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_once(' ').unwrap_or((text, ""));
+    let factor = match unit {
+        "" | "ns" => 1,
+        "KiB" => 1 << 10,
+        "MiB" => 1 << 20,
+        "GiB" => 1 << 30,
+        "TiB" => 1 << 40,
+        "ms" => 1_000_000,
+        "s" => 1_000_000_000,
+        "h" => 3_600_000_000_000,
+        _ => return None,
+    };
+    Some(number.replace(',', "").parse::<u64>().ok()? * factor)
+}
+
+/// Returns the actual default of each listed field in its `Debug` form.
+macro_rules! defaults {
+    ($kind:ty: $($field:ident)*) => {
+        BTreeMap::from([$((stringify!($field), format!("{:?}", <$kind>::default().$field))),*])
+    };
+}
+
+fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
+    for (setting, row) in rows(section) {
+        if setting == "tls" && !cfg!(feature = "tls") {
+            continue;
+        }
+        let expected = match (row.default, quantity(row.default)) {
+            (_, Some(nanos)) if row.kind == "Duration" => format!("{:?}", Duration::from_nanos(nanos)),
+            (_, Some(number)) => number.to_string(),
+            ("required", _) if setting == "node" => format!("{:?}", NodeId(0)),
+            ("required", _) => "\"\"".to_owned(),
+            ("empty", _) => "{}".to_owned(),
+            ("unlimited", _) => usize::MAX.to_string(),
+            (text, None) => text.to_owned(),
+        };
+        assert_eq!(actual.get(setting), Some(&expected), "the default of {section}::{setting}");
+    }
+}
+
+#[test]
+fn the_page_lists_every_field_with_its_type() {
+    for (name, source) in SOURCES {
+        let documented: Vec<_> = rows(name).into_iter().map(|(field, row)| (field, row.kind.to_owned())).collect();
+        let declared: Vec<_> = fields(name, source).into_iter().map(|(field, (kind, _))| (field, kind)).collect();
+        assert_eq!(documented, declared, "{name}");
+    }
+}
+
+#[test]
+fn each_field_documents_the_same_default_as_the_page() {
+    for (name, source) in SOURCES.into_iter().take(1) {
+        let fields = fields(name, source);
+        for (setting, row) in rows(name) {
+            let (_, doc) = &fields[setting];
+            let expected = match row.default {
+                "required" => "You must set it".to_owned(),
+                default => format!("Default: {default}."),
+            };
+            assert!(doc.contains(&expected), "the documentation of {name}::{setting} lacks {expected:?}");
+        }
+    }
+}
+
+#[test]
+fn the_documented_defaults_are_the_actual_defaults() {
+    let config = defaults!(NodeConfig:
+        cluster node data_dir listen peers cores pin durability write_mode wal_depth segment_bytes batch_bytes_max
+        entry_bytes_max log_bytes_max uncommitted_bytes_max mailbox_max mailbox_bytes_max proposals_max reads_max
+        send_buffer_bytes_max election_timeout_min election_timeout_max heartbeat_interval proposal_timeout
+        connect_timeout leases clock_drift_max_ppm leader_handovers_per_second retain_bytes retain_entries
+        snapshots_max snapshot_timeout
+    );
+    check_defaults("NodeConfig", config);
+
+    let mut options = defaults!(NodeOptions:
+        append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
+    );
+    options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
+    #[cfg(feature = "tls")]
+    options.insert("tls", format!("{:?}", NodeOptions::default().tls.map(drop)));
+    check_defaults("NodeOptions", options);
+
+    let group = defaults!(GroupOptions: retain_bytes retain_entries compact_by_hand election_priority witness);
+    check_defaults("GroupOptions", group);
+}
+
+/// A valid configuration in which the settings restrict each other as little as possible.
+fn permissive() -> NodeConfig {
+    NodeConfig {
+        node: NodeId(1),
+        data_dir: "data".into(),
+        listen: ([127, 0, 0, 1], 1000).into(),
+        batch_bytes_max: 1,
+        entry_bytes_max: 1,
+        ..NodeConfig::default()
+    }
+}
+
+/// Returns whether the node accepts `value` for a numeric setting.
+fn accepts(setting: &str, value: u64) -> bool {
+    let (mut config, mut options) = (permissive(), NodeOptions::default());
+    macro_rules! assign {
+        ($target:ident: $($number:ident)* ; $($duration:ident)*) => {
+            match setting {
+                $(stringify!($number) => $target.$number = value.try_into().expect("it fits the field"),)*
+                $(stringify!($duration) => $target.$duration = Duration::from_nanos(value),)*
+                _ => {}
+            }
+        };
+    }
+    assign!(config:
+        cores wal_depth segment_bytes batch_bytes_max entry_bytes_max log_bytes_max uncommitted_bytes_max mailbox_max
+        mailbox_bytes_max proposals_max reads_max send_buffer_bytes_max clock_drift_max_ppm retain_bytes retain_entries
+        snapshots_max;
+        election_timeout_max heartbeat_interval proposal_timeout connect_timeout snapshot_timeout
+    );
+    assign!(options: append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max;);
+    config.validate().is_ok() && options.validate().is_ok()
+}
+
+#[test]
+fn the_documented_ranges_are_the_accepted_ranges() {
+    let mut checked = 0;
+    for (setting, Row { range, .. }) in rows("NodeConfig").into_iter().chain(rows("NodeOptions")) {
+        let (min, max) = match range.split_once(" to ") {
+            Some((min, max)) => (Some(min), Some(max)),
+            None => (range.strip_prefix("at least "), range.strip_prefix("at most ")),
+        };
+        let step = if setting == "segment_bytes" { 4096 } else { 1 };
+        for (bound, outward) in [(min, -step), (max, step)] {
+            let Some(bound) = bound.map(|text| quantity(text).expect("a bound is a quantity")) else { continue };
+            assert!(accepts(setting, bound), "{setting} = {bound} is rejected");
+            assert!(!accepts(setting, bound.strict_add_signed(outward)), "{setting} is accepted beyond {bound}");
+            checked += 1;
+        }
+    }
+    assert!(checked >= 40, "only {checked} bounds were found on the page");
+}
+
+#[test]
+fn the_dependent_limits_hold() {
+    type Set = fn(&mut NodeConfig, u16);
+    // Each case is valid with an excess of 0, and invalid with an excess of 1.
+    let cases: [Set; 7] = [
+        |config, excess| (config.entry_bytes_max, config.log_bytes_max) = (100 + usize::from(excess), 100),
+        |config, excess| (config.entry_bytes_max, config.uncommitted_bytes_max) = (100 + usize::from(excess), 100),
+        |config, excess| config.send_buffer_bytes_max = config.entry_bytes_max + (64 << 10) - usize::from(excess),
+        |config, excess| {
+            config.election_timeout_min = config.election_timeout_max - Duration::from_nanos((1 - excess).into())
+        },
+        |config, excess| {
+            config.heartbeat_interval = config.election_timeout_min / 2 + Duration::from_nanos(excess.into())
+        },
+        |config, excess| (config.listen, config.cores) = (([127, 0, 0, 1], 0).into(), 1 + excess),
+        |config, excess| (config.listen, config.cores) = (([127, 0, 0, 1], 65_534).into(), 2 + excess),
+    ];
+    for (case, set) in cases.into_iter().enumerate() {
+        for excess in [0, 1] {
+            let mut config = permissive();
+            set(&mut config, excess);
+            assert_eq!(config.validate().is_ok(), excess == 0, "case {case} with an excess of {excess}");
+        }
+    }
+}
