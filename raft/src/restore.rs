@@ -127,6 +127,9 @@ pub enum RestoreError {
         "its state machine holds data that other members would lack: export that, empty the machine, and import it"
     )]
     NotEmpty,
+    /// The node already has a replica of the group, which started from other members or another state.
+    #[error("this node has a replica that started from other members or another state; remove that replica first")]
+    OtherHistory,
     /// The bound of a limit is no position of a log of this replica's term.
     #[error("the bound of the limit is out of range")]
     Bound,

@@ -9,6 +9,7 @@ pub mod engine;
 pub mod event;
 pub mod group;
 pub mod health;
+pub mod identity;
 pub mod mail;
 pub mod mailbox;
 mod outcome;

@@ -5,6 +5,7 @@ use crate::core::jobs::Done;
 use crate::core::port::CoreId;
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
+use crate::identity::GroupIdentity;
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_storage::starts::Lineage;
@@ -113,6 +114,16 @@ pub enum Mail {
         /// The group and the replica.
         joining: Joining,
         /// Receives the answer when the creation is durable.
+        reply: Reply<Result<(), CreateGroupError>>,
+    },
+    /// Create this node's replica of a new group, whose initial state follows with [`Mail::Import`].
+    JoinToImport {
+        /// The group and the replica.
+        joining: Joining,
+        /// The identity of the new group.
+        identity: GroupIdentity,
+        /// Receives the answer when the creation is durable. After [`CreateGroupError::Exists`] the import may continue
+        /// with the existing replica.
         reply: Reply<Result<(), CreateGroupError>>,
     },
     /// Remove this node's replica of a group permanently.

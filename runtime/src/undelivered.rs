@@ -30,7 +30,7 @@ impl Mail {
             | Mail::Locate { group, .. }
             | Mail::Status { group, .. } => Some(*group),
             Mail::CreateGroup { config, .. } => Some(config.group),
-            Mail::JoinGroup { joining, .. } => Some(joining.group),
+            Mail::JoinGroup { joining, .. } | Mail::JoinToImport { joining, .. } => Some(joining.group),
             Mail::CreateGroups { .. }
             | Mail::CheckMembers { .. }
             | Mail::Load { .. }
@@ -59,9 +59,10 @@ impl Mail {
         };
         Some(match self {
             Mail::Propose { reply, .. } => Answer::Propose(reply, Err(ProposeError::NotProposed(why.into()))),
-            Mail::CreateGroup { reply, .. } | Mail::CheckMembers { reply, .. } | Mail::JoinGroup { reply, .. } => {
-                Answer::CreateGroup(reply, Err(creation()))
-            }
+            Mail::CreateGroup { reply, .. }
+            | Mail::CheckMembers { reply, .. }
+            | Mail::JoinGroup { reply, .. }
+            | Mail::JoinToImport { reply, .. } => Answer::CreateGroup(reply, Err(creation())),
             Mail::CreateGroups { reply, .. } => Answer::CreateGroups(reply, Err(creation())),
             Mail::RemoveGroup { reply, .. } => Answer::RemoveGroup(reply, Err(why.into())),
             Mail::Read { reply, .. } | Mail::ReadStale { reply, .. } => {

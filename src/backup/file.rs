@@ -63,11 +63,11 @@ fn end_file(out: &mut Summed<BufWriter<File>>, unfinished: &Path, path: &Path) -
     sync_name(path)
 }
 
-/// Checks a file from its beginning to its end, and returns its checksum.
-pub(super) fn check(path: &Path) -> Result<u32, BackupError> {
+/// Checks a file from its beginning to its end, and returns its position and its checksum.
+pub(super) fn check(path: &Path) -> Result<(LogPosition, u32), BackupError> {
     let mut pieces = Pieces::open(path)?;
     while pieces.next()?.is_some() {}
-    Ok(pieces.checksum)
+    Ok((pieces.position, pieces.checksum))
 }
 
 /// The pieces of an exported file.

@@ -5,15 +5,15 @@ mod many;
 
 pub use many::{BackupGroups, BackupGroupsError, exported_groups};
 
-use crate::group;
 use crate::pending::{Pending, Unheard, ask};
 use crate::{
     Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
-    SnapshotSource, Term,
+    RestoreError, SnapshotSource, Term,
 };
 use file::Pieces;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
+use raftyard_runtime::identity::GroupIdentity;
 use raftyard_runtime::mail::{Exported, ImportStep, Mail, Overload, Reply, SnapshotError, Unavailable};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -86,9 +86,11 @@ impl Node {
     /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
     /// head start here.
     ///
-    /// **Members don't compare their files**: those that are given different ones differ unnoticed, which
-    /// [`import_group_checked`](Node::import_group_checked) prevents. A second file with the position of the first, as all of
-    /// [`export_state`] have, is answered as done and changes nothing.
+    /// The members and the file's checksum become the identity of the new group. A replica that was imported from another
+    /// file, or that is left over from an earlier group with this id, never exchanges data with the others. It is stopped,
+    /// and its status names the cause. [`import_group_checked`](Node::import_group_checked) rejects a wrong file before
+    /// anything is created. If this node already has a replica with another history, the import fails with
+    /// [`SnapshotError::HasState`].
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
         self.begin_import(config, path.into(), None)
     }
@@ -112,7 +114,7 @@ impl Node {
 /// # Errors
 /// The file can't be read, or is damaged.
 pub fn export_checksum(path: impl AsRef<Path>) -> Result<u32, BackupError> {
-    file::check(path.as_ref())
+    Ok(file::check(path.as_ref())?.1)
 }
 
 /// Writes data that no group has yet to a file, for [`Node::import_group`]: that is how a database that exists becomes a
@@ -168,17 +170,22 @@ fn import(
         None => configuration,
     };
     // Nothing is begun with a file that is no good.
-    let checksum = export_checksum(path)?;
+    let (position, checksum) = file::check(path)?;
+    let identity = GroupIdentity::imported(&configuration, position, checksum);
     check_same(path, checksum, expected.unwrap_or(checksum))?;
     tracing::info!(%node, %group, ?path, checksum, "importing a group");
     let join = || {
         ask(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
-        group::join(cores.mailbox_of(group), Joining { group, replica }).wait()
+        let joining = Joining { group, replica };
+        ask(cores.mailbox_of(group), |reply| Mail::JoinToImport { joining, identity, reply }).wait()
     };
     let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
         // A second attempt goes on with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,
+        Err(CreateGroupError::Machine { error: RestoreError::OtherHistory, .. }) => {
+            return Err(SnapshotError::HasState.into());
+        }
         Err(error) => return Err(error.into()),
     };
     match when_free(|| read(group, cores, configuration.clone(), path, checksum)) {

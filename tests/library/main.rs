@@ -1,7 +1,9 @@
 //! What a program can do with groups, on nodes in the memory of the test.
 
 mod backup;
+mod counter;
 mod failing;
+mod histories;
 mod options;
 mod partitions;
 mod sessions;

@@ -16,7 +16,9 @@ use super::port::Output;
 use super::snapshot::restoring::{ChunkOutcome, MachineError, Misfit, check_fit, open_machine_with};
 use super::{Core, LoadSnapshot, OpenError};
 use crate::event::Event;
-use crate::mail::{Answer, Reply, Unavailable, Unknown};
+use crate::group::Joining;
+use crate::identity::GroupIdentity;
+use crate::mail::{Answer, CreateGroupError, Reply, Unavailable, Unknown};
 use crate::outcome::{RemoveError, RestartError};
 use crate::wire::ReplacementAnswer;
 use raftyard_raft::planted::{Bug, planted};
@@ -117,7 +119,7 @@ impl Core {
 
     /// Opens the replica of a new group, once the record of its creation is durable.
     pub(super) fn create(&mut self, now: Instant, creation: Creation) {
-        let Creation { group, replica, configuration, preferred, machine, replaces, requester } = creation;
+        let Creation { group, replica, configuration, identity, preferred, machine, replaces, requester } = creation;
         self.lifecycle.end_creation(group);
         if let Some(slot) = replaces {
             let lost = self.host.groups[slot].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
@@ -130,7 +132,7 @@ impl Core {
             self.host.cx.counters.replicas_remembered += 1;
         }
         let configuration = self.host.log.wal.configuration(group).unwrap_or_else(|| Arc::new(configuration));
-        let created = RecoveredGroup::created(group, replica, configuration);
+        let created = RecoveredGroup { identity, ..RecoveredGroup::created(group, replica, configuration) };
         // A replica that did not exist before can't have promised anything.
         let slot = self.restore(created, machine, Duration::ZERO, now);
         let slot = slot.expect("a fresh replica with a fresh machine fits");
@@ -149,6 +151,34 @@ impl Core {
             self.stop_to_reopen(slot, Loss::Everything);
         }
         self.lifecycle.answer_creation(&mut self.host, requester, group, Ok(()));
+    }
+
+    /// Creates the replica for an import. If the group exists, the reply says whether the import may continue with that
+    /// replica.
+    pub(super) fn handle_join_to_import(
+        &mut self,
+        joining: Joining,
+        identity: GroupIdentity,
+        reply: Reply<Result<(), CreateGroupError>>,
+    ) {
+        let group = joining.group;
+        let Ok(slot) = self.host.available(group) else {
+            return self.lifecycle.handle_join(&mut self.host, joining, identity, reply);
+        };
+        let held = &self.host.groups[slot];
+        let has_state = !held.raft.configuration().is_empty() || held.raft.last().index > LogIndex(0);
+        let error = if held.identity == identity || has_state && !held.identity.is_known() {
+            CreateGroupError::Exists(group)
+        } else if has_state || held.raft.leader().is_some() {
+            CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
+        } else if self.host.set_identity(slot, identity, true) {
+            // A snapshot that is being received belongs to the previous identity.
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+            CreateGroupError::Exists(group)
+        } else {
+            CreateGroupError::Overloaded
+        };
+        self.host.cx.answer(Answer::CreateGroup(reply, Err(error)));
     }
 
     /// Puts a replica into a slot, replacing the one that is there.
@@ -430,7 +460,10 @@ impl Core {
             self.snapshots.drop_snapshots(&mut self.host, slot);
         }
         let (preferred, requester) = (false, Requester::Core);
-        let creation = Creation { group, replica, configuration, preferred, machine, replaces: slot, requester };
+        // The new replica may continue with the state machine of the old one, so it belongs to the same history.
+        let identity = slot.map_or(0, |slot| self.host.groups[slot].identity.stored(false));
+        let creation =
+            Creation { group, replica, configuration, identity, preferred, machine, replaces: slot, requester };
         self.lifecycle.enqueue_creation(creation);
     }
 

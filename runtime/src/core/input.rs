@@ -7,21 +7,21 @@ use super::group::deadlines::Slot;
 use super::group::machine::MachineFailed;
 use super::host::Host;
 use super::jobs::{Done, Outcome};
-use super::lifecycle::creation::Wanted;
 use super::log::durable::Requester;
 use super::log::readers::Query;
 use super::peers::handshake::{HANDSHAKE_BYTES_MAX, Identity, RECEIVED_BYTES_MAX};
 use super::port::{LinkId, Notice, Output};
 use super::transport::links::{Accepted, Dialled, LinkError, Speaker};
 use crate::event::Event;
-use crate::group::{CoreStatus, Joining};
+use crate::group::CoreStatus;
+use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Mail, Unavailable};
 use crate::wire::{
     BatchReader, Frame, FrameError, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Configuration, Instant, Message, NodeId, Sender};
+use raftyard_raft::{Body, Instant, Message, NodeId, Sender};
 use std::time::Duration;
 
 impl Core {
@@ -42,12 +42,9 @@ impl Core {
                 self.lifecycle.handle_create_groups(&mut self.host, configs, reply)
             }
             Mail::JoinGroup { joining, reply } => {
-                let Joining { group, replica } = joining;
-                let checked = self.lifecycle.check_joining(group, replica);
-                let requester = Requester::Alone(reply);
-                let wanted = Wanted { group, replica, configuration: Configuration::joining(), preferred: false };
-                self.lifecycle.handle_creation(&mut self.host, checked, wanted, requester);
+                self.lifecycle.handle_join(&mut self.host, joining, GroupIdentity::UNKNOWN, reply);
             }
+            Mail::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
             Mail::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
             Mail::Read { group, mode, query, reply } => self.host.handle_read(now, group, mode, query, reply),
             Mail::ReadStale { group, staleness_max, query, reply } => {
@@ -244,8 +241,9 @@ impl Core {
                     if received % Self::PREFETCH_MAX == 0 {
                         self.host.prefetch_groups(batch.groups());
                     }
+                    let identity = batch.identity();
                     let Some(message) = batch.read()? else { break };
-                    self.handle_message(now, speaker, &message);
+                    self.handle_message(now, speaker, identity, &message);
                 }
                 Ok(())
             }
@@ -265,7 +263,10 @@ impl Core {
                     true => self.host.learn_from(speaker, request.group),
                     false => self.host.redirect(speaker, request.group),
                 }
-                self.lifecycle.handle_replacement_request(&mut self.host, now, from.node, &request);
+                let own = self.host.groups.index.get(&request.group).map(|&slot| self.host.groups[slot].identity);
+                if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
+                    self.lifecycle.handle_replacement_request(&mut self.host, now, from.node, &request);
+                }
                 Ok(())
             }
             FrameKind::Redirect => {
@@ -474,7 +475,10 @@ impl Core {
         match frame.kind {
             FrameKind::SnapshotBegin => {
                 let begin = SnapshotBegin::read(frame.body)?;
-                if self.host.groups.index.contains_key(&begin.group) {
+                if let Some(&slot) = self.host.groups.index.get(&begin.group) {
+                    if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message()) {
+                        return Ok(());
+                    }
                     self.host.learn_from(self.host.links.speaker(link, from), begin.group);
                 }
                 self.snapshots.handle_snapshot_begin(&mut self.host, now, link, from, begin);
@@ -499,8 +503,29 @@ impl Core {
         Ok(())
     }
 
+    /// Whether a replica may act on a message from a replica with this identity.
+    #[inline]
+    fn admits(&mut self, slot: Slot, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        let own = self.host.groups[slot].identity;
+        if identity == own {
+            return true;
+        }
+        let admitted = self.conflicts.admit(&mut self.host, slot, (node, identity), message);
+        if own.is_known() && own != self.host.groups[slot].identity {
+            // A snapshot that is being received belongs to the previous identity.
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+        }
+        admitted
+    }
+
     /// Handles a message for a group from a node that has completed the handshake.
-    pub(super) fn handle_message(&mut self, now: Instant, speaker: Speaker, message: &Message<'_>) {
+    pub(super) fn handle_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        identity: GroupIdentity,
+        message: &Message<'_>,
+    ) {
         let Some(&slot) = self.host.groups.index.get(&message.group) else {
             // The group may not be created here yet. No message creates a replica: only a creation record does.
             self.host.cx.counters.messages_without_group += 1;
@@ -508,6 +533,9 @@ impl Core {
             self.host.redirect(speaker, message.group);
             return;
         };
+        if !self.admits(slot, speaker.from.node, identity, message) {
+            return;
+        }
         if matches!(message.body, Body::TimeoutNow { .. }) && self.host.is_stalled(now) {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             return;

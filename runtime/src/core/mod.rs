@@ -15,6 +15,7 @@ mod group;
 mod groups;
 mod health;
 mod host;
+mod identity;
 mod input;
 pub mod jobs;
 mod leadership;
@@ -51,6 +52,7 @@ use context::{Context, Phase};
 use group::Groups;
 use group::life::Life;
 use host::Host;
+use identity::Conflicts;
 use leadership::Leadership;
 use lifecycle::Lifecycle;
 use liveness::heartbeats::Heartbeats;
@@ -106,6 +108,7 @@ pub struct Core {
     leadership: Leadership,
     snapshots: Snapshots,
     lifecycle: Lifecycle,
+    conflicts: Conflicts,
     queries: StatusQueries,
     shutdowns: Vec<Reply<()>>,
     responses: Responses,
@@ -137,6 +140,7 @@ impl Core {
             leadership: Leadership::new(now),
             snapshots: Snapshots::new(seed),
             lifecycle: Lifecycle::default(),
+            conflicts: Conflicts::default(),
             queries: StatusQueries::default(),
             shutdowns: Vec::new(),
             responses: Responses::default(),
@@ -293,6 +297,7 @@ impl Core {
             self.host.flush_heartbeats();
             self.lifecycle.request_replacements(&mut self.host, now);
             self.lifecycle.expire_moves(&mut self.host, now);
+            self.conflicts.expire(&self.host);
             self.admission.handle_heartbeat(now);
             self.host.drop_forgotten_snapshots(now);
             self.host.meet_wanted();

@@ -339,7 +339,7 @@ impl Core {
                 // An installed snapshot replaced the log and is valid from this record on, so the record names it. In
                 // any other case the log knows the snapshot already.
                 let snapshot = group.kept.snapshot.filter(|_| reset);
-                let change = StateChange { base, reset, hard_state, limit, snapshot };
+                let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
                 self.host.log.wal.record_state(id, replica, change);
                 group.kept.reset_due &= !reset;
             }
@@ -361,7 +361,7 @@ impl Core {
     fn poll_messages(&mut self, slot: Slot) {
         let released = self.host.log.wal.released();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
-        let Replica { raft, last_batch, .. } = &mut self.host.groups[slot];
+        let Replica { raft, identity, last_batch, .. } = &mut self.host.groups[slot];
         let held_until = (*last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(*last_batch);
         while let Some(outgoing) = raft.poll_message() {
             let Outgoing { message, node, durability } = outgoing;
@@ -379,7 +379,7 @@ impl Core {
                 continue;
             }
             let to = message.to;
-            if !self.host.links.send(node, &message) {
+            if !self.host.links.send(node, *identity, &message) {
                 // The message is lost. Mark the peer so that only one append at a time is sent until an answer shows
                 // what it has.
                 raft.handle_unreachable(to);
@@ -407,7 +407,7 @@ impl Host {
     }
 
     fn send_held(&mut self, slot: Slot, held: HeldMessage) {
-        if !self.links.send(held.node, &held.message()) {
+        if !self.links.send(held.node, self.groups[slot].identity, &held.message()) {
             self.groups[slot].raft.handle_unreachable(held.to);
         }
     }

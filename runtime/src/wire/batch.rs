@@ -1,7 +1,11 @@
 //! A frame with a batch of protocol messages: the messages are laid out by rkyv in the body, the data of entries is raw
 //! in the payload.
+//!
+//! From wire version 7 on, the body starts with the [`GroupIdentity`] of each message's sender. rkyv finds its root at
+//! the end of the body, so the layout of the messages is the same with and without the identities.
 
 use super::frame::{Frame, FrameError, FrameKind, finish_frame, start_frame};
+use crate::identity::GroupIdentity;
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Message, ReplicaId, Term};
 use rkyv::rancor::Failure;
@@ -54,10 +58,16 @@ pub struct BatchWriter {
     batch: WireBatch,
     /// Where the open frame starts in the send buffer.
     start: Option<usize>,
+    /// The body of the open frame: the identities so far.
     scratch: AlignedVec,
 }
 
 impl BatchWriter {
+    /// Adds the identity of the last message's sender. Call it after every message of a frame, or after none.
+    pub fn push_identity(&mut self, identity: GroupIdentity) {
+        self.scratch.extend_from_slice(&identity.to_bytes());
+    }
+
     /// Adds a message. The data of its entries is copied straight into `out`.
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
         if self.start.is_none() {
@@ -100,12 +110,12 @@ impl BatchWriter {
     /// Closes the open frame, if there is one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         let Some(start) = self.start.take() else { return };
-        let mut scratch = std::mem::take(&mut self.scratch);
-        scratch.clear();
+        let scratch = std::mem::take(&mut self.scratch);
         let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
             .expect("plain numbers into growing memory can't fail");
         finish_frame(out, start, FrameKind::Messages, &body);
         self.scratch = body;
+        self.scratch.clear();
         self.batch.messages.clear();
         self.batch.entries.clear();
     }
@@ -113,12 +123,13 @@ impl BatchWriter {
     /// Drops the open frame, because its connection has ended.
     pub fn abandon(&mut self) {
         self.start = None;
+        self.scratch.clear();
         self.batch.messages.clear();
         self.batch.entries.clear();
     }
 }
 
-const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>();
+const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>() + size_of::<GroupIdentity>();
 const ENTRY_BYTES: usize = size_of::<ArchivedWireEntry>();
 
 fn wire_body(body: &Body<'_>) -> WireBody {
@@ -176,7 +187,12 @@ impl BatchReader {
         let batch = rkyv::access::<ArchivedWireBatch, Failure>(&self.scratch)
             .map_err(|_| FrameError::Body("not a valid batch of messages"))?;
         let (messages, unclaimed) = (batch.messages.as_slice(), batch.entries.as_slice());
-        Ok(Batch { messages, unclaimed, payload: frame.payload, entries: &mut self.entries })
+        let prefix_bytes = messages.as_ptr().addr().saturating_sub(self.scratch.as_ptr().addr());
+        let identities = self.scratch.get(..prefix_bytes).unwrap_or_default().as_chunks().0;
+        if !identities.is_empty() && identities.len() != messages.len() {
+            return Err(FrameError::Body("a batch has a different number of identities than messages"));
+        }
+        Ok(Batch { messages, identities, unclaimed, payload: frame.payload, entries: &mut self.entries })
     }
 }
 
@@ -185,6 +201,7 @@ impl BatchReader {
 pub struct Batch<'a> {
     /// What has not been read yet: messages, their entries, and the entries' data.
     messages: &'a [ArchivedWireMessage],
+    identities: &'a [[u8; 8]],
     unclaimed: &'a [ArchivedWireEntry],
     payload: &'a [u8],
     /// The entries of the last message that was read.
@@ -195,6 +212,12 @@ impl Batch<'_> {
     /// The groups of the messages that have not been read yet.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.messages.iter().map(|message| GroupId(message.group.to_native()))
+    }
+
+    /// The identity of the sender of the next message.
+    #[must_use]
+    pub fn identity(&self) -> GroupIdentity {
+        self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes))
     }
 
     /// Reads the next message; `None` at the end. An append costs one allocation: its entries' data is copied out of
@@ -211,6 +234,7 @@ impl Batch<'_> {
             };
         };
         self.messages = rest;
+        self.identities.split_off_first();
         if let ArchivedWireBody::Append { previous_index, entries: count, .. } = &message.body {
             let Some((mine, rest)) = self.unclaimed.split_at_checked(count.to_native() as usize) else {
                 return Err(FrameError::Body("an append announces more entries than the batch has"));

@@ -2,7 +2,7 @@
 //! that they carry.
 
 use super::frame::FrameError;
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, ReplicaId, Term};
+use raftyard_raft::{Base, Body, Configuration, GroupId, LogIndex, LogPosition, Message, ReplicaId, Term};
 use std::sync::Arc;
 
 /// Identifies a transfer among those of the sending core.
@@ -69,6 +69,13 @@ pub enum Said {
 }
 
 impl SnapshotBegin {
+    /// The protocol message that the complete snapshot stands for.
+    pub(crate) fn message(&self) -> Message<'_> {
+        let Base { position: last, ref configuration, configuration_index } = self.base;
+        let body = Body::Snapshot { last, configuration, configuration_index };
+        Message { group: self.group, from: self.from, to: self.to, term: self.term, body }
+    }
+
     /// Appends the bytes.
     pub fn write(&self, out: &mut Vec<u8>) {
         let position = self.base.position;

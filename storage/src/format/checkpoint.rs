@@ -20,6 +20,7 @@ const TAG_PEER: u32 = 3;
 const TAG_PROMISE: u32 = 4;
 const TAG_END: u32 = 5;
 const TAG_MOVED: u32 = 6;
+const FLAG_IDENTITY: u16 = 8;
 const FLAG_ARRIVING: u16 = 4;
 
 /// A part of a checkpoint: some of its items. An item that is cut goes on in the next part.
@@ -242,6 +243,7 @@ impl GroupItem {
         }
         let arriving = if self.arriving.is_some() { FLAG_ARRIVING } else { 0 };
         let flags = u16::from(self.state.snapshot.is_some()) | u16::from(self.incoming.is_some()) << 1 | arriving;
+        let flags = flags | if self.state.identity != 0 { FLAG_IDENTITY } else { 0 };
         out.extend_from_slice(&flags.to_le_bytes());
         out.extend_from_slice(&self.arriving.unwrap_or_default().0.to_le_bytes());
         out.extend_from_slice(&self.epoch.to_le_bytes());
@@ -274,10 +276,10 @@ impl GroupItem {
         let (flags, from, epoch) = (fields.u16()?, WalId(fields.u16()?), fields.u32()?);
         let (has_snapshot, has_incoming) = (flags & 1 != 0, flags & 2 != 0);
         let arriving = (flags & FLAG_ARRIVING != 0).then_some(from);
-        if flags > 7 || (arriving.is_none() && from != WalId(0)) {
+        if flags > 15 || (arriving.is_none() && from != WalId(0)) {
             return None;
         }
-        let state = read_state(fields, has_snapshot)?;
+        let state = read_state(fields, has_snapshot, flags & FLAG_IDENTITY != 0)?;
         // A count is trusted only as far as there are bytes for it, so that a wrong one allocates nothing.
         let bounded = |count: u32, each: usize| (count as usize).min(fields.peek().len() / each + 1);
         let mut item = GroupItem {

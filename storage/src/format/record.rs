@@ -25,7 +25,8 @@ const CHECKSUM_AT: usize = 8;
 /// Bytes an entry needs beside its data.
 pub const ENTRY_OVERHEAD_BYTES: usize = 16;
 /// Bytes the largest record needs beside the data and overhead of entries.
-pub const RECORD_OVERHEAD_BYTES_MAX: usize = RECORD_HEADER_BYTES + STATE_BYTES + Configuration::ENCODED_BYTES_MAX;
+pub const RECORD_OVERHEAD_BYTES_MAX: usize =
+    RECORD_HEADER_BYTES + STATE_BYTES + Configuration::ENCODED_BYTES_MAX + size_of::<u64>();
 /// Bytes of a state record's body before the configuration.
 const STATE_BYTES: usize = 120;
 /// Bytes of a chunk record beside its data.
@@ -50,6 +51,7 @@ const KIND_MOVED_OUT: u8 = 12;
 const KIND_LAST: u8 = KIND_MOVED_OUT;
 const FLAG_RESET: u8 = 1;
 const FLAG_SNAPSHOT: u8 = 2;
+const FLAG_IDENTITY: u8 = 4;
 const FLAG_LIMITED: u8 = 1;
 
 /// One record, read.
@@ -152,6 +154,8 @@ pub struct State {
     pub reset: bool,
     /// The state machine's snapshot that this log keeps: its position and its bytes.
     pub snapshot: Option<(LogPosition, u64)>,
+    /// Identifies the history that the replica belongs to; zero if it is unknown. The log does not interpret it.
+    pub identity: u64,
 }
 
 impl State {
@@ -405,7 +409,7 @@ fn decode_next<'a>(version: u16, fields: &mut Fields<'a>, prove: bool) -> Result
         return Err(RecordFault::Checksum);
     }
     let flags_known = match kind {
-        KIND_STATE => FLAG_RESET | FLAG_SNAPSHOT,
+        KIND_STATE => FLAG_RESET | FLAG_SNAPSHOT | FLAG_IDENTITY,
         KIND_CHECKPOINT => Part::FLAGS,
         KIND_GROUP | KIND_RELOCATED => FLAG_LIMITED,
         _ => 0,
@@ -480,7 +484,8 @@ fn decode_group<'a>(body: &mut Fields<'a>, kind: u8, flags: u8, count: u32) -> R
 }
 
 fn decode_state<'a>(body: &mut Fields<'_>, flags: u8) -> Result<Record<'a>, RecordFault> {
-    let mut state = read_state(body, flags & FLAG_SNAPSHOT != 0).ok_or(RecordFault::Field)?;
+    let mut state =
+        read_state(body, flags & FLAG_SNAPSHOT != 0, flags & FLAG_IDENTITY != 0).ok_or(RecordFault::Field)?;
     state.reset = flags & FLAG_RESET != 0;
     Ok(Record::State(Box::new(state)))
 }
@@ -495,7 +500,7 @@ pub(super) fn read_position(fields: &mut Fields<'_>) -> Option<LogPosition> {
 }
 
 /// The body of a state record. What the limit or the lack of a snapshot leaves without meaning must be zero.
-pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool) -> Option<State> {
+pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool, has_identity: bool) -> Option<State> {
     let (group, replica) = (GroupId(fields.u64()?), ReplicaId(fields.u64()?));
     let hard_state = read_hard_state(fields)?;
     let (last, base) = (read_position(fields)?, read_position(fields)?);
@@ -509,6 +514,7 @@ pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool) -> Option<
         [] => Configuration::joining(),
         bytes => Configuration::decode(bytes).ok()?,
     };
+    let identity = if has_identity { fields.u64().filter(|identity| *identity != 0)? } else { 0 };
     let limit = match limit_kind {
         0 if bound == LogPosition::default() => DiskLoss::None,
         1 => DiskLoss::Bound(bound),
@@ -532,6 +538,7 @@ pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool) -> Option<
         limit,
         reset: false,
         snapshot,
+        identity,
     };
     in_order.then_some(state)
 }
@@ -615,7 +622,13 @@ mod tests {
             limit: DiskLoss::Amnesia,
             reset: false,
             snapshot: None,
+            identity: 0,
         };
+        let identified = State { identity: 0x0102_0304_0506_0708, ..state.clone() };
+        let mut longer = AlignedBuf::new();
+        encode_state(&mut longer, &identified);
+        assert_eq!((longer[5], &longer[136..]), (4, &[8, 7, 6, 5, 4, 3, 2, 1][..]));
+        assert_eq!(decode_one(2, &longer), Ok(Record::State(Box::new(identified))));
         encode_state(&mut recorded, &state);
         assert_eq!(decode_one(2, &recorded), Ok(Record::State(Box::new(state))));
         // A kind of limit that there isn't, a bound without that limit, a snapshot without its flag.

@@ -31,6 +31,8 @@ pub struct StateChange {
     /// The group's snapshot of the state machine from now on: the position and length of one that [`Wal::record_chunk`]
     /// recorded. The one before is dropped.
     pub snapshot: Option<(LogPosition, u64)>,
+    /// Identifies the history that the replica belongs to from now on; zero if it is unknown.
+    pub identity: Option<u64>,
 }
 
 impl StateChange {
@@ -44,6 +46,7 @@ impl StateChange {
             hard_state: Some(known.hard_state),
             limit: Some(known.limit),
             snapshot: known.snapshot,
+            identity: Some(known.identity),
         }
     }
 }
@@ -300,5 +303,6 @@ impl StateChange {
         state.hard_state = self.hard_state.unwrap_or(state.hard_state);
         state.limit = self.limit.unwrap_or(state.limit);
         state.snapshot = self.snapshot.or(state.snapshot);
+        state.identity = self.identity.unwrap_or(state.identity);
     }
 }

@@ -11,6 +11,7 @@ use super::reads::Reads;
 use super::witness::Witness;
 use crate::core::placement::preferred_leaders;
 use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
+use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
 use bytes::Bytes;
 use raftyard_raft::{
@@ -34,6 +35,10 @@ pub(super) struct Pending {
 /// One group on its core.
 pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Raft,
+    /// The history that the replica belongs to.
+    pub(in crate::core) identity: GroupIdentity,
+    /// Whether the replica was created for an import.
+    pub(in crate::core) imports: bool,
     /// Its state machine, if that runs on this core.
     pub(super) machine: Contained<dyn StateMachine>,
     /// Its engine, if it has one instead, which runs elsewhere.
@@ -89,6 +94,8 @@ impl Replica {
         };
         Replica {
             raft,
+            identity: GroupIdentity::UNKNOWN,
+            imports: false,
             machine,
             engine,
             is_witness,

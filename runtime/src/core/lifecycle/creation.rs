@@ -17,15 +17,16 @@ use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::placement::preferred_leaders;
 use crate::core::snapshot::restoring::{MachineError, open_machine_with};
-use crate::group::GroupConfig;
-use crate::mail::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Unavailable};
+use crate::group::{GroupConfig, Joining};
+use crate::identity::GroupIdentity;
+use crate::mail::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
 use crate::outcome::RemoveError;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
     Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, Member, NodeId, Paged,
     Raft, ReplicaId, RestoreError, Restored,
 };
-use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
+use raftyard_storage::wal::{BatchSeq, RecoveredGroup, StateChange};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +60,8 @@ pub(in crate::core) struct Wanted {
     pub(in crate::core) group: GroupId,
     pub(in crate::core) replica: ReplicaId,
     pub(in crate::core) configuration: Configuration,
+    /// The identity to store ([`GroupIdentity::stored`]).
+    pub(in crate::core) identity: u64,
     /// It is on the preferred leader, and campaigns at once.
     pub(in crate::core) preferred: bool,
 }
@@ -184,6 +187,10 @@ impl Lifecycle {
                 host.record_removal_of(slot);
             }
             let seq = host.log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
+            if creation.identity != 0 {
+                let change = StateChange { identity: Some(creation.identity), ..StateChange::default() };
+                host.log.wal.record_state(creation.group, creation.replica, change);
+            }
             host.log.durable.push(seq, Waiting::Creation(creation));
         }
     }
@@ -198,7 +205,22 @@ impl Lifecycle {
         let preferred = preferred_leaders(group, &configuration).next() == Some(node);
         let replica = configuration.member_on(node).map(|member| member.replica).unwrap_or_default();
         let checked = self.check_members(host, config);
-        self.handle_creation(host, checked, Wanted { group, replica, configuration, preferred }, requester);
+        let identity = GroupIdentity::created(&configuration).stored(false);
+        self.handle_creation(host, checked, Wanted { group, replica, configuration, identity, preferred }, requester);
+    }
+
+    /// Creates a replica that knows no members. It is for an import if its identity is known.
+    pub(in crate::core) fn handle_join(
+        &mut self,
+        host: &mut Host,
+        Joining { group, replica }: Joining,
+        identity: GroupIdentity,
+        reply: Reply<Result<(), CreateGroupError>>,
+    ) {
+        let checked = self.check_joining(group, replica);
+        let (configuration, identity) = (Configuration::joining(), identity.stored(identity.is_known()));
+        let wanted = Wanted { group, replica, configuration, identity, preferred: false };
+        self.handle_creation(host, checked, wanted, Requester::Alone(reply));
     }
 
     /// Whether a group may begin with these members on this node.
@@ -221,7 +243,7 @@ impl Lifecycle {
         }
     }
 
-    pub(in crate::core) fn handle_creation(
+    fn handle_creation(
         &mut self,
         host: &mut Host,
         checked: Result<(), CreateGroupError>,
@@ -251,11 +273,12 @@ impl Lifecycle {
         requester: Requester,
         opened: Result<OpenedMachine, CreateGroupError>,
     ) {
-        let Wanted { group, replica, configuration, preferred } = wanted;
+        let Wanted { group, replica, configuration, identity, preferred } = wanted;
         match opened.and_then(|opened| check_empty(opened, group)) {
             Ok(machine) => {
                 let replaces = None;
-                let creation = Creation { group, replica, configuration, preferred, machine, replaces, requester };
+                let creation =
+                    Creation { group, replica, configuration, identity, preferred, machine, replaces, requester };
                 self.enqueue_creation(creation);
             }
             Err(error) => self.answer_creation(host, requester, group, Err(error)),
@@ -264,7 +287,7 @@ impl Lifecycle {
 
     /// Refuses a replica id that a caller names if this node may have lost replicas: nobody knows which ids it has
     /// used. Once it is a member it joins by itself, under a new id.
-    pub(in crate::core) fn check_joining(&self, group: GroupId, replica: ReplicaId) -> Result<(), CreateGroupError> {
+    fn check_joining(&self, group: GroupId, replica: ReplicaId) -> Result<(), CreateGroupError> {
         match replica {
             ReplicaId(0) => Err(CreateGroupError::ZeroReplica),
             _ if self.may_have_lost_replicas && !planted(Bug::ReplicaIdAgain) => {
@@ -387,6 +410,8 @@ impl Host {
         let settings = Arc::clone(&self.cx.settings);
         let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
         let mut held = Replica::new(raft, machine);
+        held.identity = GroupIdentity::from_bits(group.identity);
+        held.imports = GroupIdentity::marks_import(group.identity);
         held.options = options_of(&*self.cx.machines, group.group);
         held.raft.set_priority(held.election_priority());
         if let Some(engine) = &mut held.engine {

@@ -9,6 +9,7 @@ use crate::core::group::FailingEntry;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
 use crate::core::group::machine::MachineFailed;
+use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::core::lifecycle::Lifecycle;
 use crate::core::log::disk::Loss;
@@ -150,8 +151,9 @@ impl Host {
         self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);
         // The voter with most of the log takes over at once. If that fails, the others elect a leader after an election
         // time-out.
-        if let Some(outgoing) = self.groups[slot].raft.resign(self.cx.now) {
-            self.links.send(outgoing.node, &outgoing.message);
+        let Replica { raft, identity, .. } = &mut self.groups[slot];
+        if let Some(outgoing) = raft.resign(self.cx.now) {
+            self.links.send(outgoing.node, *identity, &outgoing.message);
         }
         self.groups.failed.push(slot);
         true

@@ -175,8 +175,9 @@ impl Lifecycle {
                 continue;
             };
             let body = ReplacementRequest { group, token: request.token, newcomer }.encode();
+            let identity = host.identity_payload(group);
             for node in host.request_targets(slot, request.attempts) {
-                host.links.send_apart(node, group, FrameKind::ReplacementRequest, &body);
+                host.links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
             }
             request.attempts += 1;
             request.due = now.after(host.cx.config.heartbeat_interval * (1 << request.attempts.min(BACKOFF_MAX)));
@@ -195,6 +196,9 @@ impl Host {
             None
         } else if raft.limit() == DiskLoss::Amnesia {
             Some(ReplicaId(0))
+        } else if held.imports && raft.configuration().is_empty() {
+            // It is an initial member of a new group. A leader that gave it a place would lead an older group.
+            None
         } else {
             // It joined, and knows no committed configuration, or one that still has its predecessor. The change that
             // names it may have been replaced by another leader's.

@@ -542,7 +542,7 @@ impl Host {
             self.sync_heartbeats(slot);
             let held = &mut self.groups[slot];
             if let Some(outgoing) = held.raft.resign(self.cx.now) {
-                self.links.send(outgoing.node, &outgoing.message);
+                self.links.send(outgoing.node, held.identity, &outgoing.message);
             }
             // The others may still commit what was proposed, but this replica can't tell before its disk makes
             // progress.

@@ -49,6 +49,8 @@ pub(in crate::core) struct Creation {
     /// This node's member of the group.
     pub(in crate::core) replica: ReplicaId,
     pub(in crate::core) configuration: Configuration,
+    /// The identity to store ([`GroupIdentity::stored`](crate::identity::GroupIdentity::stored)).
+    pub(in crate::core) identity: u64,
     /// Whether it campaigns at once.
     pub(in crate::core) preferred: bool,
     /// Opened before anything is recorded, so that a recorded group can always be opened.

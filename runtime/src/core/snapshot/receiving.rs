@@ -30,7 +30,7 @@ use crate::event::Event;
 use crate::wire::{FrameKind, Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Instant, LogIndex, LogPosition, Message, NodeId, Raft, Sender};
+use raftyard_raft::{Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -290,9 +290,7 @@ impl Host {
             self.update(slot, |replica, _| replica.raft.begin_with(now, begin.base.clone()));
             return;
         }
-        let (last, configuration) = (begin.base.position, &*begin.base.configuration);
-        let body = Body::Snapshot { last, configuration, configuration_index: begin.base.configuration_index };
-        let message = Message { group: begin.group, from: begin.from, to: begin.to, term: begin.term, body };
+        let message = begin.message();
         self.update(slot, |replica, cx| {
             if let Err(error) = replica.raft.handle_message(now, sender, message) {
                 cx.counters.messages_refused += 1;

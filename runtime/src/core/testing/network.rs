@@ -52,7 +52,7 @@ impl TestHost {
             self.settle(slot);
             let Host { groups, links, .. } = &mut self.host;
             while let Some(outgoing) = groups[slot].raft.poll_message() {
-                links.send(outgoing.node, &outgoing.message);
+                links.send(outgoing.node, Default::default(), &outgoing.message);
             }
             self.end_poll(slot);
         }

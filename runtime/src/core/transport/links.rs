@@ -14,6 +14,7 @@ use crate::core::config::CoreConfig;
 use crate::core::peers::Peer;
 use crate::core::peers::retired::Retired;
 use crate::core::port::{CoreId, LinkId, Output};
+use crate::identity::GroupIdentity;
 use crate::wire::{
     BatchReader, BatchWriter, Decoder, FrameKind, HEADER_BYTES, HeartbeatPart, Hello, Introduction, Purpose,
     WIRE_VERSION_NEWEST, finish_frame, format_descriptor, start_frame,
@@ -64,6 +65,8 @@ struct OutLink {
     backoff: Duration,
     decoder: Decoder,
     writer: BatchWriter,
+    /// Whether messages carry the identity of their sender, which needs wire version 7.
+    sends_identities: bool,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
     /// The second buffer; `None` while the driver is sending it.
@@ -179,9 +182,13 @@ impl Links {
     }
 
     /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.
-    #[allow(dead_code)]
     pub(in crate::core) fn supports(&self, node: NodeId, version: u8) -> bool {
-        self.wire_version >= version && self.peers.get(&node).is_some_and(|peer| peer.wire_version >= version)
+        self.uses(version) && self.peers.get(&node).is_some_and(|peer| peer.wire_version >= version)
+    }
+
+    /// Whether this node supports a wire version.
+    pub(in crate::core) const fn uses(&self, version: u8) -> bool {
+        self.wire_version >= version
     }
 
     /// Announces and uses at most this wire version.
@@ -228,7 +235,7 @@ impl Links {
 
     /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
     /// because that core is unreachable or the buffer is full.
-    pub(in crate::core) fn send(&mut self, node: NodeId, message: &Message<'_>) -> bool {
+    pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
         let Some(place) = self.route(node, message.group, Purpose::Messages) else { return false };
         let out = &mut self.out[place];
         if !matches!(out.state, Dialled::Up { .. }) {
@@ -247,6 +254,9 @@ impl Links {
             out.writer.finish(&mut out.buffer);
         }
         out.writer.push(&mut out.buffer, message);
+        if out.sends_identities {
+            out.writer.push_identity(identity);
+        }
         true
     }
 
@@ -268,8 +278,20 @@ impl Links {
     /// Sends a frame that is not a batch of messages to the core that hosts a group, in order with the messages.
     /// Returns false if it was dropped.
     pub(in crate::core) fn send_apart(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
+        self.send_with_payload(node, group, kind, &[], body)
+    }
+
+    /// Like [`send_apart`](Links::send_apart), for a frame with a payload.
+    pub(in crate::core) fn send_with_payload(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
         let Some(place) = self.route(node, group, Purpose::Messages) else { return false };
-        self.put_apart(place, kind, &[], body)
+        self.put_apart(place, kind, payload, body)
     }
 
     /// The same, to a given core.
@@ -445,6 +467,7 @@ impl Links {
     pub(in crate::core) fn dialled_up(&mut self, now: Instant, link: LinkId) {
         if let Some(&place) = self.out_by_link.get(&link) {
             self.out[place].state = Dialled::Up { since: now };
+            self.out[place].sends_identities = self.supports(self.out[place].node, 7);
         }
     }
 
@@ -554,6 +577,7 @@ impl Links {
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
             writer: BatchWriter::default(),
+            sends_identities: false,
             buffer: Vec::new(),
             spare: None,
             sent_bytes: 0,

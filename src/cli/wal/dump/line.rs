@@ -61,6 +61,7 @@ impl Line {
             .with("reset", state.reset)
             .position("snapshot", state.snapshot.map(|(position, _)| position))
             .with("snapshot_bytes", state.snapshot.map(|(_, bytes)| bytes))
+            .with("identity", (state.identity != 0).then(|| format!("{:016x}", state.identity)))
     }
 
     fn group(self, record: &GroupRecord<'_>) -> Line {

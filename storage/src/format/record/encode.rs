@@ -1,9 +1,9 @@
 //! Records as bytes: the other half of what `record` reads.
 
 use super::{
-    CHECKSUM_AT, Chunk, ENTRY_OVERHEAD_BYTES, EntryIn, FLAG_LIMITED, FLAG_RESET, FLAG_SNAPSHOT, KIND_CHECKPOINT,
-    KIND_CHUNK, KIND_CREATION, KIND_GROUP, KIND_PEER, KIND_PROMISE, KIND_RELOCATED, KIND_REMOVAL, KIND_STATE, Move,
-    RECORD_HEADER_BYTES, STATE_BYTES, State,
+    CHECKSUM_AT, Chunk, ENTRY_OVERHEAD_BYTES, EntryIn, FLAG_IDENTITY, FLAG_LIMITED, FLAG_RESET, FLAG_SNAPSHOT,
+    KIND_CHECKPOINT, KIND_CHUNK, KIND_CREATION, KIND_GROUP, KIND_PEER, KIND_PROMISE, KIND_RELOCATED, KIND_REMOVAL,
+    KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
 };
 use crate::aligned::AlignedBuf;
 use crate::format::StoreId;
@@ -118,6 +118,7 @@ fn entry_head(term: Term, kind: EntryKind, data_len: usize) -> [u8; ENTRY_OVERHE
 
 pub(crate) fn encode_state(out: &mut AlignedBuf, state: &State) {
     let flags = if state.reset { FLAG_RESET } else { 0 } | if state.snapshot.is_some() { FLAG_SNAPSHOT } else { 0 };
+    let flags = flags | if state.identity != 0 { FLAG_IDENTITY } else { 0 };
     let start = begin(out, KIND_STATE, flags, 0);
     let mut body = Vec::with_capacity(STATE_BYTES + Configuration::ENCODED_BYTES_MAX);
     write_state(&mut body, state);
@@ -154,6 +155,9 @@ pub(in crate::format) fn write_state(out: &mut Vec<u8>, state: &State) {
         put(body, 80 + 8 * place, number.to_le_bytes());
     }
     out.extend_from_slice(&configuration);
+    if state.identity != 0 {
+        out.extend_from_slice(&state.identity.to_le_bytes());
+    }
 }
 
 pub(crate) fn encode_removal(out: &mut AlignedBuf, group: GroupId, replica: ReplicaId) {

@@ -200,6 +200,7 @@ impl Index {
         tracked.hard_state = state.hard_state;
         tracked.configuration = configuration;
         tracked.configuration_index = state.configuration_index;
+        tracked.identity = state.identity;
         tracked.compact(live, state.base);
         if reset {
             (tracked.base, tracked.last) = (state.base, state.base);

@@ -25,6 +25,8 @@ pub(crate) struct Tracked {
     /// The members at the base; none if they are not known.
     pub(crate) configuration: Arc<Configuration>,
     pub(crate) configuration_index: LogIndex,
+    /// See [`State::identity`].
+    pub(crate) identity: u64,
     /// First positions of runs of equal terms, above the base.
     pub(crate) terms: Vec<LogPosition>,
     pub(crate) runs: Runs,
@@ -70,6 +72,7 @@ impl Tracked {
             last: LogPosition::default(),
             configuration,
             configuration_index: LogIndex(0),
+            identity: 0,
             terms: Vec::new(),
             runs: Runs::default(),
             epoch: 0,
@@ -87,6 +90,7 @@ impl Tracked {
         tracked.hard_state = state.hard_state;
         (tracked.base, tracked.last) = (state.base, state.last);
         tracked.configuration_index = state.configuration_index;
+        tracked.identity = state.identity;
         tracked.terms = terms;
         (tracked.epoch, tracked.arriving) = (epoch, arriving);
         let mut first = state.base.index.next();
@@ -203,6 +207,7 @@ impl Tracked {
             limit: self.limit(),
             reset,
             snapshot: self.snapshot().map(|snapshot| (snapshot.position, snapshot.bytes)),
+            identity: self.identity,
         }
     }
 

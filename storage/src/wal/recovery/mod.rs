@@ -68,6 +68,8 @@ pub struct RecoveredGroup {
     pub configurations: Vec<(LogIndex, Bytes)>,
     /// The state machine's snapshot that the log keeps: its position and its bytes.
     pub snapshot: Option<(LogPosition, u64)>,
+    /// Identifies the history that the replica belongs to; zero if it is unknown.
+    pub identity: u64,
 }
 
 impl RecoveredGroup {
@@ -90,6 +92,7 @@ impl RecoveredGroup {
             terms: tracked.terms.clone(),
             configurations: tracked.configurations().to_vec(),
             snapshot: tracked.snapshot().map(|snapshot| (snapshot.position, snapshot.bytes)),
+            identity: tracked.identity,
         }
     }
 }

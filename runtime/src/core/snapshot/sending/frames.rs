@@ -12,7 +12,7 @@ impl Host {
     pub(super) fn begin_transfer(&mut self, link: LinkId, begin: &SnapshotBegin) {
         let mut body = Vec::new();
         begin.write(&mut body);
-        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &[], &body);
+        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &self.identity_payload(begin.group), &body);
     }
 
     /// Goes on with a transfer whose connection broke, if there is another one: says again what the peer may not have heard.

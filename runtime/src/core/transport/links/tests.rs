@@ -80,12 +80,12 @@ fn a_node_that_dials_is_dialled_at_once() {
 fn messages_leave_only_to_who_has_proved_who_it_is_and_one_buffer_at_a_time() {
     let (mut links, mut outputs, link) = links();
     links.set_cores(NodeId(2), 1);
-    assert!(!links.send(NodeId(2), &heartbeat()));
+    assert!(!links.send(NodeId(2), Default::default(), &heartbeat()));
     links.dialled_up(Instant(0), link);
-    assert!(links.send(NodeId(2), &heartbeat()));
+    assert!(links.send(NodeId(2), Default::default(), &heartbeat()));
     links.flush(&mut outputs);
     let Some(Output::Send { buffer, .. }) = outputs.pop_front() else { panic!("it is sent") };
-    assert!(links.send(NodeId(2), &heartbeat()));
+    assert!(links.send(NodeId(2), Default::default(), &heartbeat()));
     links.flush(&mut outputs);
     assert!(outputs.is_empty(), "the kernel has not taken the first");
     links.handle_sent(link, buffer);
@@ -97,10 +97,10 @@ fn messages_leave_only_to_who_has_proved_who_it_is_and_one_buffer_at_a_time() {
 fn what_has_no_room_in_the_buffer_is_dropped_and_said_so() {
     let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 500);
     host.connect(2);
-    let sent = (0..100).take_while(|_| host.links.send(NodeId(2), &heartbeat())).count();
+    let sent = (0..100).take_while(|_| host.links.send(NodeId(2), Default::default(), &heartbeat())).count();
     assert!((1..20).contains(&sent), "{sent}");
     host.sent();
-    assert!(host.links.send(NodeId(2), &heartbeat()), "there is room again");
+    assert!(host.links.send(NodeId(2), Default::default(), &heartbeat()), "there is room again");
 }
 
 #[test]

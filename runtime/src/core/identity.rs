@@ -1,0 +1,170 @@
+//! Keeps two histories of one group id apart ([`GroupIdentity`]).
+//!
+//! A replica never acts on a vote request, an append, a heartbeat or a snapshot from a replica with another identity.
+//! Replies need no check, because their sender has checked the request. This alone prevents divergence. Stopping the odd
+//! replica only makes the mistake visible, so that step waits until the evidence is clear.
+//!
+//! A replica without history can join any history, and adopts the identity of its first leader:
+//! - A replica whose identity is unknown. It has joined, or an earlier release created it.
+//! - A replica that was created with an empty state and has no entry yet. It may vote for a candidate of another history,
+//!   because it has nothing to lose. Programs that add a member by creating it with the current members rely on this.
+//!
+//! A replica that was created for an import never adopts an identity. Otherwise the import could report success although
+//! the replica holds other data.
+
+use super::group::deadlines::Slot;
+use super::group::machine::MachineFailed;
+use super::group::replica::Replica;
+use super::host::Host;
+use crate::identity::GroupIdentity;
+use raftyard_raft::{Body, DiskLoss, GroupId, Instant, LogIndex, LogPosition, Message, NodeId, ReplicaId};
+use raftyard_storage::wal::StateChange;
+use rustc_hash::FxHashMap;
+
+/// For how many election timeouts a leader of another history must claim a replica before the replica stops. A leader
+/// without a majority steps down sooner, and a healthy group elects a leader sooner.
+const CLAIM_TIMEOUTS: u32 = 2;
+/// After how many election timeouts without a conflicting message a conflict is forgotten.
+const FORGET_TIMEOUTS: u32 = 4;
+
+/// The replicas that have recently received messages of another history. At most one entry per group of the core.
+#[derive(Debug, Default)]
+pub(super) struct Conflicts {
+    by_replica: FxHashMap<(GroupId, ReplicaId), Conflict>,
+}
+
+#[derive(Debug, Default)]
+struct Conflict {
+    last_seen: Instant,
+    /// Since when a leader of another history has claimed the replica while the replica's own group could not object.
+    claimed_since: Option<Instant>,
+    /// The members that have campaigned with a log of another history.
+    foreign: Vec<ReplicaId>,
+}
+
+impl Conflicts {
+    /// Decides whether a replica may act on a message whose sender has another identity. Stops the replica if it is the
+    /// odd one.
+    #[cold]
+    pub(super) fn admit(
+        &mut self,
+        host: &mut Host,
+        slot: Slot,
+        (node, identity): (NodeId, GroupIdentity),
+        message: &Message<'_>,
+    ) -> bool {
+        let held = &host.groups[slot];
+        let from_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. });
+        let is_request =
+            from_leader || matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow { .. });
+        if !is_request {
+            return true;
+        }
+        let addressed = message.to == held.raft.replica();
+        let can_adopt = !held.identity.is_known() || held.has_no_history();
+        if addressed && can_adopt && held.runs() {
+            let must_adopt = from_leader && message.term >= held.raft.term();
+            // A replica from an earlier release already has entries, and can store the identity with a later message.
+            let can_wait = held.raft.last() != LogPosition::default();
+            return !must_adopt || host.set_identity(slot, identity, false) || can_wait;
+        }
+        if !held.identity.conflicts_with(identity) {
+            return true;
+        }
+        host.cx.counters.messages_refused += 1;
+        // A message for an earlier replica on this node comes from the history that this replica has replaced.
+        if held.runs()
+            && message.to >= held.raft.replica()
+            && let Some(cause) = self.note(host, slot, node, message)
+        {
+            host.stop_odd_replica(slot, identity, &cause);
+        }
+        false
+    }
+
+    /// Records a conflicting message. Returns the evidence if the replica is the odd one.
+    fn note(&mut self, host: &Host, slot: Slot, node: NodeId, message: &Message<'_>) -> Option<String> {
+        let (raft, now) = (&host.groups[slot].raft, host.cx.now);
+        let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {
+            tracing::error!(
+                group = %raft.group(), %node,
+                "another node has a different group under this id, and its messages are rejected; the two replicas were \
+                 created with different members or imported from different files"
+            );
+            Conflict::default()
+        });
+        conflict.last_seen = now;
+        if raft.leader().is_some() && !raft.is_alone() {
+            conflict.claimed_since = None;
+            return None;
+        }
+        match message.body {
+            Body::Append { .. } | Body::Heartbeat { .. } => {
+                let claimed_for = now.since(*conflict.claimed_since.get_or_insert(now));
+                let is_clear = claimed_for >= host.cx.settings.election_timeout_max * CLAIM_TIMEOUTS;
+                is_clear.then(|| format!("its leader on node {node}"))
+            }
+            // A candidate with an empty log may still adopt this replica's identity.
+            Body::PreVote { last, .. } if last.index > LogIndex(0) => {
+                let members = raft.configuration();
+                if members.node_of(message.from) != Some(node) || conflict.foreign.contains(&message.from) {
+                    return None;
+                }
+                conflict.foreign.push(message.from);
+                let can_elect = members.has_quorum(|replica| !conflict.foreign.contains(&replica));
+                (!can_elect).then(|| format!("the members that it needs for a majority, such as node {node}"))
+            }
+            _ => None,
+        }
+    }
+
+    /// Forgets the conflicts that have ended.
+    pub(super) fn expire(&mut self, host: &Host) {
+        let kept_for = host.cx.settings.election_timeout_max * FORGET_TIMEOUTS;
+        self.by_replica.retain(|_, conflict| host.cx.now.since(conflict.last_seen) < kept_for);
+    }
+}
+
+impl Replica {
+    /// Whether the replica was created with an empty state, and has neither an entry nor a leader.
+    fn has_no_history(&self) -> bool {
+        let raft = &self.raft;
+        let is_empty = raft.last() == LogPosition::default() && raft.limit() == DiskLoss::None;
+        is_empty && !raft.configuration().is_empty() && raft.leader().is_none()
+    }
+}
+
+impl Host {
+    /// Records a new identity of a replica. The record precedes all entries and snapshots that the replica accepts under
+    /// that identity. Returns false, and changes nothing, if the record cannot be written now.
+    pub(super) fn set_identity(&mut self, slot: Slot, identity: GroupIdentity, imports: bool) -> bool {
+        let held = &mut self.groups[slot];
+        // The log of the destination core already has the old identity of a replica that is moving.
+        if held.departs || !self.log.wal.has_room_for(0) {
+            return false;
+        }
+        (held.identity, held.imports) = (identity, imports);
+        let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
+        let seq = self.log.wal.record_state(held.raft.group(), held.raft.replica(), change);
+        self.note_recorded(slot, seq, 0);
+        true
+    }
+
+    /// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
+    pub(super) fn identity_payload(&self, group: GroupId) -> Vec<u8> {
+        let identity = self.groups.index.get(&group).map(|&slot| self.groups[slot].identity);
+        let identity = identity.filter(|identity| identity.is_known() && self.links.uses(7));
+        identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())
+    }
+
+    fn stop_odd_replica(&mut self, slot: Slot, other: GroupIdentity, cause: &str) {
+        let own = self.groups[slot].identity;
+        let reason = format!(
+            "this replica belongs to another history of the group than {cause} (identity {own}, not {other}). It is left \
+             over from an earlier group with this id, or the members were not all created alike or imported from the same \
+             file. Remove this replica with remove_group_anyway, which deletes its data. Then \
+             add this node to the group again with join_group and a new replica id"
+        );
+        self.fail_replica(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
+    }
+}
