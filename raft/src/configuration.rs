@@ -88,8 +88,8 @@ pub enum MemberChange {
 /// Why members are no configuration, or a change leads to none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
-    /// There would be no voter.
-    #[error("a group needs at least one voter")]
+    /// There would be no voter, or all voters would be witnesses.
+    #[error("a group needs at least one voter that is not a witness")]
     Empty,
     /// Too many members.
     #[error("a group has at most {max} members, both halves of a change counted, not {count}", max = Configuration::MEMBERS_MAX)]

@@ -167,8 +167,17 @@ impl Raft {
     pub(crate) fn handle_not_member(&mut self, index: LogIndex) {
         // Who got as far as a candidacy has the word of a majority that it is one, or an operator's.
         let waits = matches!(self.state, State::Follower(_) | State::PreCandidate(_));
-        let knows = index > self.configuration_index || (index == self.configuration_index && self.seat.is_none());
-        if knows && self.leader == NOBODY && waits {
+        if self.leader == NOBODY && waits {
+            self.handle_removal(index);
+        }
+    }
+
+    /// The committed configuration at `index` does not contain this replica, according to the replica's own leader or to
+    /// a member that the caller asked on behalf of a stopped replica. The replica stays quiet until a leader contacts it.
+    /// Nothing changes if the replica has a later configuration.
+    pub fn handle_removal(&mut self, index: LogIndex) {
+        if index > self.configuration_index || (index == self.configuration_index && self.seat.is_none()) {
+            self.forget_leader();
             self.flags.raise(Flag::Quiet);
             self.state = State::Follower(Following::default());
             self.deadline = Instant::NEVER;

@@ -291,6 +291,7 @@ impl Raft {
             // Pre-votes carry a term that nobody is in yet, so they stay out of the rules for terms.
             Body::PreVote { last, priority } => self.handle_pre_vote(now, peer, message.term, last, priority),
             Body::PreVoteAnswer { granted: true } => self.handle_pre_vote_granted(now, peer, message.term),
+            Body::NotMember { index } if peer.replica == self.leader => self.handle_removal(index),
             Body::NotMember { index } => self.handle_not_member(index),
             Body::HeartbeatAnswer { sent, .. } if planted(Bug::OldTermCounts) && message.term < self.term => {
                 self.handle_heartbeat_answer(peer.replica, sent, from.keeps_promises);

@@ -128,6 +128,15 @@ impl Raft {
         self.flags.has(Flag::Quiet)
     }
 
+    /// Whether this replica knows that it was a member and that its removal is committed. Unlike
+    /// [`is_removed`](Raft::is_removed), this is false for a new replica that has not received the entry that adds it.
+    #[must_use]
+    #[inline]
+    pub fn is_former_member(&self) -> bool {
+        let is_outside = self.is_removed() || self.seat.is_none() && self.configuration_index <= self.commit;
+        is_outside && self.replica <= self.configuration.highest_replica()
+    }
+
     /// Until when it promised, or may have promised before its start, to elect nobody but the leader it heard.
     #[must_use]
     pub fn promise(&self) -> Instant {

@@ -2,7 +2,7 @@
 
 use crate::core::port::CoreId;
 use crate::group::Failure;
-use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, Term};
+use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use std::sync::Arc;
 
 /// Something that happened on this node, or that it learned of. Each node reports what its own replicas see.
@@ -86,6 +86,30 @@ pub enum Event {
     CoreFailed {
         /// The core.
         core: CoreId,
+    },
+    /// This node's replica has learned that it is no longer a member of its group. It keeps its data until
+    /// `Node::remove_group` deletes it. The event is repeated after a restart.
+    #[non_exhaustive]
+    ReplicaRemoved {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// `Node::remove_group` or `Node::remove_group_anyway` has durably deleted this node's replica.
+    #[non_exhaustive]
+    GroupRemoved {
+        /// The group.
+        group: GroupId,
+    },
+    /// A group was not created, because its state machine or the factory returned an error or panicked. The caller gets
+    /// `CreateGroupError::MachinePanicked`, which cannot carry the reason.
+    #[non_exhaustive]
+    GroupNotCreated {
+        /// The group.
+        group: GroupId,
+        /// The error or the panic message.
+        reason: String,
     },
     /// The subscriber was too slow: this many events were dropped here. Those that follow are the newest. Ask for the
     /// present state, for example with `Node::statuses`.

@@ -69,7 +69,8 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The node that should lead the group whenever it is available. `None`: no member is known yet.
     pub preferred_leader: Option<NodeId>,
-    /// The group's members by the newest configuration in this replica's log, committed or not.
+    /// The group's members according to the newest configuration in this replica's log, committed or not. A replica that
+    /// has learned of its removal is not listed, even if its log lacks the entry that removed it.
     pub configuration: Arc<Configuration>,
     /// Index of the entry that contains this configuration; zero for the initial members.
     pub configuration_index: LogIndex,
@@ -236,6 +237,10 @@ pub trait StateMachine: Send {
 
     /// The members changed at this position in the order of the commands. `context` is the data that was proposed with
     /// the change.
+    ///
+    /// A change of more than one voter causes two calls. The first has the joint configuration
+    /// ([`Configuration::is_joint`]) and the caller's context. The second has the final configuration and an empty context.
+    /// To use the context when the change is complete, keep it in the state machine's state between the two calls.
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         let _ = (index, configuration, context);
     }

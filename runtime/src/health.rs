@@ -42,6 +42,8 @@ pub struct GroupCounts {
     pub leaderless: u64,
     /// The replica is stopped, or the disk lost it.
     pub failed: u64,
+    /// The replica is no longer a member of its group, and has not been deleted yet.
+    pub removed: u64,
 }
 
 impl AddAssign for GroupCounts {
@@ -50,6 +52,7 @@ impl AddAssign for GroupCounts {
         self.followed += other.followed;
         self.leaderless += other.leaderless;
         self.failed += other.failed;
+        self.removed += other.removed;
     }
 }
 
@@ -89,6 +92,9 @@ pub enum GroupProblem {
     /// See [`PeerHealth::replicas_lagging`].
     #[error("lagging on node {0}")]
     ReplicaLagging(NodeId),
+    /// The replica is no longer a member of its group. `Node::remove_group` deletes it.
+    #[error("removed from the group, and not deleted yet")]
+    Removed,
 }
 
 /// Another node. Only a leader knows how the other replicas of its group are doing, so the sums over all nodes of a

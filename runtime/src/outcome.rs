@@ -138,8 +138,9 @@ pub enum ReadError {
     /// promise not to elect another leader.
     #[error("the leader holds no lease now; read with another mode, or try again soon")]
     NoLease,
-    /// The leader changed, or could not confirm its leadership, before the read was confirmed.
-    #[error("the leader changed before the read was confirmed; try again")]
+    /// The leader changed or could not confirm its leadership. A read on a follower also fails with this error while the
+    /// follower waits for a snapshot.
+    #[error("the leader changed, or this replica waits for a snapshot; try again, or read on the leader")]
     LeaderChanged,
     /// The read was not confirmed within `proposal_timeout`.
     #[error("not confirmed in time (proposal_timeout)")]
@@ -230,8 +231,8 @@ pub enum TransferError {
         /// The target of that transfer.
         to: ReplicaId,
     },
-    /// The target did not take over in time, and this node is still the leader.
-    #[error("the target did not take over in time; this node is still the leader")]
+    /// The target did not take over in time, or cannot because it waits for a snapshot. This node is still the leader.
+    #[error("the target has not caught up or did not take over in time; this node is still the leader")]
     TimedOut,
     /// Another node became the leader.
     #[error("another node became the leader{}", leader_hint(.leader))]
@@ -504,8 +505,11 @@ pub enum CreateGroupError {
         /// What is wrong.
         error: RestoreError,
     },
-    /// The state machine or its factory panicked, or returned an error, which the node logs.
-    #[error("the state machine of group {group} can't be opened: it or its factory panicked, or returned an error")]
+    /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
+    /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
+    #[error(
+        "the state machine of group {group} cannot be opened: it or its factory returned an error or panicked; the node's log has the reason"
+    )]
     MachinePanicked {
         /// The group.
         group: GroupId,

@@ -6,6 +6,8 @@ mod failing;
 mod histories;
 mod options;
 mod partitions;
+mod removal;
+mod restarts;
 mod sessions;
 mod snapshot_limits;
 mod stale_export;

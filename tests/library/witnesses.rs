@@ -81,3 +81,21 @@ fn a_witness_catches_up_without_data_and_gets_them_when_it_is_one_no_more() {
         assert_eq!(read(&third, GROUP), "ab");
     }
 }
+
+#[test]
+fn a_change_that_leaves_only_witnesses_is_rejected() {
+    use raftyard::{ChangeError, ConfigurationError, MemberChange, NotChanged, ReplicaId};
+    let (_cluster, nodes) = begin(1, false);
+    let remove = |replica| nodes[0].group(GROUP).change_membership(vec![MemberChange::Remove(ReplicaId(replica))], "");
+    crate::counter::eventually(|| remove(2).wait().ok());
+    // The witness must acknowledge this write, and has named itself by then.
+    write(&nodes[..1], GROUP, "b");
+    let rejected = ChangeError::NotChanged(NotChanged::Configuration(ConfigurationError::Empty));
+    let is_leading = |error: &ChangeError| !matches!(error, ChangeError::NotChanged(NotChanged::NotProposed(_)));
+    assert_eq!(
+        crate::counter::eventually(
+            || Some(remove(1).wait()).filter(|result| result.as_ref().err().is_none_or(is_leading))
+        ),
+        Err(rejected)
+    );
+}

@@ -50,6 +50,7 @@ impl Host {
         if index > before && index <= raft.applied() && !configuration.is_joint() {
             let (group, configuration) = (raft.group(), Arc::clone(configuration));
             self.cx.report(Event::MembersChanged { group, configuration, index });
+            self.notify_former_members(slot, index);
         }
     }
 

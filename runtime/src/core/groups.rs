@@ -231,6 +231,7 @@ impl Core {
         while let Some(slot) = self.host.groups.failed.pop() {
             self.leadership.note_leader(&mut self.host, slot);
             self.snapshots.drop_snapshots(&mut self.host, slot);
+            self.lifecycle.watch_failed(&self.host, slot);
         }
     }
 
@@ -350,11 +351,10 @@ impl Core {
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
         // A replica that knows no members has joined, and never led.
         let refilled = others && !raft.is_alone() || raft.configuration().is_empty();
-        if let Err(misfit @ Misfit::Behind { .. }) = fits
+        if let Err(Misfit::Behind { applied, .. }) = fits
             && refilled
         {
-            tracing::warn!(%group, %misfit, "the other members refill the group");
-            return self.host.log.losses.push((slot, group, recovered.replica, Loss::From(LogIndex(0))));
+            return self.lifecycle.refill(&mut self.host, slot, applied);
         }
         let opened = opened.and_then(|opened| fits.map(|()| opened).map_err(|misfit| misfit.to_string()));
         let reopened = opened
@@ -595,7 +595,7 @@ impl Core {
         };
         match self.lifecycle.end_opening(id) {
             Some(Purpose::Create(wanted, requester)) => {
-                self.lifecycle.take_new_engine(&mut self.host, wanted, requester, result);
+                self.lifecycle.take_new_machine(&mut self.host, wanted, requester, result);
             }
             Some(Purpose::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
                 self.opened_again(slot, self.host.cx.now, recovered, result);

@@ -39,6 +39,9 @@ impl CoreHealth {
         } else if held.raft.limit() == DiskLoss::Amnesia {
             self.groups.failed += 1;
             Some(GroupProblem::Lost)
+        } else if held.raft.is_former_member() {
+            self.groups.removed += 1;
+            Some(GroupProblem::Removed)
         } else if held.raft.role() == Role::Leader {
             self.groups.led += 1;
             self.count_followers(host, slot)

@@ -21,7 +21,7 @@ use crate::wire::{
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Instant, Message, NodeId, Sender};
+use raftyard_raft::{Body, Instant, Member, Message, NodeId, Sender};
 use std::time::Duration;
 
 impl Core {
@@ -480,6 +480,7 @@ impl Core {
                         return Ok(());
                     }
                     self.host.learn_from(self.host.links.speaker(link, from), begin.group);
+                    self.host.reject_reads_before_snapshot(slot, &begin.message());
                 }
                 self.snapshots.handle_snapshot_begin(&mut self.host, now, link, from, begin);
             }
@@ -536,6 +537,14 @@ impl Core {
         if !self.admits(slot, speaker.from.node, identity, message) {
             return;
         }
+        if !self.host.groups[slot].runs() {
+            return self.lifecycle.take_message_for_stopped(&mut self.host, slot, message);
+        }
+        if let Body::ReadRequest { id } = message.body
+            && self.host.reject_hopeless_read(slot, Member { replica: message.from, node: speaker.from.node }, id)
+        {
+            return;
+        }
         if matches!(message.body, Body::TimeoutNow { .. }) && self.host.is_stalled(now) {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             return;
@@ -551,7 +560,7 @@ impl Host {
     /// Passes a message to its replica. Returns whether the replica has anything to do now. Most acknowledgements
     /// change nothing, because a majority has acknowledged the same entries already, or has yet to.
     fn take_message(&mut self, now: Instant, speaker: Speaker, slot: Slot, message: &Message<'_>) -> bool {
-        if !self.groups[slot].runs() || !self.takes_entries(message) {
+        if !self.takes_entries(message) {
             return false;
         }
         let group = &mut self.groups[slot];

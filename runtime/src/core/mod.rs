@@ -296,6 +296,8 @@ impl Core {
             }
             self.host.flush_heartbeats();
             self.lifecycle.request_replacements(&mut self.host, now);
+            self.lifecycle.ask_for_failed(&mut self.host, now);
+            self.lifecycle.expire_refills(&mut self.host, now);
             self.lifecycle.expire_moves(&mut self.host, now);
             self.conflicts.expire(&self.host);
             self.admission.handle_heartbeat(now);

@@ -15,7 +15,8 @@ use crate::outcome::ProposeError;
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
-    ConfigurationEntry, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Role,
+    Body, ConfigurationEntry, ConfigurationError, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange,
+    Message, NodeId, Raft, ReplicaId, Role,
 };
 use std::time::Duration;
 
@@ -64,6 +65,29 @@ impl Host {
                 false
             }
         });
+    }
+
+    /// Replies at once to a follower's read request if the follower could not serve the read, because it was removed or
+    /// waits for a snapshot. Returns whether the request is settled.
+    pub(super) fn reject_hopeless_read(&mut self, slot: Slot, from: Member, id: u64) -> bool {
+        let raft = &self.groups[slot].raft;
+        if needs_snapshot(raft, from.replica) {
+            self.send_for(slot, from, raft.term(), Body::ReadAnswer { id, index: None });
+            return true;
+        }
+        self.notify_if_removed(slot, from);
+        false
+    }
+
+    /// Redirects the waiting reads to the leader when it announces a snapshot that the replica needs.
+    pub(super) fn reject_reads_before_snapshot(&mut self, slot: Slot, snapshot: &Message<'_>) {
+        let Replica { raft, reads, .. } = &mut self.groups[slot];
+        let Body::Snapshot { last, .. } = snapshot.body else { return };
+        if snapshot.term == raft.term() && last.index > raft.last().index {
+            let leader = raft.leader().map(|leader| leader.node);
+            reads.reject(ReadError::NotLeader { leader }, &mut self.cx.outputs);
+            self.groups.count_waiting(slot);
+        }
     }
 
     fn slot_for_read(&self, group: GroupId) -> Result<Slot, Unavailable> {
@@ -140,6 +164,9 @@ impl Host {
             {
                 return Err(NotChanged::UnknownNode(member.node));
             }
+        }
+        if self.groups[slot].leaves_only_witnesses(changes) {
+            return Err(ConfigurationError::Empty.into());
         }
         Ok(slot)
     }
@@ -266,10 +293,25 @@ impl Replica {
         self.raft.propose(data)
     }
 
+    /// Whether all voters after a change would be witnesses, as far as this leader knows.
+    fn leaves_only_witnesses(&self, changes: &[MemberChange]) -> bool {
+        let is_witness = |member: Member| match member.replica == self.raft.replica() {
+            true => self.is_witness,
+            false => self.knows_as_witness(member.replica),
+        };
+        self.raft.may_change_membership().is_ok()
+            && self.raft.configuration().changed(changes).is_ok_and(|changed| changed.voters().all(is_witness))
+    }
+
     /// The group's leader, if that is not this replica.
     fn other_leader(&self) -> Option<Member> {
         self.raft.leader().filter(|leader| leader.replica != self.raft.replica())
     }
+}
+
+/// Whether this replica leads, and the peer cannot catch up without a snapshot.
+fn needs_snapshot(raft: &Raft, peer: ReplicaId) -> bool {
+    raft.peers().any(|known| known.member.replica == peer && known.needs_snapshot)
 }
 
 fn begin_read(raft: &mut Raft, now: Instant, mode: ReadMode) -> Result<Wait, raftyard_raft::ReadError> {
@@ -314,6 +356,9 @@ fn begin_change(raft: &mut Raft, changes: &[MemberChange], context: Bytes) -> Re
 fn begin_transfer(raft: &mut Raft, now: Instant, to: NodeId) -> Result<ReplicaId, TransferError> {
     use raftyard_raft::TransferError as Refused;
     let member = raft.configuration().member_on(to).ok_or(TransferError::NotVoter(to))?;
+    if raft.configuration().keeps_vote(member.replica) && needs_snapshot(raft, member.replica) {
+        return Err(TransferError::TimedOut);
+    }
     raft.transfer_leadership(now, member.replica).map_err(|error| match error {
         Refused::NotLeader { leader } => TransferError::NotLeader { leader: leader.map(|leader| leader.node) },
         Refused::AlreadyLeads => TransferError::AlreadyLeads,

@@ -3,10 +3,13 @@
 
 use super::group::deadlines::Slot;
 use super::host::Host;
+use super::lifecycle::former_members::members_without;
+use super::placement::preferred_leaders;
 use crate::group::{CoreStatus, Failure, GroupStatus, PeerStatus, RoleName};
 use crate::health::CoreHealth;
 use crate::mail::{Answer, HealthReply, Limit, Only, StatusReply, Unavailable};
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 /// Most queries that wait at a time; further ones are refused.
 const QUERIES_MAX: usize = 16;
@@ -62,7 +65,12 @@ impl Host {
             let entry = self.groups.failing.get(&held.raft.group()).copied().unwrap_or_default();
             Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
         });
-        GroupStatus { failure, peers: self.peers_of(slot), ..held.status() }
+        let mut status = GroupStatus { failure, peers: self.peers_of(slot), ..held.status() };
+        if held.raft.is_former_member() {
+            status.configuration = Arc::new(members_without(&status.configuration, status.replica));
+            status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
+        }
+        status
     }
 
     /// The status of a group's other members, as far as its leader knows it.

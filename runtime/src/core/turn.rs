@@ -107,6 +107,7 @@ impl Core {
                 Waiting::Reopening(slot, recovered) => self.reopen(slot, now, *recovered),
                 Waiting::Removal(slot, reply) => {
                     self.host.groups.free.push(slot);
+                    self.host.cx.report(Event::GroupRemoved { group: self.host.groups[slot].raft.group() });
                     self.host.cx.answer(Answer::RemoveGroup(reply, Ok(())));
                 }
                 Waiting::Peer(link) => self.peer_recorded(now, link),
@@ -192,6 +193,7 @@ impl Core {
         self.host.end_poll(slot);
         self.leadership.note_leader(&mut self.host, slot);
         self.host.hand_over_as_witness(slot);
+        self.host.report_former_member(slot);
     }
 
     fn apply(&mut self, slot: Slot, budget: &mut Duration) {

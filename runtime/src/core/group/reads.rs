@@ -145,7 +145,12 @@ impl Reads {
 
     /// Answers all reads, because they can't be served here any more.
     pub(in crate::core) fn give_up(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
-        answers.extend(self.waiting.drain(..).map(|read| Answer::Read(read.reply, Err(why.into()))));
+        self.reject(why.into(), answers);
+    }
+
+    /// Fails all reads with this error.
+    pub(in crate::core) fn reject(&mut self, error: ReadError, answers: &mut impl Extend<Answer>) {
+        answers.extend(self.waiting.drain(..).map(|read| Answer::Read(read.reply, Err(error))));
     }
 }
 

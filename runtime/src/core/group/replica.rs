@@ -39,6 +39,8 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) identity: GroupIdentity,
     /// Whether the replica was created for an import.
     pub(in crate::core) imports: bool,
+    /// Whether subscribers were told that the replica is no longer a member.
+    pub(in crate::core) removal_reported: bool,
     /// Its state machine, if that runs on this core.
     pub(super) machine: Contained<dyn StateMachine>,
     /// Its engine, if it has one instead, which runs elsewhere.
@@ -96,6 +98,7 @@ impl Replica {
             raft,
             identity: GroupIdentity::UNKNOWN,
             imports: false,
+            removal_reported: false,
             machine,
             engine,
             is_witness,

@@ -146,7 +146,7 @@ impl Leadership {
             return;
         }
         let since = if held.led.since == Instant(0) { host.cx.now.max(Instant(1)) } else { held.led.since };
-        let witnesses = if members == held.led.members { held.led.witnesses } else { 0 };
+        let witnesses = if members == held.led.members { held.led.witnesses } else { held.witnesses_after_change() };
         self.balancing.forget(&mut held.led);
         if !leads {
             return;

@@ -16,7 +16,8 @@ use crate::core::lifecycle::Lifecycle;
 use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::placement::preferred_leaders;
-use crate::core::snapshot::restoring::{MachineError, open_machine_with};
+use crate::core::snapshot::restoring::open_machine_with;
+use crate::event::Event;
 use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
@@ -260,20 +261,26 @@ impl Lifecycle {
             return self.open_engine(host, purpose, EngineCell::default(), created, None);
         }
         let machine = Machine::open(&*host.cx.machines, group, EngineCell::default());
-        let opened = machine.map_err(|failed| MachineError::Machine(failed.reason));
-        let opened = opened.and_then(|machine| open_machine_with(machine, &created, None));
-        self.take_new_machine(host, wanted, requester, opened.map_err(|_| CreateGroupError::MachinePanicked { group }));
+        let opened = machine.map_err(|failed| failed.reason);
+        let opened =
+            opened.and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
+        self.take_new_machine(host, wanted, requester, opened);
     }
 
     /// The machine of a new group was opened, or could not be. Nothing is recorded before that.
-    pub(super) fn take_new_machine(
+    pub(in crate::core) fn take_new_machine(
         &mut self,
         host: &mut Host,
         wanted: Wanted,
         requester: Requester,
-        opened: Result<OpenedMachine, CreateGroupError>,
+        opened: Result<OpenedMachine, String>,
     ) {
         let Wanted { group, replica, configuration, identity, preferred } = wanted;
+        let opened = opened.map_err(|reason| {
+            tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
+            host.cx.report(Event::GroupNotCreated { group, reason });
+            CreateGroupError::MachinePanicked { group }
+        });
         match opened.and_then(|opened| check_empty(opened, group)) {
             Ok(machine) => {
                 let replaces = None;

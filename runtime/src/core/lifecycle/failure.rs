@@ -103,7 +103,12 @@ impl Lifecycle {
                 host.cx.report(Event::GroupRestarted { group });
             }
             // For another reason than before.
-            Err(RestartError::NotOpened) => host.report_failure(slot),
+            Err(RestartError::NotOpened) => {
+                if self.failed.since(host.groups[slot].raft.group()).is_none() {
+                    self.watch_failed(host, slot);
+                }
+                host.report_failure(slot);
+            }
             Err(_) => {}
         }
         if let Some(Some(reply)) = self.failures.restarting.remove(&slot) {
@@ -116,6 +121,7 @@ impl Lifecycle {
         let group = host.groups[slot].raft.group();
         host.groups.failing.remove(&group);
         self.failures.lost.remove(&slot);
+        self.refills.remove(&slot);
         self.failures.due.retain(|due| *due != slot);
         self.finish_restart(host, slot, Err(Unavailable::NoSuchGroup.into()));
     }
@@ -128,6 +134,7 @@ impl Lifecycle {
     /// Refuses all restarts: the core stops, or its log failed.
     pub(in crate::core) fn give_up_restarts(&mut self, host: &mut Host, why: Unavailable) {
         self.failures.due.clear();
+        self.refills.clear();
         for reply in std::mem::take(&mut self.failures.restarting).into_values().flatten() {
             host.cx.answer(Answer::Restart(reply, Err(why.into())));
         }

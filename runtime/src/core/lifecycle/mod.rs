@@ -4,8 +4,10 @@ pub(super) mod arrival;
 pub(super) mod creation;
 pub(super) mod departure;
 pub(super) mod failure;
+pub(super) mod former_members;
 pub(super) mod opening;
 pub(super) mod recreation;
+pub(super) mod refill;
 pub(super) mod replacement;
 
 use crate::core::group::Groups;
@@ -15,9 +17,11 @@ use crate::mail::{RemoveError, Reply};
 use creation::BulkCreation;
 use departure::Moves;
 use failure::Failures;
+use former_members::FailedReplicas;
 use opening::Openings;
 use raftyard_raft::GroupId;
 use recreation::Recreation;
+use refill::Refills;
 use replacement::PendingRequest;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
@@ -34,6 +38,8 @@ pub(super) struct Lifecycle {
     /// Removals that wait for room in a batch.
     removals: VecDeque<(Slot, Reply<Result<(), RemoveError>>)>,
     failures: Failures,
+    failed: FailedReplicas,
+    refills: Refills,
     openings: Openings,
     moves: Moves,
     recreation: Recreation,

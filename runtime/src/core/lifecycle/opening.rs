@@ -112,22 +112,6 @@ impl Lifecycle {
         self.openings.under_way.values().any(|(of, _)| *of == group)
     }
 
-    /// The engine of a new group was opened, or could not be.
-    pub(in crate::core) fn take_new_engine(
-        &mut self,
-        host: &mut Host,
-        wanted: Wanted,
-        requester: Requester,
-        result: Result<OpenedMachine, String>,
-    ) {
-        let group = wanted.group;
-        let opened = result.map_err(|reason| {
-            tracing::error!(%group, %reason, "the engine of a new group can't be opened");
-            CreateGroupError::MachinePanicked { group }
-        });
-        self.take_new_machine(host, wanted, requester, opened);
-    }
-
     /// Has the engine of a removed group delete what it has stored. The removal is recorded after that.
     pub(in crate::core) fn destroy_engine(
         &mut self,

@@ -62,6 +62,21 @@ impl Replica {
         node.is_some_and(|node| self.led.witnesses & self.followers_on(node) != 0)
     }
 
+    /// The known witnesses as bits of the current configuration, while `Led::witnesses` still refers to an earlier one.
+    pub(in crate::core) fn witnesses_after_change(&self) -> u32 {
+        if self.led.witnesses == 0 {
+            return 0;
+        }
+        let before = self.raft.base_at(self.led.members.max(self.raft.base().position.index));
+        let Some(before) = before.filter(|before| before.configuration_index == self.led.members) else { return 0 };
+        let members = before.configuration.members().iter().enumerate();
+        let witnesses = members.filter(|(index, _)| self.led.witnesses & 1 << index != 0);
+        witnesses
+            .filter_map(|(_, member)| self.raft.configuration().member_index(member.replica))
+            .map(|index| 1 << index)
+            .sum()
+    }
+
     /// A node may have started anew, with other options. If it is still a witness it says so again.
     pub(super) fn forget_witness(&mut self, node: NodeId) {
         if self.led.witnesses != 0 {

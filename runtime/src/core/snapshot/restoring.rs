@@ -120,8 +120,9 @@ fn complete_machine(
 pub(in crate::core) enum Misfit {
     /// What it lacks is no longer in this log. The other members have it.
     #[error(
-        "its state machine holds entries up to {applied}, and the log begins after {base}: put its storage back, or \
-         restart the group, and the other members refill it"
+        "its state machine holds entries up to {applied}, but the log starts after {base}. Restore the state \
+         machine's newer files and restart the group. If they are lost, restart the group while the other members have a \
+         leader, which then re-replicates it"
     )]
     Behind { applied: LogIndex, base: LogIndex },
     /// It has applied nothing, and is not empty.

@@ -1,0 +1,100 @@
+//! Decides whether a restart may discard a replica's log.
+//!
+//! If a state machine is older than the start of its log, the replica can only continue by dropping its log and receiving
+//! everything from the leader. Until then it cannot lead. If its state machine is not empty, it cannot vote either, because
+//! it no longer knows the members at that position and has to be replaced. When too many voters do this, the group never
+//! has a leader again, although their logs were intact.
+//!
+//! So the restart of a voter waits for evidence that the group can re-replicate it, and keeps the log otherwise.
+
+use crate::core::group::deadlines::Slot;
+use crate::core::group::life::Life;
+use crate::core::host::Host;
+use crate::core::lifecycle::Lifecycle;
+use crate::core::log::disk::Loss;
+use crate::mail::RestartError;
+use raftyard_raft::{Body, Instant, LogIndex, Message};
+use std::collections::BTreeMap;
+
+/// A leader that still sends messages this many election timeouts after a replica fell silent has a majority without it.
+const SILENT_TIMEOUTS: u32 = 2;
+/// For how many election timeouts a restart waits for evidence.
+const WAIT_TIMEOUTS: u32 = 6;
+
+/// The restarts that wait for evidence. At most one per replica.
+pub(super) type Refills = BTreeMap<Slot, Refill>;
+
+#[derive(Debug)]
+pub(super) struct Refill {
+    /// The last entry that the state machine holds.
+    applied: LogIndex,
+    /// From this time on, a message from a leader is evidence.
+    leader_counts_from: Instant,
+    expires: Instant,
+}
+
+impl Lifecycle {
+    /// Discards the log of a replica whose state machine holds entries only up to `applied`, as soon as that is harmless.
+    pub(in crate::core) fn refill(&mut self, host: &mut Host, slot: Slot, applied: LogIndex) {
+        let (raft, now) = (&host.groups[slot].raft, host.cx.now);
+        let votes =
+            [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
+        // Without a failure, the core is reopening the replica because its log is not intact.
+        let failed_at = self.failed.since(raft.group()).filter(|_| matches!(host.groups[slot].life, Life::Failed(_)));
+        let Some(failed_at) = failed_at.filter(|_| votes.contains(&true)) else { return host.discard_log(slot) };
+        let timeout = host.cx.settings.election_timeout_max;
+        let (leader_counts_from, expires) =
+            (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
+        self.refills.insert(slot, Refill { applied, leader_counts_from, expires });
+    }
+
+    /// Handles a message for a replica that does not run.
+    #[cold]
+    pub(in crate::core) fn take_message_for_stopped(&mut self, host: &mut Host, slot: Slot, message: &Message<'_>) {
+        let held = &host.groups[slot];
+        if message.to != held.raft.replica() || !matches!(held.life, Life::Failed(_)) {
+            return;
+        }
+        let is_evidence = |refill: &Refill| match message.body {
+            Body::Append { .. } | Body::Heartbeat { .. } => {
+                message.term >= held.raft.term() && host.cx.now >= refill.leader_counts_from
+            }
+            // The candidate has everything that this replica has, and this replica will still be able to vote for it.
+            Body::PreVote { last, .. } => refill.applied == LogIndex(0) && last.at_least_as_new_as(held.raft.last()),
+            _ => false,
+        };
+        if self.refills.get(&slot).is_some_and(is_evidence) {
+            self.refills.remove(&slot);
+            host.discard_log(slot);
+        } else if let Body::NotMember { index } = message.body {
+            host.take_removal_of_failed(slot, index);
+        }
+    }
+
+    /// Rejects the restarts for which no evidence has arrived.
+    pub(in crate::core) fn expire_refills(&mut self, host: &mut Host, now: Instant) {
+        let expired: Vec<_> = self.refills.extract_if(.., |_, refill| refill.expires <= now).collect();
+        for (slot, Refill { applied, .. }) in expired {
+            let raft = &host.groups[slot].raft;
+            let (group, base) = (raft.group(), raft.base().position.index);
+            let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
+            let reason = format!(
+                "its state machine holds entries up to {applied}, but the log starts after {base}. The restart kept the \
+                 log, because the group has no leader without this replica and could lose its majority. Restore the state \
+                 machine's newer files. If they are lost, {remedy}start a member that has all the data, and restart the \
+                 group again"
+            );
+            tracing::error!(%group, %reason, "the group was not restarted");
+            host.groups[slot].life = Life::Failed(reason);
+            self.finish_restart(host, slot, Err(RestartError::NotOpened));
+        }
+    }
+}
+
+impl Host {
+    fn discard_log(&mut self, slot: Slot) {
+        let (group, replica) = (self.groups[slot].raft.group(), self.groups[slot].raft.replica());
+        tracing::warn!(%group, "the state machine is older than the log; the log is discarded and the leader re-replicates the group");
+        self.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+    }
+}

@@ -1,0 +1,113 @@
+//! A restart discards the log of a replica only if the group can re-replicate it.
+
+use crate::counter::{eventually, members};
+use raftyard::testing::TestCluster;
+use raftyard::{ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, LogPosition};
+use raftyard::{Node, NodeId, Responses, RestartError, SnapshotSource};
+use std::io;
+use std::sync::{Arc, Mutex};
+
+const GROUP: GroupId = GroupId(1);
+
+/// An engine that stores only its position.
+#[derive(Clone, Default)]
+struct Disk(Arc<Mutex<LogPosition>>);
+
+impl Disk {
+    fn set(&self, position: LogPosition) {
+        *self.0.lock().expect("no panic") = position;
+    }
+
+    fn position(&self) -> LogPosition {
+        *self.0.lock().expect("no panic")
+    }
+}
+
+impl Engine for Disk {
+    fn durable(&self) -> io::Result<Option<Base>> {
+        Ok(Some(Base { position: self.position(), ..Base::initial(Arc::new(Configuration::joining())) }))
+    }
+
+    fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+        commands.for_each(|Command { index, term, .. }| self.set(LogPosition { index, term }));
+        Ok(())
+    }
+
+    fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
+        Ok(Some(Box::new(self.clone())))
+    }
+
+    fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
+        Ok(Some(Box::new(self.clone())))
+    }
+}
+
+impl SnapshotSource for Disk {
+    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+        Ok(None)
+    }
+}
+
+impl EngineSink for Disk {
+    fn write(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
+        self.set(base.position);
+        Ok(self)
+    }
+}
+
+fn open(cluster: &TestCluster, disks: &[Disk; 3]) -> [Node; 3] {
+    [1, 2, 3].map(|node| {
+        let disk = disks[node - 1].clone();
+        cluster.open(NodeId(node as u64), ApplyThreads::new(1, move |_| Ok(disk.clone())))
+    })
+}
+
+fn write(nodes: &[Node]) -> LogPosition {
+    let applied = eventually(|| nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
+    LogPosition { index: applied.index, term: applied.term }
+}
+
+/// Runs a group, compacts its logs and stops its nodes. Returns a position before the start of the logs.
+fn compacted(cluster: &TestCluster, disks: &[Disk; 3]) -> LogPosition {
+    let nodes = open(cluster, disks);
+    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));
+    let [first, _, last] = [(); 3].map(|()| write(&nodes));
+    nodes.iter().for_each(|node| eventually(|| node.group(GROUP).compact(last.index).wait().ok()));
+    first
+}
+
+#[test]
+fn a_restart_that_would_cost_the_majority_keeps_the_log() {
+    let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
+    let old = compacted(&cluster, &disks);
+    let newest = disks[1].position();
+    disks[1..].iter().for_each(|disk| disk.set(old));
+    let nodes = open(&cluster, &disks);
+    let restarts = [1, 2].map(|index| nodes[index].group(GROUP).restart());
+    assert_eq!(restarts.map(|restart| restart.wait()), [Err(RestartError::NotOpened); 2]);
+    let failure = nodes[1].group(GROUP).status().wait().expect("it has the group").failure.expect("it is stopped");
+    assert!(failure.reason.contains("kept the log"), "{failure:?}");
+
+    // With the newer files of one engine the group has a leader again, which re-replicates the other one.
+    disks[1].set(newest);
+    nodes[1].group(GROUP).restart().wait().expect("its log is intact");
+    write(&nodes);
+    eventually(|| nodes[2].group(GROUP).restart().wait().ok());
+    let written = write(&nodes);
+    eventually(|| (disks[2].position().index >= written.index).then_some(()));
+}
+
+#[test]
+fn two_empty_engines_are_refilled_from_the_third_member() {
+    let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
+    compacted(&cluster, &disks);
+    disks[1..].iter().for_each(|disk| disk.set(LogPosition::default()));
+    let nodes = open(&cluster, &disks);
+    nodes[1..].iter().for_each(|node| eventually(|| node.group(GROUP).restart().wait().ok()));
+    let written = write(&nodes);
+    eventually(|| disks.iter().all(|disk| disk.position().index >= written.index).then_some(()));
+}
