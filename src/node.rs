@@ -378,7 +378,7 @@ impl Node {
     }
 
     fn ask_for_statuses(&self, only: Only) -> Statuses {
-        Statuses::begin(self.mailboxes(), |reply| Mail::StatusQuery { only, reply })
+        Statuses::of_groups(self.all(), only)
     }
 
     pub(crate) fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {

@@ -1,11 +1,14 @@
 //! The answers of all cores of a node, combined.
 
 use crate::pending::{Pending, ask};
+use crate::{CoreId, GroupId};
+use raftyard_runtime::cores::{Cores, MovedGroups};
 use raftyard_runtime::group::GroupStatus;
-use raftyard_runtime::mail::{Mail, Reply, Unavailable};
+use raftyard_runtime::mail::{Mail, Only, Reply, Unavailable};
 use raftyard_runtime::mailbox::Mailbox;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 /// The result of [`Node::statuses`](crate::Node::statuses), [`Node::unhealthy_groups`](crate::Node::unhealthy_groups)
@@ -15,8 +18,47 @@ use std::task::{Context, Poll};
 #[derive(Debug)]
 pub struct Statuses<T = GroupStatus> {
     /// One for each core that has not answered yet.
-    parts: Vec<Pending<Result<Vec<T>, Unavailable>>>,
+    parts: Vec<Part<T>>,
     found: Vec<T>,
+    recheck: Option<Recheck<T>>,
+}
+
+type Part<T> = Pending<Result<Vec<T>, Unavailable>>;
+
+/// Corrects the result of a query for the groups that moved between cores while the cores answered.
+#[derive(Debug)]
+struct Recheck<T> {
+    cores: Weak<Cores>,
+    moved: Arc<MovedGroups>,
+    only: Only,
+    group_of: fn(&T) -> GroupId,
+    mail: fn(GroupId, Only, Reply<Result<Vec<T>, Unavailable>>) -> Mail,
+}
+
+impl<T> Recheck<T> {
+    /// Removes the moved groups from `found`, and asks for each of them again. A request for one group follows it.
+    fn ask_again(self, found: &mut Vec<T>) -> Vec<Part<T>> {
+        let moved = self.moved.take();
+        let Some(cores) = self.cores.upgrade().filter(|_| !moved.is_empty()) else { return Vec::new() };
+        found.retain(|status| !moved.contains(&(self.group_of)(status)));
+        let ask_for = |group| ask(cores.mailbox_of(group), |reply| (self.mail)(group, self.only, reply));
+        moved.into_iter().map(ask_for).collect()
+    }
+}
+
+impl Statuses {
+    /// Asks all cores for the statuses of their groups.
+    pub(crate) fn of_groups(cores: &Arc<Cores>, only: Only) -> Statuses {
+        let recheck = Recheck {
+            cores: Arc::downgrade(cores),
+            moved: cores.watch_moves(),
+            only,
+            group_of: |status: &GroupStatus| status.group,
+            mail: |group, only, reply| Mail::StatusQueryOf { group, only, reply },
+        };
+        let mailboxes = (0..cores.count()).map(|core| cores.mailbox(CoreId(core)));
+        Statuses { recheck: Some(recheck), ..Statuses::begin(mailboxes, |reply| Mail::StatusQuery { only, reply }) }
+    }
 }
 
 impl<T> Statuses<T> {
@@ -25,7 +67,7 @@ impl<T> Statuses<T> {
         mail: impl Fn(Reply<Result<Vec<T>, Unavailable>>) -> Mail,
     ) -> Statuses<T> {
         let parts = cores.map(|mailbox| ask(mailbox, &mail));
-        Statuses { parts: parts.collect(), found: Vec::new() }
+        Statuses { parts: parts.collect(), found: Vec::new(), recheck: None }
     }
 
     /// Blocks this thread until every core has replied. Do not call this on an async executor or on a core's thread.
@@ -36,7 +78,9 @@ impl<T> Statuses<T> {
         for part in self.parts.drain(..) {
             add(&mut self.found, part.wait()?);
         }
-        Ok(self.found)
+        let Some(recheck) = self.recheck.take() else { return Ok(self.found) };
+        self.parts = recheck.ask_again(&mut self.found);
+        self.wait()
     }
 }
 
@@ -44,7 +88,8 @@ impl<T: Unpin> Future for Statuses<T> {
     type Output = Result<Vec<T>, Unavailable>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Statuses { parts, found } = self.get_mut();
+        let this = self.get_mut();
+        let Statuses { parts, found, recheck } = this;
         let mut failed = None;
         parts.retain_mut(|part| match Pin::new(part).poll(context) {
             Poll::Pending => true,
@@ -62,7 +107,13 @@ impl<T: Unpin> Future for Statuses<T> {
                 parts.clear();
                 Poll::Ready(Err(error))
             }
-            None if parts.is_empty() => Poll::Ready(Ok(std::mem::take(found))),
+            None if parts.is_empty() => match recheck.take() {
+                Some(recheck) => {
+                    *parts = recheck.ask_again(found);
+                    Pin::new(this).poll(context)
+                }
+                None => Poll::Ready(Ok(std::mem::take(found))),
+            },
             None => Poll::Pending,
         }
     }

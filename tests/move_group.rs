@@ -63,6 +63,22 @@ fn open_with(node: NodeId, addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempD
     Node::open(config.with_segment_bytes(1 << 20), |_| Count::default()).expect("the node starts")
 }
 
+#[test]
+fn statuses_list_a_moving_group_exactly_once() {
+    let dir = temp_dir();
+    let nodes = [open(NodeId(1), &addresses(1), &dir)];
+    create(&nodes);
+    let [node] = &nodes;
+    std::thread::scope(|scope| {
+        let mover = scope.spawn(|| {
+            (0..100).for_each(|round| node.move_group(GROUP, CoreId(round % 2)).wait().expect("it moves"));
+        });
+        while !mover.is_finished() {
+            assert_eq!(node.statuses().wait().expect("the node runs").len(), 1);
+        }
+    });
+}
+
 fn create(nodes: &[Node]) {
     let voters = nodes.iter().map(|node| Member { replica: ReplicaId(node.id().0), node: node.id() }).collect();
     let configuration = Configuration::new(voters).expect("valid members");

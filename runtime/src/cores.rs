@@ -11,9 +11,10 @@ use crate::mailbox::{Mailbox, SendError};
 use crate::subscription::Publisher;
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 /// The mailboxes of all cores of a node.
 pub struct Cores {
@@ -23,6 +24,24 @@ pub struct Cores {
     /// Whether `moved` holds any group. As long as it does not, nobody takes the lock.
     any: AtomicBool,
     events: Arc<Publisher>,
+    /// One for each status query in progress.
+    watches: Mutex<Vec<Weak<MovedGroups>>>,
+}
+
+/// The groups that have moved between cores since [`Cores::watch_moves`].
+#[derive(Debug, Default)]
+pub struct MovedGroups(Mutex<BTreeSet<GroupId>>);
+
+impl MovedGroups {
+    /// Takes the groups that have moved so far.
+    #[must_use]
+    pub fn take(&self) -> BTreeSet<GroupId> {
+        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn note(&self, group: GroupId) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group);
+    }
 }
 
 impl Cores {
@@ -33,7 +52,13 @@ impl Cores {
     #[must_use]
     pub fn new(mailboxes: Vec<Arc<Mailbox>>) -> Cores {
         assert!(!mailboxes.is_empty(), "a node has a core");
-        Cores { mailboxes, moved: RwLock::default(), any: AtomicBool::new(false), events: Arc::default() }
+        Cores {
+            mailboxes,
+            moved: RwLock::default(),
+            any: AtomicBool::new(false),
+            events: Arc::default(),
+            watches: Mutex::default(),
+        }
     }
 
     /// The number of cores.
@@ -80,13 +105,32 @@ impl Cores {
     /// The other core has stopped, or its mailbox is full. Returns the mail and the reason.
     pub fn deliver(&self, to: CoreId, mail: Mail) -> Result<(), (Mail, Unavailable)> {
         let mailbox = self.mailbox(to);
-        if let Mail::Core(_) = mail {
-            return mailbox.post(mail).map_err(|mail| (mail, Unavailable::Stopped));
+        if let Mail::Core(message) = &mail {
+            let moved = message.moved_group();
+            let posted = mailbox.post(mail).map_err(|mail| (mail, Unavailable::Stopped));
+            // After the post: a query that misses this note reaches the destination core after the replica does.
+            if let Some(group) = moved {
+                self.watches().iter().filter_map(Weak::upgrade).for_each(|watch| watch.note(group));
+            }
+            return posted;
         }
         mailbox.send(mail).map_err(|error| match error {
             SendError::Full(mail, overload) => (mail, Unavailable::Overloaded(overload)),
             SendError::Closed(mail) => (mail, Unavailable::Stopped),
         })
+    }
+
+    /// Starts to collect the groups that move between cores. A query of all cores may miss these groups or find them twice.
+    #[must_use]
+    pub fn watch_moves(&self) -> Arc<MovedGroups> {
+        let (watch, mut watches) = (Arc::default(), self.watches());
+        watches.retain(|watch| watch.strong_count() > 0);
+        watches.push(Arc::downgrade(&watch));
+        watch
+    }
+
+    fn watches(&self) -> MutexGuard<'_, Vec<Weak<MovedGroups>>> {
+        self.watches.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that a core hosts a group.

@@ -352,6 +352,15 @@ pub enum Mail {
         /// Receives the answer.
         reply: StatusReply,
     },
+    /// Report the status of one group as [`Mail::StatusQuery`] would. The list is empty if the group is not here.
+    StatusQueryOf {
+        /// The group.
+        group: GroupId,
+        /// Whether to include it only if it is unhealthy.
+        only: Only,
+        /// Receives the answer.
+        reply: StatusReply,
+    },
     /// Shut down: accept no more proposals, complete those under way, and answer every caller.
     Shutdown {
         /// Receives the answer.

@@ -28,6 +28,7 @@ impl Mail {
             | Mail::Restart { group, .. }
             | Mail::MoveGroup { group, .. }
             | Mail::Locate { group, .. }
+            | Mail::StatusQueryOf { group, .. }
             | Mail::Status { group, .. } => Some(*group),
             Mail::CreateGroup { config, .. } => Some(config.group),
             Mail::JoinGroup { joining, .. } | Mail::JoinToImport { joining, .. } => Some(joining.group),
@@ -85,7 +86,7 @@ impl Mail {
             Mail::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Mail::Load { reply } => Answer::Load(reply, Err(why)),
             Mail::Health { reply } => Answer::Health(reply, Err(why)),
-            Mail::StatusQuery { reply, .. } => Answer::StatusQuery(reply, Err(why)),
+            Mail::StatusQuery { reply, .. } | Mail::StatusQueryOf { reply, .. } => Answer::StatusQuery(reply, Err(why)),
             Mail::Shutdown { reply } => Answer::Shutdown(reply),
             Mail::Core(_)
             | Mail::Spawn(_)

@@ -113,6 +113,7 @@ impl Core {
                 self.queries.handle_health(&mut self.host, load, reply);
             }
             Mail::StatusQuery { only, reply } => self.queries.handle(&mut self.host, only, reply),
+            Mail::StatusQueryOf { group, only, reply } => self.host.handle_status_query_of(group, only, reply),
             Mail::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;

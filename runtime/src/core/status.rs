@@ -8,6 +8,7 @@ use super::placement::preferred_leaders;
 use crate::group::{CoreStatus, Failure, GroupStatus, PeerStatus, RoleName};
 use crate::health::CoreHealth;
 use crate::mail::{Answer, HealthReply, Limit, Only, StatusReply, Unavailable};
+use raftyard_raft::GroupId;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -59,6 +60,14 @@ impl Found {
 }
 
 impl Host {
+    pub(super) fn handle_status_query_of(&mut self, group: GroupId, only: Only, reply: StatusReply) {
+        let mut found = Found::Statuses(only, Vec::new(), reply);
+        if let Some(&slot) = self.groups.index.get(&group) {
+            found.add(self, slot);
+        }
+        self.cx.answer(found.into_answer(Ok(())));
+    }
+
     pub(super) fn status_of(&self, slot: Slot) -> GroupStatus {
         let held = &self.groups[slot];
         let failure = held.life.failure().map(|reason| {

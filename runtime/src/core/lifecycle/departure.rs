@@ -56,6 +56,13 @@ pub struct CoreMessage {
     pub(super) body: MoveMessage,
 }
 
+impl CoreMessage {
+    /// The group, if this message carries its replica to the destination core.
+    pub(crate) fn moved_group(&self) -> Option<GroupId> {
+        matches!(self.body, MoveMessage::Live(_)).then_some(self.id.group)
+    }
+}
+
 /// The content of a [`CoreMessage`].
 pub(in crate::core) enum MoveMessage {
     /// A copy begins: the replica as it is recorded, and its epoch (how often it moved). Answered by `Ack`.
