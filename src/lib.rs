@@ -26,6 +26,7 @@ mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
 pub mod testing;
+mod verify;
 
 pub use backup::{
     BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,
@@ -46,6 +47,7 @@ pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
 pub use statuses::Statuses;
 #[cfg(feature = "executor")]
 pub use tasks::TaskLost;
+pub use verify::Verify;
 
 pub use bytes::Bytes;
 #[cfg(feature = "executor")]
@@ -56,6 +58,7 @@ pub use raftyard_raft::{
 };
 #[cfg(feature = "executor")]
 pub use raftyard_runtime::block_on;
+pub use raftyard_runtime::consistency::{Checksum, ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};
 pub use raftyard_runtime::core::port::CoreId;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::{CertificateError, NodeTls, TlsMode};

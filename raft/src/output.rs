@@ -127,6 +127,7 @@ impl Raft {
     /// when they were fetched ([`poll_fetch`](Raft::poll_fetch)).
     pub fn poll_committed(&mut self, bytes_max: usize) -> Option<Entries<'_>> {
         let last = self.commit.min(self.log.durable());
+        let last = self.rare.as_ref().and_then(|rare| rare.apply_limit).map_or(last, |limit| last.min(limit));
         if last <= self.applied {
             return None;
         }
@@ -136,6 +137,15 @@ impl Raft {
         }
         self.applied = self.log.prefix(first, last, bytes_max).0;
         Some(self.log.slice(first, self.applied))
+    }
+
+    /// Makes [`poll_committed`](Raft::poll_committed) stop after this index, so that the caller can inspect its state
+    /// machine there. `None` removes the limit.
+    pub fn limit_apply(&mut self, limit: Option<LogIndex>) {
+        if limit.is_some() || self.rare.is_some() {
+            self.rare().apply_limit = limit;
+            self.tidy();
+        }
     }
 
     /// What [`poll_committed`](Raft::poll_committed) would hand out, shown to `look`. It does not count as applied.

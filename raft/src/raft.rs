@@ -147,6 +147,8 @@ pub(crate) struct Rare {
     pub(crate) enough: LogIndex,
     /// Uncommitted entries that this leader left to the disk: up to where, and their bytes, which still count as uncommitted.
     pub(crate) left: (LogIndex, usize),
+    /// No entry after this index is handed out to be applied.
+    pub(crate) apply_limit: Option<LogIndex>,
     /// What it may not do, because its disk lost something.
     pub(crate) limit: DiskLoss,
     /// The limit has ended, by what the log has up to here, and that is still to be made durable.
@@ -454,6 +456,7 @@ impl Rare {
             self.answers.is_empty() && self.asked.is_empty() && self.asking.is_none() && self.unsure == 0;
         let nothing_planned = self.transfer.is_none() && self.forced.is_none() && self.outsider.is_none();
         let nothing_planned = nothing_planned && self.enough == LogIndex(0) && self.left.1 == 0;
+        let nothing_planned = nothing_planned && self.apply_limit.is_none();
         let intact = self.limit == DiskLoss::None && self.lifted.is_none();
         nothing_owed && nothing_planned && intact && self.former.is_empty() && self.pages.is_empty()
     }

@@ -1,5 +1,6 @@
 //! State machines that block: storage engines. They run on threads of their own, so that no core ever waits for one.
 
+use crate::consistency::Checksum;
 use crate::core::jobs::Job;
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mail::Mail;
@@ -98,6 +99,15 @@ pub trait Engine: Send {
     /// # Errors
     /// The storage can't be read.
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
+        Ok(None)
+    }
+
+    /// Returns a checksum of the current state: see [`StateMachine::checksum`]. The steps of the checksum run on the apply
+    /// threads, between the engine's other calls.
+    ///
+    /// # Errors
+    /// The storage cannot be read. The group then fails on this node.
+    fn checksum(&mut self) -> io::Result<Option<Checksum>> {
         Ok(None)
     }
 

@@ -1,5 +1,6 @@
 //! What users see of a group: its configuration, its status, and its state machine.
 
+use crate::consistency::Checksum;
 use crate::engine::ApplyThreads;
 use bytes::Bytes;
 use raftyard_raft::{
@@ -280,6 +281,13 @@ pub trait StateMachine: Send {
     /// then this one continues. `None`: snapshots are not supported; a replica that needs entries that the others have
     /// compacted can't catch up then.
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
+        None
+    }
+
+    /// Returns a checksum of the current state, for the consistency check (`GroupHandle::verify`). The checksum must cover
+    /// exactly the commands applied so far. Use [`Checksum::in_steps`] for a large state, because this call must not
+    /// block. The default returns `None`, and the check then reports the replica as not verified.
+    fn checksum(&mut self) -> Option<Checksum> {
         None
     }
 }

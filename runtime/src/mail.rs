@@ -1,5 +1,6 @@
 //! Requests to a core from other threads, and the answers to them.
 
+use crate::consistency::{ConsistencyReport, VerifyError};
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
 use crate::core::port::CoreId;
@@ -219,6 +220,15 @@ pub enum Mail {
         /// Receives the answer.
         reply: Reply<Result<Changed, ChangeIfError>>,
     },
+    /// Compare the state machines of all replicas.
+    Verify {
+        /// The group.
+        group: GroupId,
+        /// How long to wait for the replicas.
+        timeout: Duration,
+        /// Receives the answer.
+        reply: Reply<Result<ConsistencyReport, VerifyError>>,
+    },
     /// Campaign for leadership, unless a leader has sent heartbeats recently.
     Campaign {
         /// The group.
@@ -406,6 +416,8 @@ pub enum Answer {
     Change(Reply<Result<Changed, ChangeError>>, Result<Changed, ChangeError>),
     /// To [`Mail::ChangeMembershipIf`].
     ChangeIf(Reply<Result<Changed, ChangeIfError>>, Result<Changed, ChangeIfError>),
+    /// To [`Mail::Verify`].
+    Verify(Reply<Result<ConsistencyReport, VerifyError>>, Result<ConsistencyReport, VerifyError>),
     /// To [`Mail::Campaign`].
     Campaign(Reply<Result<(), CampaignError>>, Result<(), CampaignError>),
     /// To [`Mail::ForceMembership`].
@@ -449,6 +461,7 @@ impl Answer {
             Answer::Transfer(reply, result) => drop(reply.send(result)),
             Answer::Change(reply, result) => drop(reply.send(result)),
             Answer::ChangeIf(reply, result) => drop(reply.send(result)),
+            Answer::Verify(reply, result) => drop(reply.send(result)),
             Answer::Campaign(reply, result) => drop(reply.send(result)),
             Answer::Force(reply, result) => drop(reply.send(result)),
             Answer::Compact(reply, result) => drop(reply.send(result)),

@@ -21,6 +21,7 @@ impl Mail {
             | Mail::ChangeMembership { group, .. }
             | Mail::ChangeMembershipIf { group, .. }
             | Mail::Campaign { group, .. }
+            | Mail::Verify { group, .. }
             | Mail::ForceMembership { group, .. }
             | Mail::Compact { group, .. }
             | Mail::Export { group, .. }
@@ -75,6 +76,7 @@ impl Mail {
             Mail::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),
             Mail::ChangeMembership { reply, .. } => Answer::Change(reply, Err(not_changed(why))),
             Mail::ChangeMembershipIf { reply, .. } => Answer::ChangeIf(reply, Err(not_changed(why).into())),
+            Mail::Verify { reply, .. } => Answer::Verify(reply, Err(why.into())),
             Mail::Campaign { reply, .. } => Answer::Campaign(reply, Err(why.into())),
             Mail::ForceMembership { reply, .. } => Answer::Force(reply, Err(ForceError::Unavailable(why))),
             Mail::Compact { reply, .. } => Answer::Compact(reply, Err(why.into())),

@@ -1,6 +1,7 @@
 //! What a program can do with groups, on nodes in the memory of the test.
 
 mod backup;
+mod consistency;
 mod counter;
 mod failing;
 mod histories;

@@ -66,6 +66,7 @@ impl Core {
             Mail::ChangeMembershipIf { group, expected, changes, context, reply } => {
                 self.host.handle_change_if(now, group, expected, &changes, context, reply);
             }
+            Mail::Verify { group, timeout, reply } => self.checks.handle_verify(&mut self.host, group, timeout, reply),
             Mail::Campaign { group, reply } => self.host.handle_campaign(now, group, reply),
             Mail::Compact { group, index, reply } => self.snapshots.handle_compact(&mut self.host, group, index, reply),
             Mail::Export { group, number, reply } => self.snapshots.handle_export(&mut self.host, group, number, reply),
@@ -148,6 +149,7 @@ impl Core {
                 }
                 self.lifecycle.engine_destroyed(slot);
             }
+            Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host, progress),
             Outcome::Stirred => {}
         }
     }
@@ -279,6 +281,9 @@ impl Core {
             FrameKind::ReplacementAnswer => {
                 self.handle_replacement_answer(&ReplacementAnswer::read(frame.body)?);
                 Ok(())
+            }
+            FrameKind::ChecksumRequest | FrameKind::ChecksumReply => {
+                Ok(self.checks.handle_frame(&mut self.host, speaker, frame)?)
             }
             FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => self.host.handle_coalescing(now, speaker, frame),
             kind => Err(LinkError::OutOfPlace(kind)),

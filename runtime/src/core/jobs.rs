@@ -1,5 +1,6 @@
 //! Work that may block. A core never does it itself: it gives it out as jobs, and what came of each comes back as mail.
 
+use super::consistency::Progress;
 use super::group::deadlines::Slot;
 use super::group::engine::{EngineCell, Fed};
 use super::group::machine::{MachineFailed, OpenedMachine};
@@ -83,6 +84,8 @@ pub(super) enum Outcome {
     Opened { id: OpeningId, group: Box<RecoveredGroup>, result: Result<OpenedMachine, String> },
     /// The engine of a removed group deleted what it had, or failed to.
     Destroyed { slot: Slot, result: Result<(), MachineFailed> },
+    /// An engine has worked on its checksum.
+    Checksum(Progress),
     /// Something that the next turn looks at by itself.
     Stirred,
 }

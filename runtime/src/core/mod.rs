@@ -7,6 +7,7 @@
 
 mod admission;
 mod config;
+mod consistency;
 mod context;
 mod counters;
 mod engines;
@@ -48,6 +49,7 @@ use crate::group::{Responses, StateMachineFactory};
 use crate::mail::{Mail, Reply};
 use crate::trace::Trace;
 use admission::Admission;
+use consistency::Checks;
 use context::{Context, Phase};
 use group::Groups;
 use group::life::Life;
@@ -109,6 +111,7 @@ pub struct Core {
     snapshots: Snapshots,
     lifecycle: Lifecycle,
     conflicts: Conflicts,
+    checks: Checks,
     queries: StatusQueries,
     shutdowns: Vec<Reply<()>>,
     responses: Responses,
@@ -141,6 +144,7 @@ impl Core {
             snapshots: Snapshots::new(seed),
             lifecycle: Lifecycle::default(),
             conflicts: Conflicts::default(),
+            checks: Checks::default(),
             queries: StatusQueries::default(),
             shutdowns: Vec::new(),
             responses: Responses::default(),
@@ -235,7 +239,7 @@ impl Core {
             || self.snapshots.has_work();
         let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
         let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
-        runs && may_go_on || !self.queries.is_empty() || self.host.has_readers()
+        runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.has_readers()
     }
 
     /// The core's counters.

@@ -59,6 +59,7 @@ impl Core {
         if self.host.links.wanted.has_new() {
             self.host.meet_wanted();
         }
+        self.checks.advance(&mut self.host);
         self.clean_up_failed();
         self.serve_readers();
         self.queries.collect(&mut self.host);

@@ -2,6 +2,7 @@
 //! the layout. Everything that is read here comes from another machine and must not be trusted before it is parsed.
 
 mod batch;
+mod checksum;
 mod decoder;
 mod frame;
 mod handshake;
@@ -12,6 +13,7 @@ mod replacement;
 mod snapshot;
 
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
+pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub use decoder::Decoder;
 pub use frame::{
     Frame, FrameError, FrameKind, HEADER_BYTES, WIRE_VERSION, WIRE_VERSION_NEWEST, finish_frame, start_frame,

@@ -9,6 +9,7 @@ use super::notes::{Coalescing, Kept, Led};
 use super::prefetch::Prefetcher;
 use super::reads::Reads;
 use super::witness::Witness;
+use crate::consistency::Checksum;
 use crate::core::placement::preferred_leaders;
 use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::identity::GroupIdentity;
@@ -337,6 +338,8 @@ impl Replica {
     pub(in crate::core) fn arrive(&mut self) {
         self.life = Life::Running;
         self.departs = false;
+        // The consistency checks that set a limit stay on the other core.
+        self.raft.limit_apply(None);
         self.last_batch = BatchSeq(0);
         self.kept.queued = false;
         if let Some(engine) = &mut self.engine {
@@ -391,6 +394,11 @@ impl Replica {
             Ok((_, None)) => Snapshot::None,
             Ok((base, Some(source))) => Snapshot::OfEngine(base, source),
         })
+    }
+
+    /// The checksum of a state machine that runs on this core.
+    pub(in crate::core) fn checksum(&mut self) -> Result<Option<Checksum>, MachineFailed> {
+        contain(|| Ok(self.machine.checksum()))
     }
 
     /// A sink that assembles a snapshot for this group.

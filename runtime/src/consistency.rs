@@ -1,0 +1,157 @@
+//! The consistency check, which compares the state machines of a group's replicas at one log index.
+
+use crate::mail::Unavailable;
+use raftyard_raft::{LogIndex, NodeId, ReplicaId};
+use std::{fmt, io};
+
+/// The checksum of a state machine's state, which may be computed in steps.
+///
+/// Equal states must have equal checksums on all nodes and in all versions of the application. Leave out anything that
+/// may differ between replicas, such as the iteration order of a hash map or the layout of files.
+pub struct Checksum(Box<dyn FnMut() -> io::Result<Option<u64>> + Send>);
+
+impl Checksum {
+    /// A checksum that is already known, because the state is small or the state machine updates the checksum as it applies
+    /// commands.
+    #[must_use]
+    pub fn ready(checksum: u64) -> Checksum {
+        Checksum::in_steps(move || Ok(Some(checksum)))
+    }
+
+    /// A checksum that is computed while the state machine continues to apply commands.
+    ///
+    /// `step` must read from a view of the state that later commands do not change, as a snapshot does. Each call should
+    /// do about a millisecond of work and return `None`, until the last call returns the checksum. If `step` returns an
+    /// error or panics, the replica is reported as [unavailable](ChecksumOutcome::Unavailable) and keeps running.
+    pub fn in_steps(step: impl FnMut() -> io::Result<Option<u64>> + Send + 'static) -> Checksum {
+        Checksum(Box::new(step))
+    }
+
+    pub(crate) fn step(&mut self) -> io::Result<Option<u64>> {
+        (self.0)()
+    }
+}
+
+impl fmt::Debug for Checksum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Checksum").finish_non_exhaustive()
+    }
+}
+
+/// The result of a consistency check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct ConsistencyReport {
+    /// Each checksum covers exactly the entries up to this index.
+    pub index: LogIndex,
+    /// All members of the group. The leader is first.
+    pub replicas: Vec<ReplicaChecksum>,
+}
+
+impl ConsistencyReport {
+    /// Whether every replica with data has reported the same checksum.
+    #[must_use]
+    pub fn is_consistent(&self) -> bool {
+        self.differing().chain(self.unverified()).next().is_none()
+    }
+
+    /// The replicas whose checksum differs from the most common one. In a tie, the leader's checksum counts as the most
+    /// common; the check cannot tell which replica is correct then.
+    pub fn differing(&self) -> impl Iterator<Item = &ReplicaChecksum> {
+        let checksums = || self.replicas.iter().filter_map(ReplicaChecksum::checksum);
+        // `max_by_key` returns the last of several maxima.
+        let common = checksums().rev().max_by_key(|checksum| checksums().filter(|other| other == checksum).count());
+        self.replicas.iter().filter(move |replica| replica.checksum().is_some() && replica.checksum() != common)
+    }
+
+    /// The replicas that have data but reported no checksum.
+    pub fn unverified(&self) -> impl Iterator<Item = &ReplicaChecksum> {
+        self.replicas
+            .iter()
+            .filter(|replica| replica.checksum().is_none() && replica.outcome != ChecksumOutcome::Witness)
+    }
+}
+
+/// One replica's part of a [`ConsistencyReport`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct ReplicaChecksum {
+    /// The replica.
+    pub replica: ReplicaId,
+    /// Its node.
+    pub node: NodeId,
+    /// Its checksum, or the reason why there is none.
+    pub outcome: ChecksumOutcome,
+}
+
+impl ReplicaChecksum {
+    /// The checksum, if the replica reported one.
+    #[must_use]
+    pub const fn checksum(&self) -> Option<u64> {
+        if let ChecksumOutcome::Checksum(checksum) = self.outcome { Some(checksum) } else { None }
+    }
+}
+
+/// What a replica reported in a consistency check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum ChecksumOutcome {
+    /// The checksum of its state.
+    #[error("checksum {0:016x}")]
+    Checksum(u64),
+    /// The replica is a witness and has no state.
+    #[error("a witness has no state")]
+    Witness,
+    /// The state machine returned no checksum.
+    #[error("its state machine offers no checksum")]
+    NotOffered,
+    /// The node runs a release that has no consistency check.
+    #[error("its node runs an older release; upgrade it")]
+    OlderRelease,
+    /// The replica is unreachable, has failed or moved, has passed the index, or could not compute the checksum.
+    #[error("it is unreachable or could not compute the checksum; try again")]
+    Unavailable,
+    /// The replica did not reach the index and compute the checksum within the timeout.
+    #[error("it did not reply in time; it may be lagging, or its engine may be stalled")]
+    TimedOut,
+}
+
+/// Why a consistency check was not started, or was abandoned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum VerifyError {
+    /// This replica is not the leader.
+    #[error("not the leader; verify the group on the leader's node")]
+    NotLeader {
+        /// The node that leads, if known.
+        leader: Option<NodeId>,
+    },
+    /// The group cannot process requests.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn differing(checksums: &[u64]) -> Vec<u64> {
+        let replica = |(id, checksum): (u64, &u64)| ReplicaChecksum {
+            replica: ReplicaId(id),
+            node: NodeId(id),
+            outcome: ChecksumOutcome::Checksum(*checksum),
+        };
+        let report = ConsistencyReport { index: LogIndex(1), replicas: (1..).zip(checksums).map(replica).collect() };
+        report.differing().map(|replica| replica.node.0).collect()
+    }
+
+    #[test]
+    fn the_minority_differs_and_the_leader_breaks_a_tie() {
+        assert_eq!(differing(&[7, 7, 7]), []);
+        assert_eq!(differing(&[8, 7, 7]), [1]);
+        assert_eq!(differing(&[8, 7]), [2]);
+    }
+}

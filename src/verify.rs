@@ -1,0 +1,68 @@
+//! The consistency check of a group.
+
+use crate::pending::{Pending, Unheard, ask};
+use crate::{ConsistencyReport, GroupHandle, Overload, Unavailable, VerifyError};
+use raftyard_runtime::mail::Mail;
+use std::time::Duration;
+
+/// The result of [`GroupHandle::verify`].
+pub type Verify = Pending<Result<ConsistencyReport, VerifyError>>;
+
+impl GroupHandle {
+    /// Compares the state machines of all replicas at one log index, and reports the replicas that differ.
+    ///
+    /// Call it on the leader's node. The group keeps serving, and nothing is written to its log. Each state machine
+    /// provides its checksum through [`StateMachine::checksum`](crate::StateMachine::checksum) or
+    /// [`Engine::checksum`](crate::Engine::checksum). A replica that does not reply within `timeout` (at most one day) is
+    /// reported as not verified.
+    ///
+    /// The check only reports. To repair a replica that differs, remove it from the group and add its node again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use raftyard::{Checksum, Commands, GroupId, NodeId, Responses, StateMachine, testing::TestCluster};
+    /// use std::time::Duration;
+    ///
+    /// struct Counter(u64);
+    ///
+    /// impl StateMachine for Counter {
+    ///     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
+    ///         self.0 += commands.count() as u64;
+    ///     }
+    ///
+    ///     fn checksum(&mut self) -> Option<Checksum> {
+    ///         Some(Checksum::ready(self.0))
+    ///     }
+    /// }
+    ///
+    /// let cluster = TestCluster::new(1);
+    /// let node = cluster.open(NodeId(1), |_| Counter(0));
+    /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// let group = node.group(GroupId(1));
+    /// group.wait_for_leader(Duration::from_secs(10))?;
+    ///
+    /// let report = group.verify(Duration::from_secs(10)).wait()?;
+    /// for replica in report.differing() {
+    ///     eprintln!("node {} differs at index {}", replica.node, report.index);
+    /// }
+    /// assert!(report.is_consistent());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// # Errors
+    /// This node does not lead the group, or the group cannot process requests.
+    pub fn verify(&self, timeout: Duration) -> Verify {
+        let group = self.id();
+        ask(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })
+    }
+}
+
+impl Unheard for VerifyError {
+    const CLOSED: VerifyError = VerifyError::Unavailable(Unavailable::CLOSED);
+    const LOST: VerifyError = VerifyError::Unavailable(Unavailable::LOST);
+
+    fn full(overload: Overload) -> VerifyError {
+        VerifyError::Unavailable(Unavailable::full(overload))
+    }
+}
