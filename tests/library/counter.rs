@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 pub(crate) struct Counter(pub(crate) u64);
 
 impl Counter {
-    pub(crate) const SNAPSHOT_BYTES: usize = 256 << 10;
+    pub(crate) const SNAPSHOT_BYTES: usize = 1 << 20;
 }
 
 impl StateMachine for Counter {

@@ -75,7 +75,7 @@ fn a_backup_that_is_restored_node_by_node_ends_up_on_all_nodes() {
     for (index, node) in nodes.iter().enumerate() {
         node.remove_group_anyway(GROUP).wait().expect("it has the group");
         // The import takes many heartbeats, during which the old group has a leader.
-        node.limit_snapshots(if index == 0 { Counter::SNAPSHOT_BYTES as u64 } else { u64::from(u32::MAX) });
+        node.limit_snapshots(if index == 0 { Counter::SNAPSHOT_BYTES as u64 / 2 } else { u64::from(u32::MAX) });
         node.import_group(members([11, 12, 13]), &file).wait().expect("it is imported");
     }
     assert_eq!(nodes.each_ref().map(count_on), [10; 3]);

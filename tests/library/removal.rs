@@ -4,8 +4,10 @@ use crate::counter::{Counter, add, count_on, eventually, members};
 use raftyard::health::GroupProblem;
 use raftyard::testing::TestCluster;
 use raftyard::{ApplyThreads, Commands, CreateGroupError, Engine, Event, Events, GroupId, MemberChange, Node, NodeId};
-use raftyard::{ReadError, ReadMode, ReplicaId, Responses, TransferError};
+use raftyard::{Bytes, ReadError, ReadMode, ReplicaId, Responses, SnapshotSource, StateMachine, TransferError};
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -99,17 +101,38 @@ fn the_error_of_a_factory_reaches_subscribers() {
     assert!(events_of(node, events).iter().any(has_reason));
 }
 
+/// A counter that has no snapshot to give while the flag is set.
+struct Withholding(Counter, Arc<AtomicBool>);
+
+impl StateMachine for Withholding {
+    fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
+        self.0.apply(commands, responses);
+    }
+
+    fn read(&mut self, query: &Bytes) -> Bytes {
+        self.0.read(query)
+    }
+
+    fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
+        self.0.snapshot().filter(|_| !self.1.load(Ordering::Relaxed))
+    }
+}
+
 #[test]
 fn reads_and_transfers_fail_without_waiting_while_a_replica_needs_a_snapshot() {
-    let cluster = TestCluster::new(3);
-    let nodes = three_counters(&cluster);
+    let (cluster, withheld) = (TestCluster::new(3), Arc::<AtomicBool>::default());
+    let nodes = [1, 2, 3].map(|node| {
+        let withheld = Arc::clone(&withheld);
+        cluster.open(NodeId(node), move |_| Withholding(Counter::default(), Arc::clone(&withheld)))
+    });
+    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));
     cluster.cut_off(NodeId(3), true);
     add(&nodes[..2], 3);
     for node in &nodes[..2] {
         let applied = eventually(|| node.group(GROUP).read(ReadMode::Follower, "").wait().ok()).index;
         node.group(GROUP).compact(applied).wait().expect("it is applied");
     }
-    nodes[2].limit_snapshots(Counter::SNAPSHOT_BYTES as u64 / 100);
+    withheld.store(true, Ordering::Relaxed);
     cluster.cut_off(NodeId(3), false);
     let status = |node: &Node| node.group(GROUP).status().wait().expect("it has the group");
     let leader = eventually(|| nodes.iter().find(|node| status(node).pending_replicas().count() == 1));

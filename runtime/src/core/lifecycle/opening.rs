@@ -5,7 +5,7 @@ use super::creation::Wanted;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::engine::EngineCell;
 use crate::core::group::life::Life;
-use crate::core::group::machine::{Machine, OpenedMachine};
+use crate::core::group::machine::Machine;
 use crate::core::host::Host;
 use crate::core::jobs::{Lane, Outcome};
 use crate::core::lifecycle::Lifecycle;
