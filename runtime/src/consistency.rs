@@ -27,7 +27,11 @@ impl Checksum {
         Checksum(Box::new(step))
     }
 
-    pub(crate) fn step(&mut self) -> io::Result<Option<u64>> {
+    /// Does the next step, and returns the checksum after the last one. Raftyard calls this; so may a test.
+    ///
+    /// # Errors
+    /// The step failed.
+    pub fn step(&mut self) -> io::Result<Option<u64>> {
         (self.0)()
     }
 }
@@ -150,7 +154,7 @@ mod tests {
 
     #[test]
     fn the_minority_differs_and_the_leader_breaks_a_tie() {
-        assert_eq!(differing(&[7, 7, 7]), []);
+        assert!(differing(&[7, 7, 7]).is_empty());
         assert_eq!(differing(&[8, 7, 7]), [1]);
         assert_eq!(differing(&[8, 7]), [2]);
     }

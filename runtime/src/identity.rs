@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_is_computed_as_in_earlier_releases() {
-        assert_eq!(GroupIdentity::created(&members(1)).to_string(), "PIN");
+    fn the_computation_of_an_identity_does_not_change() {
+        assert_eq!(GroupIdentity::created(&members(1)).to_string(), "530ccf6bcc9d658e");
     }
 }

@@ -39,9 +39,10 @@ impl Lifecycle {
         let (raft, now) = (&host.groups[slot].raft, host.cx.now);
         let votes =
             [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
+        let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
         let failed_at = self.failed.since(raft.group()).filter(|_| matches!(host.groups[slot].life, Life::Failed(_)));
-        let Some(failed_at) = failed_at.filter(|_| votes.contains(&true)) else { return host.discard_log(slot) };
+        let Some(failed_at) = failed_at.filter(|_| is_needed) else { return host.discard_log(slot) };
         let timeout = host.cx.settings.election_timeout_max;
         let (leader_counts_from, expires) =
             (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
