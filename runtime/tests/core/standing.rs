@@ -241,16 +241,17 @@ fn a_machine_is_asked_again_for_a_snapshot() {
     assert!(base + 700 > all, "the log is never compacted: it begins at {base} of {all}");
 }
 
-/// A machine takes no snapshot. Each that is offered costs the leader's machine a picture of all that it holds.
+/// A replica rejects every snapshot, so the leader backs off between its attempts.
 fn a_peer_that_takes_no_snapshot_is_seldom_offered_one() {
-    let (mut house, group, [_, other, _]) = a_group(0);
+    let (mut house, group, [leader, other, _]) = a_group(0);
     fail(&mut house, other, group);
     assert!(write(&mut house, group, 400) > 390);
     house.pass(Duration::from_secs(1));
-    let before = house.pictures.asked.load(Ordering::Relaxed);
+    let failed = |house: &House| house.cores[&(leader, core_of(group, 2))].0.counters().snapshots_failed;
+    let before = failed(&house);
     house.pass(Duration::from_secs(10));
-    let asked = house.pictures.asked.load(Ordering::Relaxed) - before;
-    assert!((1..8).contains(&asked), "{asked} pictures in ten seconds in which nothing was written");
+    let attempts = failed(&house) - before;
+    assert!((1..8).contains(&attempts), "{attempts} attempts in ten seconds in which nothing was written");
 }
 
 /// The group's machine panics on that node.
