@@ -1,4 +1,4 @@
-//! A node with one group, whose state machine counts its commands.
+//! A single node with one Raft group. The group's state machine counts the commands that it applies.
 
 use raftyard::{Commands, Configuration, CreateGroupError, GroupConfig, GroupId, Member};
 use raftyard::{Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine};
@@ -22,15 +22,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;
     let config = GroupConfig { group: GroupId(1), configuration, preferred_leader: None };
     match node.create_group(config).wait() {
-        // From the second run on it is in the directory, and open already.
+        // On later runs, `Node::open` has already recovered the group from the data directory.
         Ok(()) | Err(CreateGroupError::Exists(_)) => {}
         Err(error) => return Err(error.into()),
     }
 
     let group = node.group(GroupId(1));
-    // After every start the members elect a leader first. Only its node takes proposals.
+    // Only the leader accepts proposals, and the group has to elect one after every start.
     group.wait_for_leader(Duration::from_secs(10))?;
-    // A future for any executor; `wait` is its blocking form.
+    // `propose` returns a future. Await it on any executor, or block on it with `wait`.
     let applied = group.propose("one more").wait()?;
     println!("{} so far", String::from_utf8_lossy(&applied.response));
     node.shutdown()?;

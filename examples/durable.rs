@@ -1,37 +1,57 @@
-//! Counters on redb, replicated on three nodes. A command is the name of a counter, and adds one to it.
+//! Named counters in redb, replicated on three nodes. A command is the name of the counter to increment.
 
-use raftyard::*;
+use raftyard::{ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, Responses, SnapshotSource};
+use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupId, LogIndex, LogPosition, Member, Term};
+use raftyard::{Node, NodeConfig, NodeId, ReadMode, ReplicaId};
 use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition};
-use std::{collections::BTreeMap, error::Error, io, sync::Arc, time::Duration};
+use std::io::{self, BufReader, Seek, Write};
+use std::{collections::BTreeMap, error::Error, fs::File, sync::Arc, time::Duration};
 
-type Failure = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// The directory for the logs and databases of all three nodes.
+const DIRECTORY: &str = "counters";
+/// The value of each counter, by name.
 const COUNTS: TableDefinition<&str, u64> = TableDefinition::new("counts");
+/// A single row with the index and term of the last applied command.
 const APPLIED: TableDefinition<(), (u64, u64)> = TableDefinition::new("applied");
 
 #[derive(Clone)]
 struct Counters(Arc<Database>);
 
 impl Counters {
-    /// Changes the data and the position of the last command in one durable transaction.
-    fn write(&self, at: LogPosition, change: impl FnOnce(Table<&str, u64>) -> Result<(), Failure>) -> io::Result<()> {
-        attempt(|| {
-            let write = self.0.begin_write()?;
-            change(write.open_table(COUNTS)?)?;
-            write.open_table(APPLIED)?.insert((), (at.index.0, at.term.0))?;
-            Ok(write.commit()?)
+    fn open(path: &str) -> Result<Counters, BoxError> {
+        let database = Database::create(path)?;
+        let transaction = database.begin_write()?;
+        transaction.open_table(COUNTS)?;
+        transaction.open_table(APPLIED)?;
+        transaction.commit()?;
+        Ok(Counters(Arc::new(database)))
+    }
+
+    /// Changes the counters and stores the log position in one transaction. redb fsyncs on commit.
+    fn write(&self, at: LogPosition, change: impl FnOnce(Table<&str, u64>) -> Result<(), BoxError>) -> io::Result<()> {
+        try_io(|| {
+            let transaction = self.0.begin_write()?;
+            change(transaction.open_table(COUNTS)?)?;
+            transaction.open_table(APPLIED)?.insert((), (at.index.0, at.term.0))?;
+            Ok(transaction.commit()?)
         })
     }
 }
 
 impl Engine for Counters {
     fn durable(&self) -> io::Result<Option<Base>> {
-        let applied = attempt(|| Ok(self.0.begin_read()?.open_table(APPLIED)?.get(())?.map(|at| at.value())))?;
+        let applied = try_io(|| Ok(self.0.begin_read()?.open_table(APPLIED)?.get(())?.map(|row| row.value())))?;
+        // A new database is at position zero.
         let (index, term) = applied.unwrap_or_default();
         let position = LogPosition { index: LogIndex(index), term: Term(term) };
+        // `Configuration::joining` means that this engine leaves it to the log to store the membership.
         Ok(Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) }))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
+        // A batch can be empty, because the log also contains entries that are not commands.
         let Some(Command { index, term, .. }) = commands.clone().last() else { return Ok(()) };
         self.write(LogPosition { index, term }, |mut counts| {
             for name in commands.map(|command| String::from_utf8_lossy(command.data)) {
@@ -45,80 +65,95 @@ impl Engine for Counters {
 
     fn read(&mut self, name: &Bytes) -> io::Result<Bytes> {
         let name = String::from_utf8_lossy(name);
-        let count = attempt(|| Ok(self.0.begin_read()?.open_table(COUNTS)?.get(&*name)?.map(|count| count.value())))?;
+        let count = try_io(|| Ok(self.0.begin_read()?.open_table(COUNTS)?.get(&*name)?.map(|count| count.value())))?;
         Ok(count.unwrap_or(0).to_string().into())
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        let counts = attempt(|| Ok(self.0.begin_read()?.open_table(COUNTS)?.range_owned(..)?))?;
-        Ok(Some(Box::new(Sent(counts))))
+        // The iterator holds a read transaction, so it does not see the commands that are applied later.
+        let counts = try_io(|| Ok(self.0.begin_read()?.open_table(COUNTS)?.range_owned(..)?))?;
+        Ok(Some(Box::new(SnapshotReader(counts))))
     }
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
-        Ok(Some(Box::new(Received(self.clone(), Vec::new()))))
+        Ok(Some(Box::new(SnapshotWriter { counters: self.clone(), file: tempfile::tempfile_in(DIRECTORY)? })))
     }
 }
 
-/// A snapshot for a member that lacks what the log no longer has: one counter after the other.
-struct Sent(redb::OwnedRange<&'static str, u64>);
+/// Streams a snapshot out of the database, as a sequence of JSON arrays such as `["visits",3]`.
+struct SnapshotReader(redb::OwnedRange<&'static str, u64>);
 
-impl SnapshotSource for Sent {
-    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
-        let Some((name, count)) = self.0.next().transpose().map_err(io::Error::other)? else { return Ok(None) };
-        Ok(Some(serde_json::to_vec(&(name.value(), count.value()))?.into()))
+impl SnapshotSource for SnapshotReader {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let mut chunk = Vec::new();
+        for row in &mut self.0 {
+            let (name, count) = row.map_err(io::Error::other)?;
+            serde_json::to_writer(&mut chunk, &(name.value(), count.value()))?;
+            if chunk.len() >= bytes_max {
+                break;
+            }
+        }
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 }
 
-struct Received(Counters, Vec<u8>);
+/// Streams an incoming snapshot to an unnamed temporary file, which disappears if the transfer is abandoned.
+struct SnapshotWriter {
+    counters: Counters,
+    file: File,
+}
 
-impl EngineSink for Received {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        io::Write::write_all(&mut self.1, piece)
+impl EngineSink for SnapshotWriter {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_all(chunk)
     }
 
-    fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        self.0.write(base.position, |mut counts| {
+    fn finish(mut self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
+        self.file.rewind()?;
+        let rows = serde_json::Deserializer::from_reader(BufReader::new(&self.file)).into_iter::<(String, u64)>();
+        // One transaction replaces all counters, so a crash leaves either the old state or the new state.
+        self.counters.write(base.position, |mut counts| {
             counts.retain(|_, _| false)?;
-            for counter in serde_json::Deserializer::from_slice(&self.1).into_iter::<(String, u64)>() {
-                let (name, count) = counter?;
+            for row in rows {
+                let (name, count) = row?;
                 counts.insert(&*name, count)?;
             }
             Ok(())
         })?;
-        Ok(Box::new(self.0))
+        Ok(Box::new(self.counters))
     }
 }
 
-fn attempt<T>(work: impl FnOnce() -> Result<T, Failure>) -> io::Result<T> {
-    work().map_err(io::Error::other)
+/// Converts redb's various error types to the `io::Error` that an engine returns.
+fn try_io<T>(operation: impl FnOnce() -> Result<T, BoxError>) -> io::Result<T> {
+    operation().map_err(io::Error::other)
 }
 
-fn open(path: &str) -> Result<Counters, Failure> {
-    let database = Database::create(path)?;
-    let write = database.begin_write()?;
-    drop((write.open_table(COUNTS)?, write.open_table(APPLIED)?));
-    write.commit()?;
-    Ok(Counters(Arc::new(database)))
-}
-
-fn main() -> Result<(), Failure> {
+fn main() -> Result<(), BoxError> {
+    // Node N listens on the base port plus N.
     let port: u16 = std::env::args().nth(1).map_or(Ok(7100), |port| port.parse())?;
     let peers = BTreeMap::from([1, 2, 3].map(|id: u16| (NodeId(id.into()), ([127, 0, 0, 1], port + id).into())));
     let members = Configuration::new(peers.keys().map(|&node| Member { replica: ReplicaId(node.0), node }).collect())?;
-    let (group, mut nodes) = (GroupId(1), Vec::new());
-    // In production each of them is a process on a machine of its own.
+    let group = GroupId(1);
+
+    // In production, each node is a separate process on a separate host.
+    let mut nodes = Vec::new();
     for (&node, &listen) in &peers {
-        let data_dir = format!("counters/log-{node}").into();
+        let data_dir = format!("{DIRECTORY}/log-{node}").into();
         let config = NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..NodeConfig::default() };
-        let engines = move |group| attempt(|| open(&format!("counters/{node}-{group}.redb")));
-        let node = Node::open(config, ApplyThreads::new(2, engines))?;
+        let open_engine = move |group| try_io(|| Counters::open(&format!("{DIRECTORY}/{node}-{group}.redb")));
+        let node = Node::open(config, ApplyThreads::new(2, open_engine))?;
         match node.create_group(GroupConfig { group, configuration: members.clone(), preferred_leader: None }).wait() {
             Ok(()) | Err(CreateGroupError::Exists(_)) => nodes.push(node),
             Err(error) => return Err(error.into()),
         }
     }
-    let leader = nodes[0].group(group).wait_for_leader(Duration::from_secs(30))?.ok_or("nobody leads")?;
+
+    // Write through the leader.
+    let leader = nodes[0].group(group).wait_for_leader(Duration::from_secs(30))?.ok_or("no leader was elected")?;
     nodes[leader.0 as usize - 1].group(group).propose("visits").wait()?;
+
+    // Read from every replica.
     for node in &nodes {
         node.group(group).wait_for_leader(Duration::from_secs(30))?;
         let count = node.group(group).read(ReadMode::Follower, "visits").wait()?.response;

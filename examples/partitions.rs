@@ -1,5 +1,7 @@
-//! A storage engine with two thousand partitions (or as many as the first argument says), each of them a Raft group on three
-//! nodes. The partitions of a node share one redb database.
+//! A storage engine with many partitions. Each partition is a Raft group with replicas on three nodes, and all
+//! partitions on a node share one redb database.
+//!
+//! The first argument sets the number of partitions. The default is 2,000.
 
 #[path = "partitions/engine.rs"]
 mod engine;
@@ -15,34 +17,34 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 
-/// Threads that apply commands, beside a node's cores.
+/// Number of threads per node that apply commands, in addition to the node's cores.
 const APPLY_THREADS: usize = 4;
-/// Until then there is a new leader, if the others are there.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a request is retried. This leaves time for an election if a majority of the nodes is running.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Proposes to the leader, whichever node that is by now.
+/// Proposes a command, and follows `NotLeader` redirects until the leader accepts it.
 fn write(nodes: &[Node], partition: u64, text: &str) -> Result<(), ProposeError> {
-    let (mut at, began) = (0, Instant::now());
+    let (mut target, started) = (0, Instant::now());
     loop {
-        match nodes[at].group(GroupId(partition)).propose(text.to_owned()).wait() {
+        match nodes[target].group(GroupId(partition)).propose(text.to_owned()).wait() {
             Ok(_) => return Ok(()),
-            Err(ProposeError::NotProposed(why)) if began.elapsed() < PATIENCE => match why {
-                NotProposed::NotLeader { leader: Some(leader) } => at = leader.0 as usize - 1,
+            Err(ProposeError::NotProposed(why)) if started.elapsed() < RETRY_TIMEOUT => match why {
+                NotProposed::NotLeader { leader: Some(leader) } => target = leader.0 as usize - 1,
                 _ => std::thread::sleep(Duration::from_millis(10)),
             },
-            // It may have been applied. Whoever tries again has to know that twice is no harm.
+            // After `Unverified`, the command may have been applied. Only the caller knows whether a retry is safe.
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Asks a node for its own copy, which has everything that was acknowledged before. A read can always be repeated.
+/// Performs a linearizable read on this node's replica. A read is safe to retry after any error.
 fn read(node: &Node, partition: u64, key: &str) -> Result<String, ReadError> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match node.group(GroupId(partition)).read(ReadMode::Follower, key.to_owned()).wait() {
             Ok(answer) => return Ok(String::from_utf8_lossy(&answer.response).into_owned()),
-            Err(_) if began.elapsed() < PATIENCE => std::thread::sleep(Duration::from_millis(10)),
+            Err(_) if started.elapsed() < RETRY_TIMEOUT => std::thread::sleep(Duration::from_millis(10)),
             Err(error) => return Err(error),
         }
     }
@@ -69,7 +71,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let config = |group| GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
     for node in &nodes {
         let created = node.create_groups((1..=partitions).map(GroupId).map(config).collect()).wait();
-        // From the second run on they are there.
+        // On later runs, the groups already exist.
         let refused = created.err().map(|error| error.refused).unwrap_or_default();
         if let Some(other) = refused.iter().find(|refused| !matches!(refused.error, CreateGroupError::Exists(_))) {
             return Err(other.error.into());
@@ -79,11 +81,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     for partition in 1..=partitions {
         write(&nodes, partition, &format!("run={run}"))?;
     }
-    let mut known = 0;
+    let mut verified = 0;
     for partition in 1..=partitions {
-        known += u64::from(read(&nodes[2], partition, "run")? == run.to_string());
+        verified += u64::from(read(&nodes[2], partition, "run")? == run.to_string());
     }
-    println!("run {run}: {known} of {partitions} partitions know it");
+    println!("run {run}: verified {verified} of {partitions} partitions");
     nodes.into_iter().try_for_each(Node::shutdown)?;
     Ok(())
 }

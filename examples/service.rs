@@ -1,4 +1,5 @@
-//! A key-value service over HTTP, whose requests await their group. Each node is a process of its own:
+//! A replicated key-value service over HTTP, built on tokio. Its request handlers await proposals and reads.
+//! Each node runs as a separate process:
 //!
 //! ```sh
 //! for node in 1 2 3; do cargo run --example service -- $node & done
@@ -18,16 +19,16 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Until then there is a new leader, if a majority is there.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(20);
+/// How long a request is retried. This leaves time for an election if a majority of the nodes is running.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 const REQUEST_BYTES_MAX: u64 = 16 << 10;
 
 #[derive(Default)]
 struct Values(HashMap<String, String>);
 
 impl StateMachine for Values {
-    /// A command is a key, a slash and a value.
+    /// A command has the form `KEY/VALUE`.
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
         for command in commands {
             let text = String::from_utf8_lossy(command.data);
@@ -41,32 +42,33 @@ impl StateMachine for Values {
     }
 }
 
-/// Any node can answer. A read changes nothing, so it can be tried again after every error.
+/// Any node can serve a read. A read changes nothing, so it is safe to retry after any error.
 async fn get(group: &GroupHandle, key: &str) -> String {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match group.read(ReadMode::Follower, key.to_owned()).await {
             Ok(answer) => return http("200 OK", &String::from_utf8_lossy(&answer.response)),
-            Err(_) if began.elapsed() < PATIENCE => sleep(PAUSE).await,
+            Err(_) if started.elapsed() < RETRY_TIMEOUT => sleep(RETRY_DELAY).await,
             Err(error) => return http("503 Service Unavailable", &error.to_string()),
         }
     }
 }
 
-/// Only the leader's node takes proposals, so the client is sent there.
+/// Only the leader accepts proposals, so other nodes redirect the client to it.
 async fn put(group: &GroupHandle, pair: &str, port: u16) -> String {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match group.propose(pair.to_owned()).await {
             Ok(_) => return http("200 OK", ""),
             Err(ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(NodeId(leader)) })) => {
-                let there = u64::from(port) + leader;
-                return http(&format!("307 Temporary Redirect\r\nLocation: http://127.0.0.1:{there}/{pair}"), "");
+                let location = format!("http://127.0.0.1:{}/{pair}", u64::from(port) + leader);
+                return http(&format!("307 Temporary Redirect\r\nLocation: {location}"), "");
             }
-            // Nobody leads yet, or a queue is full. It will never be applied, so it can be tried again.
-            Err(ProposeError::NotProposed(_)) if began.elapsed() < PATIENCE => sleep(PAUSE).await,
+            // There is no leader yet, or a queue is full. This attempt will never be applied, so a retry is safe.
+            Err(ProposeError::NotProposed(_)) if started.elapsed() < RETRY_TIMEOUT => sleep(RETRY_DELAY).await,
             Err(ProposeError::NotProposed(why)) => return http("503 Service Unavailable", &why.to_string()),
-            // It may be applied. Another try could undo what somebody else has written since: the client decides.
+            // The command may have been applied. A retry could overwrite another client's newer value, so let the
+            // client decide.
             Err(ProposeError::Unknown(why)) => return http("504 Gateway Timeout", &why.to_string()),
         }
     }
@@ -81,18 +83,18 @@ async fn serve(mut stream: TcpStream, group: GroupHandle, port: u16) -> std::io:
     let mut lines = BufReader::new(reader.take(REQUEST_BYTES_MAX)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-    let answer = match request.split([' ', '/']).collect::<Vec<_>>()[..] {
+    let response = match request.split([' ', '/']).collect::<Vec<_>>()[..] {
         ["GET", "", key, "HTTP", _] => get(&group, key).await,
         ["PUT", "", key, value, "HTTP", _] => put(&group, &format!("{key}/{value}"), port).await,
-        _ => http("400 Bad Request", "GET /key or PUT /key/value\n"),
+        _ => http("400 Bad Request", "expected GET /key or PUT /key/value\n"),
     };
-    writer.write_all(answer.as_bytes()).await
+    writer.write_all(response.as_bytes()).await
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let node: u16 = arguments.next().ok_or("which node is this: 1, 2 or 3?")?.parse()?;
+    let node: u16 = arguments.next().ok_or("usage: service NODE [BASE_PORT], where NODE is 1, 2 or 3")?.parse()?;
     let port: u16 = arguments.next().map_or(Ok(8000), |port| port.parse())?;
 
     let peers =
@@ -100,7 +102,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (id, listen) = (NodeId(node.into()), (Ipv4Addr::LOCALHOST, port + 10 + node).into());
     let data_dir = format!("data/service-{node}").into();
     let config = NodeConfig { node: id, listen, peers: peers.collect(), data_dir, ..NodeConfig::default() };
-    // This blocks until the log is read. Nobody waits for this thread yet.
+    // `Node::open` blocks until the log is recovered. That is harmless here, because no other task is running yet.
     let node = Node::open(config, |_group| Values::default())?;
 
     let members = [1, 2, 3].map(|member| Member { replica: ReplicaId(member), node: NodeId(member) });
@@ -112,19 +114,19 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port + id.0 as u16)).await?;
     let mut requests = JoinSet::new();
-    let mut end = std::pin::pin!(tokio::signal::ctrl_c());
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         tokio::select! {
             accepted = listener.accept() => {
                 requests.spawn(serve(accepted?.0, node.group(GroupId(1)), port));
             }
             Some(_) = requests.join_next() => {}
-            _ = &mut end => break,
+            _ = &mut interrupted => break,
         }
     }
-    // Those that were accepted are answered first. To drop the node would block this thread, and with it all of them.
+    // Finish the requests in flight, and then stop the node. Unlike `shutdown`, `begin_shutdown` does not block.
     drop(listener);
-    let _ = timeout(PATIENCE, async { while requests.join_next().await.is_some() {} }).await;
+    let _ = timeout(RETRY_TIMEOUT, async { while requests.join_next().await.is_some() {} }).await;
     node.begin_shutdown().await?;
     Ok(())
 }

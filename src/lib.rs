@@ -15,6 +15,8 @@ mod durable;
 mod ending;
 pub mod errors;
 mod group;
+#[cfg(doctest)]
+mod guide;
 pub mod health;
 mod log_reader;
 mod node;

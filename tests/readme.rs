@@ -1,4 +1,4 @@
-//! The examples of the library: on a new directory, and again on what they left, also when they were killed.
+//! Runs the library's examples on a new directory, and again on their own data after an exit or a kill.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Cargo builds the examples with the tests, unless it is asked for one of these alone.
+/// Cargo builds the examples together with the tests, except when a single test target is selected.
 fn example(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("this program");
     let example = test.ancestors().nth(2).expect("a target folder").join("examples").join(name);
@@ -14,16 +14,16 @@ fn example(name: &str) -> PathBuf {
     example
 }
 
-/// What an example prints.
+/// Runs an example and returns its standard output.
 fn run(command: &mut Command, dir: &Path) -> String {
     let output = command.current_dir(dir).output().expect("it starts");
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{told}{}", String::from_utf8_lossy(&output.stderr));
-    told
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
+    stdout
 }
 
 #[test]
-fn the_example_works_the_first_time_and_the_second() {
+fn count_example_resumes_on_its_second_run() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     for printed in ["1 so far\n", "2 so far\n"] {
         assert_eq!(run(&mut Command::new(example("count")), dir.path()), printed);
@@ -31,49 +31,47 @@ fn the_example_works_the_first_time_and_the_second() {
 }
 
 #[test]
-fn a_storage_engine_that_is_killed_at_any_moment_goes_on() {
+fn partitions_example_recovers_after_kills() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     let engine = || {
         let mut engine = Command::new(example("partitions"));
         engine.arg("40");
         engine
     };
-    assert_eq!(run(&mut engine(), dir.path()), "run 1: 40 of 40 partitions know it\n");
+    assert_eq!(run(&mut engine(), dir.path()), "run 1: verified 40 of 40 partitions\n");
     for lived in [50, 300, 700, 1_500] {
         let mut killed = engine().current_dir(dir.path()).stdout(Stdio::null()).spawn().expect("it starts");
         std::thread::sleep(Duration::from_millis(lived));
         killed.kill().expect("it can be killed");
         killed.wait().expect("it ends");
     }
-    let told = run(&mut engine(), dir.path());
-    assert!(told.ends_with(": 40 of 40 partitions know it\n"), "{told}");
+    let stdout = run(&mut engine(), dir.path());
+    assert!(stdout.ends_with(": verified 40 of 40 partitions\n"), "{stdout}");
     let run: u32 =
-        told.trim_start_matches("run ").split(':').next().and_then(|run| run.parse().ok()).expect("a number");
-    assert!((2..=6).contains(&run), "what the first run wrote is there: {told}");
+        stdout.trim_start_matches("run ").split(':').next().and_then(|run| run.parse().ok()).expect("a number");
+    assert!((2..=6).contains(&run), "the first run's writes must survive: {stdout}");
 }
 
-/// A port with free ones 1 to 3 and 11 to 13 above it. Tests that run side by side differ in `offset`.
+/// Finds a base port for which the ports at +1 to +3 and +11 to +13 are free. Concurrent tests use different offsets.
 fn free_ports(offset: u16) -> u16 {
     let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    // Below those that the system gives to whoever asks for any.
+    // Stay below the range of ephemeral ports.
     let mut ports = (10_000 + offset..32_000).step_by(20).cycle().skip(std::process::id() as usize % 1_000);
     let port = ports.find(|port| (1..=3).all(|node| is_free(port + node) && is_free(port + 10 + node)));
-    port.expect("it looks for ever")
+    port.expect("the search is an endless cycle")
 }
 
 #[test]
-fn the_engine_of_the_guide_counts_each_run_once_also_where_its_file_was_lost() {
-    let (guide, text) = (include_str!("../docs/library.md"), include_str!("../examples/durable.rs"));
-    assert!(guide.contains(&format!("```rust\n{text}```\n")), "docs/library.md and examples/durable.rs differ");
+fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     for count in 1..=3 {
-        let told = run(Command::new(example("durable")).arg(free_ports(5).to_string()), dir.path());
-        assert_eq!(told, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
+        let stdout = run(Command::new(example("durable")).arg(free_ports(5).to_string()), dir.path());
+        assert_eq!(stdout, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
         std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("it is there");
     }
 }
 
-/// A node of the service, which ends with its test.
+/// A node of the service example. It is killed when the test ends.
 struct Service(Child);
 
 impl Drop for Service {
@@ -83,13 +81,13 @@ impl Drop for Service {
     }
 }
 
-/// What is answered with `200 OK`, here or where this node sends its client.
+/// Sends a request, follows redirects, and returns the body of the `200 OK` response.
 fn ask(port: u16, request: &str) -> String {
-    let began = Instant::now();
+    let started = Instant::now();
     let mut stream = loop {
         match TcpStream::connect((Ipv4Addr::LOCALHOST, port)) {
             Ok(stream) => break stream,
-            Err(error) if began.elapsed() > Duration::from_secs(60) => panic!("port {port}: {error}"),
+            Err(error) if started.elapsed() > Duration::from_secs(60) => panic!("port {port}: {error}"),
             Err(_) => std::thread::sleep(Duration::from_millis(10)),
         }
     };
@@ -105,7 +103,7 @@ fn ask(port: u16, request: &str) -> String {
 }
 
 #[test]
-fn a_service_takes_requests_on_every_node_and_ends_when_it_is_told_to() {
+fn service_example_serves_on_every_node_and_exits_on_sigint() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     let port = free_ports(0);
     let start = |node: u16| {
@@ -137,4 +135,11 @@ fn a_service_takes_requests_on_every_node_and_ends_when_it_is_told_to() {
 fn readme_shows_the_example_word_for_word() {
     let (readme, example) = (include_str!("../README.md"), include_str!("../examples/count.rs"));
     assert!(readme.contains(&format!("```rust,no_run\n{example}```\n")), "README.md and examples/count.rs differ");
+}
+
+#[test]
+fn tutorial_shows_the_example_word_for_word() {
+    let (tutorial, example) = (include_str!("../docs/library/tutorial.md"), include_str!("../examples/durable.rs"));
+    let listing = format!("```rust,no_run\n{example}```\n");
+    assert!(tutorial.contains(&listing), "docs/library/tutorial.md and examples/durable.rs differ");
 }

@@ -1,4 +1,4 @@
-//! One partition of a key-value store. Its commands are `KEY=VALUE`, its queries are keys.
+//! One partition of a key-value store. A command has the form `KEY=VALUE`, and a query is a key.
 
 #[path = "store.rs"]
 mod store;
@@ -7,19 +7,20 @@ use raftyard::{
     Base, Bytes, Command, Commands, Engine, EngineSink, LogIndex, LogPosition, Responses, SnapshotSource, Term,
 };
 use redb::{OwnedRange, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::path::Path;
 use std::sync::Arc;
 pub(crate) use store::Store;
 use store::Synced;
 
-/// A partition, and a key in it.
+/// The partition's id and the key.
 type Key = (u64, &'static [u8]);
-/// The index of the command that wrote a value, how often its key was written, and the value.
+/// The index of the command that wrote the value, the number of writes to the key, and the value.
 type Value = (u64, u64, &'static [u8]);
 
-/// The pairs of all partitions.
+/// The key-value pairs of all partitions.
 const PAIRS: TableDefinition<Key, Value> = TableDefinition::new("pairs");
 /// Index and term of the last command that each partition has applied.
 const APPLIED: TableDefinition<u64, (u64, u64)> = TableDefinition::new("applied");
@@ -32,7 +33,7 @@ pub(crate) fn open_store(path: &Path) -> Result<Arc<Store>, redb::Error> {
     })
 }
 
-/// The pairs of a partition as they are now, however long it takes to read them.
+/// Iterates over the pairs of a partition. The iterator holds a read transaction, so it does not see later writes.
 pub(crate) fn pairs_of(store: &Store, id: u64) -> Result<OwnedRange<Key, Value>, redb::Error> {
     Ok(store.database.begin_read()?.open_table(PAIRS)?.range_owned(keys_of(id))?)
 }
@@ -52,7 +53,8 @@ impl Partition {
     pub(crate) fn open(store: &Arc<Store>, id: u64) -> Result<Partition, redb::Error> {
         let applied = store.database.begin_read()?.open_table(APPLIED)?.get(id)?.map(|found| found.value());
         if applied.is_some() && store.was_written() {
-            // After a restart of the group, or a snapshot: the log is given up as far as this, so it must be on the disk.
+            // The group was restarted or has installed a snapshot, so the database may hold writes that are not fsynced
+            // yet. `durable()` is about to report this position, and Raftyard may then compact the log up to it.
             store.sync()?;
         }
         let (index, term) = applied.unwrap_or_default();
@@ -71,7 +73,7 @@ impl Partition {
                 pairs.insert((id, key), (command.index.0, version, value))?;
                 self.applied = LogPosition { index: command.index, term: command.term };
             }
-            // In the same transaction: a command is in the database if and only if this says so.
+            // Store the position in the same transaction as the data, so that the two always match after a crash.
             write.open_table(APPLIED)?.insert(id, (self.applied.index.0, self.applied.term.0))?;
             Ok(())
         })
@@ -93,10 +95,10 @@ impl Engine for Partition {
         Ok(pairs_of(&self.store, self.id).map_err(io::Error::other)?.next().is_none())
     }
 
-    /// An error stops this partition on this node, and another replica goes on.
+    /// An error stops this partition's replica on this node. The other replicas keep serving.
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {
         self.set(commands).map_err(io::Error::other)?;
-        self.synced.note(&self.store, self.applied);
+        self.synced.record_write(&self.store, self.applied);
         Ok(())
     }
 
@@ -109,66 +111,82 @@ impl Engine for Partition {
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        // Nobody deletes it again once the removal is in the log, so it must stay deleted.
+        // Raftyard does not call `destroy` again after it has logged the removal, so the deletion must be fsynced.
         let deleted = self.store.write(|write| Partition::clear(write, self.id));
         deleted.and_then(|()| self.store.sync()).map_err(io::Error::other)
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        Ok(Some(Box::new(Pairs(pairs_of(&self.store, self.id).map_err(io::Error::other)?))))
+        Ok(Some(Box::new(SnapshotReader(pairs_of(&self.store, self.id).map_err(io::Error::other)?))))
     }
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
-        Ok(Some(Box::new(Received { id: self.id, store: Arc::clone(&self.store), bytes: Vec::new() })))
+        let file = tempfile::tempfile_in(&self.store.directory)?;
+        Ok(Some(Box::new(SnapshotWriter { id: self.id, store: Arc::clone(&self.store), file })))
     }
 }
 
-/// A snapshot. Of each pair it has index, version, the lengths of key and value, and then these two.
-struct Pairs(OwnedRange<Key, Value>);
+/// Streams a snapshot of a partition. Each pair is encoded as four little-endian `u64` values (index, version, key
+/// length and value length), followed by the key and the value.
+struct SnapshotReader(OwnedRange<Key, Value>);
 
-impl SnapshotSource for Pairs {
+impl SnapshotSource for SnapshotReader {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let mut piece = Vec::new();
-        while piece.len() < bytes_max
+        let mut chunk = Vec::new();
+        while chunk.len() < bytes_max
             && let Some(pair) = self.0.next()
         {
             let (key, value) = pair.map_err(io::Error::other)?;
             let ((_, key), (index, version, value)) = (key.value(), value.value());
-            piece.extend([index, version, key.len() as u64, value.len() as u64].map(u64::to_le_bytes).as_flattened());
-            piece.extend(key.iter().chain(value));
+            chunk.extend([index, version, key.len() as u64, value.len() as u64].map(u64::to_le_bytes).as_flattened());
+            chunk.extend(key.iter().chain(value));
         }
-        Ok((!piece.is_empty()).then(|| piece.into()))
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
     }
 }
 
-struct Received {
+/// Streams an incoming snapshot to an unnamed temporary file. The partition stays unchanged until `finish`, and the
+/// operating system deletes the file if the transfer is abandoned or the process crashes.
+struct SnapshotWriter {
     id: u64,
     store: Arc<Store>,
-    bytes: Vec<u8>,
+    file: File,
 }
 
-impl EngineSink for Received {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.bytes.extend(piece);
-        Ok(())
+impl EngineSink for SnapshotWriter {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.file.write_all(chunk)
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        let Received { id, store, bytes } = *self;
+        let SnapshotWriter { id, store, mut file } = *self;
+        file.rewind()?;
+        let mut snapshot = BufReader::new(file);
+        // One transaction replaces the data and the position, so a crash leaves either the old state or the new state.
         let replace = |write: &WriteTransaction| {
             Partition::clear(write, id)?;
-            let (mut pairs, mut rest) = (write.open_table(PAIRS)?, &bytes[..]);
-            while !rest.is_empty() {
-                let mut take = |len| rest.split_off(..len as usize).ok_or(io::Error::from(io::ErrorKind::InvalidData));
-                let (numbers, _) = take(32)?.as_chunks();
-                let [index, version, key, value] = [0, 1, 2, 3].map(|at| u64::from_le_bytes(numbers[at]));
-                pairs.insert((id, take(key)?), (index, version, take(value)?))?;
+            let mut pairs = write.open_table(PAIRS)?;
+            while !snapshot.fill_buf()?.is_empty() {
+                let mut header = [[0; 8]; 4];
+                snapshot.read_exact(header.as_flattened_mut())?;
+                let [index, version, key_len, value_len] = header.map(u64::from_le_bytes);
+                let (key, value) = (read_bytes(&mut snapshot, key_len)?, read_bytes(&mut snapshot, value_len)?);
+                pairs.insert((id, &key[..]), (index, version, &value[..]))?;
             }
             write.open_table(APPLIED)?.insert(id, (base.position.index.0, base.position.term.0))?;
             Ok(())
         };
         store.write(replace).map_err(io::Error::other)?;
-        // This syncs, as it must: from here on the log begins after the snapshot.
+        // `Partition::open` fsyncs the database. That is required here, because Raftyard now discards the log up to `base`.
         Ok(Box::new(Partition::open(&store, id).map_err(io::Error::other)?))
     }
+}
+
+/// Reads exactly `len` bytes. The buffer grows with the input, so a corrupt length cannot cause a huge allocation.
+fn read_bytes(input: &mut impl Read, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if input.take(len).read_to_end(&mut bytes)? as u64 != len {
+        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the snapshot is truncated"));
+    }
+    Ok(bytes)
 }

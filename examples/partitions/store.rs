@@ -1,25 +1,29 @@
-//! The database of a node, which its partitions share. Raftyard's log holds every command durably, so partitions write without a
-//! sync, and one sync now and then serves them all.
+//! The database that all partitions on a node share.
+//!
+//! Raftyard's log already stores every command durably, so the partitions write without fsync. A background thread
+//! fsyncs the database periodically, which makes the writes of all partitions durable at once.
 
 use raftyard::{Base, Configuration, LogPosition};
 use redb::{Database, Durability, WriteTransaction};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time between two syncs.
+/// Time between two background fsyncs.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) struct Store {
     pub(crate) database: Database,
-    syncs_begun: AtomicU64,
-    syncs_ended: AtomicU64,
+    /// The directory that contains the database. Incoming snapshots are staged there.
+    pub(crate) directory: PathBuf,
+    syncs_started: AtomicU64,
+    syncs_completed: AtomicU64,
     written: AtomicBool,
 }
 
 impl Store {
-    /// `tables` creates those that are not there yet.
+    /// Opens or creates the database. The `tables` callback creates any missing tables.
     pub(crate) fn open(
         path: &Path,
         tables: impl FnOnce(&WriteTransaction) -> Result<(), redb::Error>,
@@ -28,11 +32,19 @@ impl Store {
         let write = database.begin_write()?;
         tables(&write)?;
         write.commit()?;
-        let store = Arc::new(Store { database, syncs_begun: 0.into(), syncs_ended: 0.into(), written: false.into() });
+        let mut directory = std::path::absolute(path)?;
+        directory.pop();
+        let store = Arc::new(Store {
+            database,
+            directory,
+            syncs_started: 0.into(),
+            syncs_completed: 0.into(),
+            written: false.into(),
+        });
         let weak = Arc::downgrade(&store);
         std::thread::spawn(move || {
             while let Some(store) = weak.upgrade() {
-                store.sync().expect("the database can be written");
+                store.sync().expect("failed to fsync the database");
                 drop(store);
                 std::thread::sleep(SYNC_INTERVAL);
             }
@@ -41,14 +53,14 @@ impl Store {
     }
 
     pub(crate) fn sync(&self) -> Result<(), redb::Error> {
-        self.syncs_begun.fetch_add(1, Ordering::SeqCst);
-        // A durable commit takes along all that were made before it.
+        self.syncs_started.fetch_add(1, Ordering::SeqCst);
+        // In redb, a durable commit also makes all earlier commits durable.
         self.database.begin_write()?.commit()?;
-        self.syncs_ended.fetch_add(1, Ordering::SeqCst);
+        self.syncs_completed.fetch_add(1, Ordering::SeqCst);
         Ok(())
     }
 
-    /// Whether anything was written since it was opened. Until then the disk has all of it.
+    /// Returns whether the database has been written to since it was opened. If not, all of its data is on disk.
     pub(crate) fn was_written(&self) -> bool {
         self.written.load(Ordering::SeqCst)
     }
@@ -65,37 +77,49 @@ impl Store {
     }
 }
 
-/// Up to where a partition is on the disk, as it learns from the syncs.
+/// Tracks the position up to which a partition has been fsynced.
 pub(crate) struct Synced {
-    /// What the disk has for sure.
+    /// The newest position that is known to be fsynced.
     durable: LogPosition,
-    /// What it has, too, when more syncs than these have ended.
-    next: (u64, LogPosition),
-    /// The same for the last write. Of a partition that is written all the time that is never synced yet.
-    last: (u64, LogPosition),
+    /// An older write that is waiting for an fsync. Under continuous writes, `latest` is replaced before any fsync covers
+    /// it, so this write is what lets `durable` advance.
+    older: PendingWrite,
+    /// The most recent write.
+    latest: PendingWrite,
+}
+
+/// A write is durable as soon as an fsync that started after it has completed.
+#[derive(Clone, Copy)]
+struct PendingWrite {
+    position: LogPosition,
+    /// The number of fsyncs that had started when the write was committed.
+    syncs_started: u64,
 }
 
 impl Synced {
+    /// `applied` must already be fsynced.
     pub(crate) fn new(applied: LogPosition) -> Synced {
-        Synced { durable: applied, next: (0, applied), last: (0, applied) }
+        let write = PendingWrite { position: applied, syncs_started: 0 };
+        Synced { durable: applied, older: write, latest: write }
     }
 
-    /// The partition has written what it has applied.
-    pub(crate) fn note(&mut self, store: &Store, applied: LogPosition) {
+    /// Records that the partition has committed, without fsync, all commands up to `applied`.
+    pub(crate) fn record_write(&mut self, store: &Store, applied: LogPosition) {
         self.durable = self.position(store);
-        self.last = (store.syncs_begun.load(Ordering::SeqCst), applied);
-        if self.next.1.index <= self.durable.index || self.next.0 == self.last.0 {
-            self.next = self.last;
+        self.latest = PendingWrite { position: applied, syncs_started: store.syncs_started.load(Ordering::SeqCst) };
+        if self.older.position.index <= self.durable.index || self.older.syncs_started == self.latest.syncs_started {
+            self.older = self.latest;
         }
     }
 
-    /// What an engine says that it holds durably.
+    /// The value for `Engine::durable`. `Configuration::joining` means that this engine does not store the membership.
     pub(crate) fn base(&self, store: &Store) -> Base {
         Base { position: self.position(store), ..Base::initial(Arc::new(Configuration::joining())) }
     }
 
     fn position(&self, store: &Store) -> LogPosition {
-        let ended = store.syncs_ended.load(Ordering::SeqCst);
-        [self.last, self.next].into_iter().find(|(syncs, _)| ended > *syncs).map_or(self.durable, |(_, at)| at)
+        let completed = store.syncs_completed.load(Ordering::SeqCst);
+        let synced = [self.latest, self.older].into_iter().find(|write| completed > write.syncs_started);
+        synced.map_or(self.durable, |write| write.position)
     }
 }

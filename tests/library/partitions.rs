@@ -1,11 +1,13 @@
-//! What the engine of the example with partitions says that it holds.
+//! Checks that the engine of the `partitions` example follows the engine contract.
 
 #[path = "../../examples/partitions/engine.rs"]
 mod example;
 
 use example::{Partition, open_store};
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Bytes, Command, Engine, GroupId, LogIndex, NodeId, Term};
+use raftyard::{
+    ApplyThreads, Base, Bytes, Command, Configuration, Engine, GroupId, LogIndex, LogPosition, NodeId, Term,
+};
 use std::io;
 use std::sync::Arc;
 
@@ -14,9 +16,9 @@ fn set(partition: &mut Partition) {
     partition.set([command].into_iter()).expect("written");
 }
 
-/// A group that is restarted finds what it wrote since the last sync, and its log is given up as far as it says.
+/// A restarted group sees its writes since the last fsync, and Raftyard compacts the log up to the position it reports.
 #[test]
-fn what_a_partition_is_opened_with_is_on_the_disk() {
+fn position_reported_on_open_survives_a_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let (path, crashed) = (dir.path().join("store"), dir.path().join("crashed"));
     let durable = |store, id| {
@@ -24,17 +26,17 @@ fn what_a_partition_is_opened_with_is_on_the_disk() {
         partition.durable().expect("it knows").expect("it has a disk").position
     };
     let store = open_store(&path).expect("opened");
-    // The store's own first sync may come in between.
+    // Write many partitions, because the store's first background fsync may cover the earliest writes.
     (1..=20).for_each(|id| set(&mut Partition::open(&store, id).expect("opened")));
-    let said = durable(&store, 20);
+    let reported = durable(&store, 20);
     let no_sync = store.database.begin_write().expect("begun");
     std::fs::copy(&path, &crashed).expect("copied");
     drop(no_sync);
-    assert_eq!(durable(&open_store(&crashed).expect("opened"), 20), said);
+    assert_eq!(durable(&open_store(&crashed).expect("opened"), 20), reported);
 }
 
 #[test]
-fn the_last_commands_of_a_partition_become_durable_though_no_more_come() {
+fn last_commands_become_durable_without_further_writes() {
     let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(1));
     let store = open_store(&dir.path().join("store")).expect("opened");
     let shared = Arc::clone(&store);
@@ -49,10 +51,67 @@ fn the_last_commands_of_a_partition_become_durable_though_no_more_come() {
 }
 
 #[test]
-fn the_highest_id_is_a_partition_like_any_other() {
+fn highest_partition_id_works() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open_store(&dir.path().join("store")).expect("opened");
     let mut partition = Partition::open(&store, u64::MAX).expect("opened");
     set(&mut partition);
     assert!(!partition.is_empty().expect("it can be read"));
+}
+
+const SNAPSHOT_POSITION: LogPosition = LogPosition { index: LogIndex(100), term: Term(2) };
+
+fn snapshot_base() -> Base {
+    Base { position: SNAPSHOT_POSITION, ..Base::initial(Arc::new(Configuration::joining())) }
+}
+
+/// Returns the chunks of a snapshot with the pairs `key-1=value-1` to `key-100=value-100`.
+fn snapshot_chunks(chunk_bytes: usize) -> Vec<Bytes> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut partition = Partition::open(&open_store(&dir.path().join("store")).expect("opened"), 1).expect("opened");
+    let data: Vec<Bytes> = (1..=100).map(|number| format!("key-{number}=value-{number}").into()).collect();
+    let commands = (1..).zip(&data).map(|(index, data)| Command { index: LogIndex(index), term: Term(2), data });
+    partition.set(commands).expect("written");
+    let mut source = partition.snapshot().expect("readable").expect("supported");
+    std::iter::from_fn(|| source.next(chunk_bytes).expect("readable")).collect()
+}
+
+#[test]
+fn snapshot_is_read_in_chunks_and_installed_from_any_split() {
+    let chunks = snapshot_chunks(256);
+    assert!(chunks.len() > 10 && chunks.iter().all(|chunk| chunk.len() < 2 * 256));
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut old = Partition::open(&open_store(&dir.path().join("store")).expect("opened"), 1).expect("opened");
+    set(&mut old);
+
+    let mut sink = old.restore().expect("opened").expect("supported");
+    chunks.concat().chunks(7).for_each(|chunk| sink.write(chunk).expect("written"));
+    assert_eq!(old.read(&"key".into()).expect("read"), "value", "the old state is served until `finish`");
+    let mut new = sink.finish(&snapshot_base()).expect("installed");
+
+    assert_eq!(new.durable().expect("known").expect("on disk").position, SNAPSHOT_POSITION);
+    assert_eq!(new.read(&"key".into()).expect("read"), "");
+    for number in 1..=100 {
+        assert_eq!(new.read(&format!("key-{number}").into()).expect("read"), format!("value-{number}"));
+    }
+}
+
+#[test]
+fn abandoned_or_truncated_snapshot_changes_nothing() {
+    let snapshot = snapshot_chunks(256).concat();
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut partition = Partition::open(&open_store(&dir.path().join("store")).expect("opened"), 1).expect("opened");
+    set(&mut partition);
+    let mut sink_with = |bytes| {
+        let mut sink = partition.restore().expect("opened").expect("supported");
+        sink.write(bytes).expect("written");
+        sink
+    };
+
+    drop(sink_with(&snapshot));
+    assert!(sink_with(&snapshot[..snapshot.len() - 1]).finish(&snapshot_base()).is_err());
+
+    assert_eq!(partition.read(&"key".into()).expect("read"), "value");
+    assert_eq!(partition.read(&"key-1".into()).expect("read"), "");
+    assert_eq!(std::fs::read_dir(dir.path()).expect("listed").count(), 1, "only the database is left");
 }
