@@ -4,6 +4,7 @@ use crate::log_reader::CommittedEntries;
 use crate::pending::{Pending, Unheard, ask};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId};
+use raftyard_runtime::apply::ApplyStatus;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::{GroupConfig, GroupStatus, Joining, LogEntry};
@@ -282,6 +283,17 @@ impl GroupHandle {
     /// removed from here. For callers that were answered [`Unavailable::NoSuchGroup`] and look for the next node to ask.
     pub fn locate(&self) -> Locate {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
+    }
+
+    /// Reports how far the group's replicas have applied its log, and whether their state machines keep up.
+    ///
+    /// Any replica reports its own progress. The leader also asks the other members, and waits up to
+    /// `election_timeout_min` for their replies. The call does not wait for any state machine.
+    ///
+    /// # Errors
+    /// The group does not run on this node, or too many of these requests are in progress on its core.
+    pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
+        ask(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
     }
 
     /// Requests the status of this node's replica of the group.

@@ -2,7 +2,7 @@
 //! looks is in [`Node::events`].
 
 pub use raftyard_runtime::health::{
-    CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup, WriteLatency,
+    ApplyHealth, CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup, WriteLatency,
 };
 
 use crate::{Node, Statuses, Unavailable};
@@ -21,6 +21,8 @@ pub struct Health {
     pub unhealthy: Vec<UnhealthyGroup>,
     /// The other nodes, ordered by id. One counts as connected if it does for any core.
     pub peers: Vec<PeerHealth>,
+    /// The state machines of all cores.
+    pub apply: ApplyHealth,
     /// Each core, in order.
     pub cores: Vec<CoreHealth>,
 }
@@ -62,6 +64,7 @@ fn sum_up(cores: Vec<CoreHealth>) -> Health {
     health.cores.sort_by_key(|core| core.load.core);
     for core in &health.cores {
         health.groups += core.groups;
+        health.apply += core.apply;
         health.unhealthy.extend(&core.unhealthy);
         for peer in &core.peers {
             match health.peers.binary_search_by_key(&peer.node, |known| known.node) {
@@ -71,6 +74,8 @@ fn sum_up(cores: Vec<CoreHealth>) -> Health {
                     sum.replicas += peer.replicas;
                     sum.replicas_down += peer.replicas_down;
                     sum.replicas_lagging += peer.replicas_lagging;
+                    sum.replicas_stalled += peer.replicas_stalled;
+                    sum.apply_lag_entries_max = sum.apply_lag_entries_max.max(peer.apply_lag_entries_max);
                 }
                 Err(place) => health.peers.insert(place, *peer),
             }

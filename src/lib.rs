@@ -58,6 +58,7 @@ pub use raftyard_raft::{
     Base, Configuration, ConfigurationError, DecodeError, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId,
     ReplicaId, RestoreError, Term,
 };
+pub use raftyard_runtime::apply::{ApplyState, ApplyStatus, PeerApplyStatus};
 #[cfg(feature = "executor")]
 pub use raftyard_runtime::block_on;
 pub use raftyard_runtime::consistency::{Checksum, ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};

@@ -292,6 +292,9 @@ impl Node {
     /// the replica pauses for a few durable writes, and continues on the other core in the same role. All waiting
     /// requests are answered. Commands proposed during the move may be applied in a different order. The answer comes
     /// when the replica runs on the other core.
+    ///
+    /// A replica with an engine keeps running until the engine has finished its current calls. If that takes longer than
+    /// [`NodeOptions::engine_stall_timeout`], the move fails with [`MoveError::Restless`](crate::MoveError::Restless).
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
         group::move_to(self.all.mailbox_of(group), group, core)
     }
@@ -318,7 +321,9 @@ impl Node {
     /// The groups on this node that need attention: those without a known leader, those that failed or were lost on
     /// this node, and those led here with a member that is down, unreachable, or needs a snapshot
     /// ([`down_replicas`](crate::GroupStatus::down_replicas), [`unreachable`](crate::GroupStatus::unreachable),
-    /// [`pending_replicas`](crate::GroupStatus::pending_replicas)). A healthy node has none.
+    /// [`pending_replicas`](crate::GroupStatus::pending_replicas)). Groups with a
+    /// [stalled](crate::ApplyState::Stalled) state machine are included too; see [`GroupHandle::apply_status`]. A healthy
+    /// node has none.
     pub fn unhealthy_groups(&self) -> Statuses {
         self.ask_for_statuses(Only::Unhealthy)
     }

@@ -7,6 +7,7 @@ use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Settings for [`Node::open_with_options`](crate::Node::open_with_options), which few programs need. Nodes of a cluster may
 /// differ in them. More may be added, so begin with [`NodeOptions::default`].
@@ -28,6 +29,11 @@ pub struct NodeOptions {
     /// Most snapshots that all cores together send to other nodes at a time, and as many that they receive. The others wait.
     /// By default only [`NodeConfig::snapshots_max`] of each core limits them.
     pub snapshot_transfers_max: usize,
+    /// How long work may wait for a group's state machine before the replica counts as
+    /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up. Choose
+    /// a value above the longest [`Engine`](crate::Engine) call that you consider normal. Default: `None`, which means 3
+    /// seconds, or [`NodeConfig::election_timeout_max`] if that is longer.
+    pub engine_stall_timeout: Option<Duration>,
     /// Receives timestamps along the way of proposals. None by default.
     pub trace: Option<Trace>,
     /// Certificates for TLS with the other nodes. By default they talk in plain text, and whoever reaches their ports is
@@ -46,6 +52,7 @@ impl Default for NodeOptions {
             inflight_bytes_max: core.raft.inflight_bytes_max,
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
+            engine_stall_timeout: None,
             trace: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -62,6 +69,11 @@ impl NodeOptions {
     /// # Errors
     /// The first invalid value, with its name and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
+        if let Some(value) = self.engine_stall_timeout
+            && (value.is_zero() || value > NodeConfig::DURATION_MAX)
+        {
+            return Err(ConfigError::Duration { field: "engine_stall_timeout", value });
+        }
         check_ranges(&[
             ("append_bytes_max", self.append_bytes_max, Self::APPEND_BYTES_MAX),
             ("inflight_appends_max", self.inflight_appends_max, Settings::INFLIGHT_APPENDS_MOST),
@@ -93,6 +105,7 @@ impl NodeOptions {
     /// What the driver of each core is given.
     pub(crate) fn driver(&self) -> CoreOptions {
         let mut options = CoreOptions::default();
+        options.engine_stall_timeout = self.engine_stall_timeout;
         options.trace.clone_from(&self.trace);
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
@@ -120,6 +133,7 @@ impl fmt::Debug for NodeOptions {
             .field("inflight_bytes_max", &self.inflight_bytes_max)
             .field("apply_bytes_max", &self.apply_bytes_max)
             .field("snapshot_transfers_max", &self.snapshot_transfers_max)
+            .field("engine_stall_timeout", &self.engine_stall_timeout)
             .finish_non_exhaustive()
     }
 }

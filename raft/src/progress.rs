@@ -28,6 +28,8 @@ const PROMISES: u8 = 1 << 0;
 const MOVED: u8 = 1 << 1;
 /// A snapshot did not get there, and nothing has since.
 const FAILED: u8 = 1 << 2;
+/// The caller holds back the automatic promotion of this learner.
+const HELD: u8 = 1 << 3;
 
 /// What a leader knows of one peer.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ pub(crate) struct Progress {
     pub(crate) silent: bool,
     /// A request to campaign is owed.
     pub(crate) timeout_now: bool,
-    /// What else is so of it: `PROMISES`, `MOVED`, `FAILED`. In one byte, for a leader keeps this of every peer.
+    /// What else is so of it: `PROMISES`, `MOVED`, `FAILED`, `HELD`. In one byte, for a leader keeps this of every peer.
     marks: u8,
     /// When the last heartbeat that it acknowledged was sent.
     pub(crate) acked: Instant,
@@ -141,6 +143,14 @@ impl Progress {
         let moved = self.marks & MOVED != 0;
         self.marks &= !MOVED;
         moved || (self.mode == Mode::Snapshot && self.marks & FAILED == 0)
+    }
+
+    pub(crate) const fn is_promotion_held(&self) -> bool {
+        self.marks & HELD != 0
+    }
+
+    pub(crate) const fn set_promotion_held(&mut self, held: bool) {
+        self.marks = if held { self.marks | HELD } else { self.marks & !HELD };
     }
 
     /// The peer acknowledged the heartbeat sent at `sent`. Says whether that is news.

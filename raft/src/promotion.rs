@@ -11,6 +11,24 @@ use crate::types::{LogIndex, ReplicaId};
 use bytes::Bytes;
 
 impl Raft {
+    /// Prevents the automatic promotion of a learner until [`release_promotion`](Raft::release_promotion) is called, for
+    /// example because its state machine has not applied the log yet. Only a leader holds promotions, and only for its
+    /// current term.
+    pub fn hold_promotion(&mut self, replica: ReplicaId) {
+        if let Some(peer) = self.peer(replica) {
+            peer.set_promotion_held(true);
+        }
+    }
+
+    /// Ends a [hold](Raft::hold_promotion) and promotes the learner immediately if it has the log. Call this only for a
+    /// learner that is known to be alive.
+    pub fn release_promotion(&mut self, replica: ReplicaId) {
+        if let Some(peer) = self.peer(replica) {
+            peer.set_promotion_held(false);
+            self.raise_if_ready(replica);
+        }
+    }
+
     /// A member has just acknowledged a heartbeat, so it lives. If it waits for its vote and has caught up, it gets it;
     /// what is in the way of that now is not there at some later beat.
     #[inline]
@@ -28,7 +46,7 @@ impl Raft {
         };
         let settled = self.configuration_index <= self.commit && self.knows_commit();
         let may_change = !self.configuration.is_joint() && self.transferee().is_none();
-        let has_enough = self.peer(replica).is_some_and(|peer| peer.matched >= enough);
+        let has_enough = self.peer(replica).is_some_and(|peer| peer.matched >= enough && !peer.is_promotion_held());
         if has_enough && may_change && (settled || planted(Bug::RaisedTooEarly)) {
             let raised = self.configuration.changed(&[MemberChange::Promote(replica)]);
             let raised = raised.expect("a learner of this configuration can be promoted");

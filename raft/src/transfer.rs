@@ -77,15 +77,24 @@ impl Raft {
     /// be committed can win, and nobody else (Raft paper, section 5.4.1). If it gets lost, the others miss their leader
     /// after an election time-out. `None`: there was nothing to give.
     pub fn resign(&mut self, now: Instant) -> Option<Outgoing<'static>> {
+        self.resign_preferring(now, |_| true)
+    }
+
+    /// Like [`resign`](Raft::resign). Among voters with equally long logs, it asks one for which `prefers` returns true.
+    pub fn resign_preferring(
+        &mut self,
+        now: Instant,
+        prefers: impl Fn(ReplicaId) -> bool,
+    ) -> Option<Outgoing<'static>> {
         let (term, configuration) = (self.term, Arc::clone(&self.configuration));
         let others = configuration.members().iter().filter(|member| configuration.keeps_vote(member.replica));
         let reached = others.filter_map(|member| {
             let peer = self.peer(member.replica)?;
-            Some(((peer.mode == Mode::Replicate, peer.matched), *member))
+            Some(((peer.mode == Mode::Replicate, peer.matched, prefers(member.replica)), *member))
         });
         let successor = reached.max_by_key(|(reached, _)| *reached);
         self.step_down(now);
-        let ((_, last), to) = successor?;
+        let ((_, last, _), to) = successor?;
         Some(self.outgoing(to, Durability::Now, term, Body::TimeoutNow { last }))
     }
 

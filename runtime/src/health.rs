@@ -19,6 +19,8 @@ pub struct CoreHealth {
     pub unhealthy: Vec<UnhealthyGroup>,
     /// The other nodes that it knows, ordered by id.
     pub peers: Vec<PeerHealth>,
+    /// Its state machines.
+    pub apply: ApplyHealth,
     /// Its log.
     pub disk: DiskHealth,
     /// Snapshots that it has sent to other nodes.
@@ -56,6 +58,34 @@ impl AddAssign for GroupCounts {
     }
 }
 
+/// Whether the state machines of the running replicas keep up with their logs. See
+/// [`ApplyState`](crate::apply::ApplyState).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct ApplyHealth {
+    /// The number of replicas that are stalled.
+    pub stalled: u64,
+    /// The number of replicas that are lagging but not stalled.
+    pub lagging: u64,
+    /// The largest number of committed entries that one replica has not applied.
+    pub lag_entries_max: u64,
+    /// The longest time that one replica has been working on its current backlog.
+    pub waiting_for_max: Duration,
+    /// The number of leadership transfers that were started because the leader was stalled.
+    pub handovers: u64,
+}
+
+impl AddAssign for ApplyHealth {
+    fn add_assign(&mut self, other: ApplyHealth) {
+        self.stalled += other.stalled;
+        self.lagging += other.lagging;
+        self.lag_entries_max = self.lag_entries_max.max(other.lag_entries_max);
+        self.waiting_for_max = self.waiting_for_max.max(other.waiting_for_max);
+        self.handovers += other.handovers;
+    }
+}
+
 /// A group that needs attention. The worse of two is the smaller one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
@@ -86,9 +116,15 @@ pub enum GroupProblem {
     /// No leader is known.
     #[error("no leader")]
     Leaderless,
+    /// The state machine on this node is [stalled](crate::apply::ApplyState::Stalled).
+    #[error("state machine stalled on this node")]
+    EngineStalled,
     /// See [`PeerHealth::replicas_down`].
     #[error("down on node {0}")]
     ReplicaDown(NodeId),
+    /// See [`PeerHealth::replicas_stalled`].
+    #[error("state machine stalled on node {0}")]
+    ReplicaStalled(NodeId),
     /// See [`PeerHealth::replicas_lagging`].
     #[error("lagging on node {0}")]
     ReplicaLagging(NodeId),
@@ -113,6 +149,11 @@ pub struct PeerHealth {
     pub replicas_down: u64,
     /// Those that answer, but need a snapshot or lack more than [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
     pub replicas_lagging: u64,
+    /// The replicas that respond, but whose state machines are [stalled](crate::apply::ApplyState::Stalled).
+    pub replicas_stalled: u64,
+    /// The largest number of committed entries that one of its lagging or stalled replicas had not applied at its last
+    /// report. Zero if all are current, or if the node runs a release that does not report apply progress.
+    pub apply_lag_entries_max: u64,
 }
 
 impl PeerHealth {

@@ -1,6 +1,7 @@
 //! The core of a Raftyard node, and the driver that runs it on a real machine.
 #![deny(unsafe_code)]
 
+pub mod apply;
 pub mod consistency;
 pub mod core;
 pub mod cores;

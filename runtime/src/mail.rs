@@ -1,5 +1,6 @@
 //! Requests to a core from other threads, and the answers to them.
 
+use crate::apply::ApplyStatus;
 use crate::consistency::{ConsistencyReport, VerifyError};
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
@@ -42,7 +43,8 @@ pub enum Only {
     /// All groups.
     Everybody,
     /// Groups that need attention: those without a known leader, those that failed or were lost on this node, and those
-    /// led here with a member that is down, unreachable, or needs a snapshot.
+    /// led here with a member that is down, unreachable, or needs a snapshot. Also groups with a stalled state machine
+    /// on this node or, if they are led here, on another node.
     Unhealthy,
 }
 
@@ -338,6 +340,13 @@ pub enum Mail {
         /// Receives the answer.
         reply: Reply<Result<GroupStatus, Unavailable>>,
     },
+    /// Report how far the replicas of a group have applied its log.
+    ApplyStatus {
+        /// The group.
+        group: GroupId,
+        /// Receives the answer.
+        reply: Reply<Result<ApplyStatus, Unavailable>>,
+    },
     /// Report what this node knows of where a group is.
     Locate {
         /// The group.
@@ -434,6 +443,8 @@ pub enum Answer {
     MoveGroup(Reply<Result<(), MoveError>>, Result<(), MoveError>),
     /// To [`Mail::Status`].
     Status(Reply<Result<GroupStatus, Unavailable>>, Result<Box<GroupStatus>, Unavailable>),
+    /// To [`Mail::ApplyStatus`].
+    ApplyStatus(Reply<Result<ApplyStatus, Unavailable>>, Result<Box<ApplyStatus>, Unavailable>),
     /// To [`Mail::Locate`].
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
     /// To [`Mail::Load`].
@@ -470,6 +481,7 @@ impl Answer {
             Answer::Restart(reply, result) => drop(reply.send(result)),
             Answer::MoveGroup(reply, result) => drop(reply.send(result)),
             Answer::Status(reply, status) => drop(reply.send(status.map(|s| *s))),
+            Answer::ApplyStatus(reply, status) => drop(reply.send(status.map(|s| *s))),
             Answer::Locate(reply, result) => drop(reply.send(result)),
             Answer::Load(reply, result) => drop(reply.send(result)),
             Answer::Health(reply, result) => drop(reply.send(result)),

@@ -142,8 +142,8 @@ pub enum ReadError {
     /// follower waits for a snapshot.
     #[error("the leader changed, or this replica waits for a snapshot; try again, or read on the leader")]
     LeaderChanged,
-    /// The read was not confirmed within `proposal_timeout`.
-    #[error("not confirmed in time (proposal_timeout)")]
+    /// The read was not confirmed, or the state machine did not answer it, within `proposal_timeout`.
+    #[error("not confirmed in time (proposal_timeout), or not answered by a busy state machine")]
     TimedOut,
     /// The group can't process requests.
     #[error(transparent)]
@@ -231,7 +231,8 @@ pub enum TransferError {
         /// The target of that transfer.
         to: ReplicaId,
     },
-    /// The target did not take over in time, or cannot because it waits for a snapshot. This node is still the leader.
+    /// The target did not take over in time, or cannot because it waits for a snapshot or its state machine lags. This
+    /// node is still the leader.
     #[error("the target has not caught up or did not take over in time; this node is still the leader")]
     TimedOut,
     /// Another node became the leader.
@@ -385,8 +386,9 @@ pub enum NotProposed {
 /// Why the outcome of a proposal is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// The command was not committed within `proposal_timeout`.
-    #[error("not committed in time (proposal_timeout)")]
+    /// The command was not applied within `proposal_timeout`. It may be uncommitted, or it may be committed and waiting for
+    /// a busy state machine. The group's status shows the commit index and the applied index.
+    #[error("not applied in time (proposal_timeout); it may be committed and waiting for the state machine")]
     TimedOut,
     /// The node shut down, or its core ended, before the proposal was complete.
     #[error("the node stopped before the outcome was known")]
@@ -602,8 +604,9 @@ pub enum MoveError {
     /// The group is being moved already.
     #[error("the group is being moved already")]
     InProgress,
-    /// The log was compacted or replaced too many times while it was copied.
-    #[error("the group's log changed too often while it was copied; try again")]
+    /// The log was compacted or replaced too many times while it was copied, or the group's engine did not finish its
+    /// current work within `engine_stall_timeout`.
+    #[error("the group's log changed too often while it was copied, or its engine is stalled; try again")]
     Restless,
     /// The group or the other core can't process requests.
     #[error(transparent)]

@@ -28,6 +28,7 @@ impl Mail {
             | Mail::Import { group, .. }
             | Mail::Restart { group, .. }
             | Mail::MoveGroup { group, .. }
+            | Mail::ApplyStatus { group, .. }
             | Mail::Locate { group, .. }
             | Mail::StatusQueryOf { group, .. }
             | Mail::Status { group, .. } => Some(*group),
@@ -85,6 +86,7 @@ impl Mail {
             Mail::Restart { reply, .. } => Answer::Restart(reply, Err(why.into())),
             Mail::MoveGroup { reply, .. } => Answer::MoveGroup(reply, Err(why.into())),
             Mail::Status { reply, .. } => Answer::Status(reply, Err(why)),
+            Mail::ApplyStatus { reply, .. } => Answer::ApplyStatus(reply, Err(why)),
             Mail::Locate { reply, .. } => Answer::Locate(reply, Err(why)),
             Mail::Load { reply } => Answer::Load(reply, Err(why)),
             Mail::Health { reply } => Answer::Health(reply, Err(why)),

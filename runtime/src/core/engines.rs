@@ -20,7 +20,7 @@ impl Host {
     }
 
     pub(super) fn take_fed(&mut self, slot: Slot, fed: Fed) {
-        let now = self.cx.now;
+        let (now, applied) = (self.cx.now, self.groups[slot].applied_index());
         let answered = if self.groups[slot].runs() && self.cx.phase != Phase::Failed {
             self.update(slot, |held, cx| Ok::<_, ()>(held.take_fed(now, fed, &mut cx.outputs))).unwrap_or_default()
         } else {
@@ -33,6 +33,7 @@ impl Host {
             self.note_answered(expires);
         }
         self.note_applied(slot);
+        self.report_members(slot, applied);
     }
 
     /// A snapshot of a group's state machine: see [`Replica::snapshot`](super::group::replica::Replica::snapshot). Engines
@@ -70,8 +71,19 @@ impl Host {
     /// Gives the engine of a replica what there is to do for it.
     pub(super) fn feed_engine(&mut self, slot: Slot) {
         let told = self.groups[slot].told();
-        self.groups[slot].feed_engine(slot, self.cx.config.apply_bytes_max, &self.cx.jobs, &mut self.cx.outputs);
+        let (now, bytes_max) = (self.cx.now, self.cx.config.apply_bytes_max);
+        self.groups[slot].feed_engine(now, slot, bytes_max, &self.cx.jobs, &mut self.cx.outputs);
+        if self.groups[slot].engine.as_ref().is_some_and(|engine| !engine.is_idle()) {
+            self.watch_replica(slot);
+        }
         self.report_news(slot, told);
+    }
+
+    /// Lets an engine take new work again after it was quiesced for a move.
+    pub(super) fn resume_engine(&mut self, slot: Slot) {
+        if self.groups[slot].engine.as_mut().is_some_and(|engine| engine.resume()) {
+            self.poll_again(slot);
+        }
     }
 
     /// Closes the engine of a replica that is to be opened again, or never will be.

@@ -18,7 +18,7 @@ pub(super) struct Told {
 
 impl Replica {
     pub(super) fn told(&self) -> Told {
-        Told { applied: self.raft.applied(), leader: self.notified_leader() }
+        Told { applied: self.applied_index(), leader: self.notified_leader() }
     }
 }
 
@@ -47,7 +47,7 @@ impl Host {
             return;
         }
         let (configuration, index) = raft.committed_configuration();
-        if index > before && index <= raft.applied() && !configuration.is_joint() {
+        if index > before && index <= self.groups[slot].applied_index() && !configuration.is_joint() {
             let (group, configuration) = (raft.group(), Arc::clone(configuration));
             self.cx.report(Event::MembersChanged { group, configuration, index });
             self.notify_former_members(slot, index);

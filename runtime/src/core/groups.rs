@@ -19,7 +19,7 @@ use crate::event::Event;
 use crate::group::Joining;
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, CreateGroupError, Reply, Unavailable, Unknown};
-use crate::outcome::{RemoveError, RestartError};
+use crate::outcome::{MoveError, RemoveError, RestartError};
 use crate::wire::ReplacementAnswer;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, NodeId, ReplicaId, RestoreError};
@@ -523,7 +523,19 @@ impl Core {
     fn stop_to_move(&mut self, group: GroupId) {
         let slot = self.lifecycle.departing(group);
         let installed = self.host.groups[slot].kept.reset_due && !planted(Bug::InstalledOvertaken);
+        let (now, stall_timeout) = (self.host.cx.now, self.host.stall_timeout());
         if installed || self.snapshots.is_busy_with(slot) {
+            self.host.resume_engine(slot);
+            if self.host.watch.waiting_for(slot) >= stall_timeout {
+                self.lifecycle.give_up_move(&mut self.host, group, MoveError::Restless);
+            }
+            return;
+        }
+        // The replica keeps running while its engine finishes, because the group may need it for a majority.
+        if let Some(engine) = self.host.groups[slot].engine.as_mut().filter(|engine| !engine.is_idle()) {
+            if engine.quiesce(now) >= stall_timeout {
+                self.lifecycle.give_up_move(&mut self.host, group, MoveError::Restless);
+            }
             return;
         }
         let requests = self.snapshots.take_requests(slot).into_iter();
@@ -625,6 +637,7 @@ impl Core {
     /// Puts a replica into an occupied slot and returns the previous one, which no longer counts in the core's sums.
     fn exchange(&mut self, slot: Slot, held: Replica) -> Replica {
         let mut before = self.host.groups.exchange(slot, held);
+        self.host.watch.forget(slot);
         self.leadership.exchange(&mut before.led, &mut self.host.groups[slot].led);
         before
     }

@@ -2,8 +2,9 @@
 
 use super::group::deadlines::Slot;
 use super::host::Host;
+use crate::apply::ApplyState;
 use crate::group::CoreStatus;
-use crate::health::{CoreHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup};
+use crate::health::{ApplyHealth, CoreHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup};
 use raftyard_raft::{DiskLoss, NodeId, Role};
 
 impl CoreHealth {
@@ -14,6 +15,7 @@ impl CoreHealth {
             groups: GroupCounts::default(),
             unhealthy: Vec::new(),
             peers: Vec::new(),
+            apply: ApplyHealth { handovers: host.watch.handovers, ..ApplyHealth::default() },
             disk: host.log.meter.health(&host.log.wal, host.cx.now),
             snapshots_sent: host.cx.counters.snapshots_sent,
             snapshots_failed: host.cx.counters.snapshots_failed,
@@ -52,11 +54,26 @@ impl CoreHealth {
             self.groups.leaderless += 1;
             Some(GroupProblem::Leaderless)
         };
-        if let Some(problem) = problem {
+        if let Some(problem) = problem.into_iter().chain(self.count_apply_progress(host, slot)).min() {
             let group = UnhealthyGroup { problem, group: held.raft.group() };
             self.unhealthy.insert(self.unhealthy.partition_point(|worse| *worse < group), group);
             self.unhealthy.truncate(UnhealthyGroup::NAMED_MAX);
         }
+    }
+
+    fn count_apply_progress(&mut self, host: &Host, slot: Slot) -> Option<GroupProblem> {
+        let (held, state) = (&host.groups[slot], host.watch.state(slot));
+        if !held.runs() {
+            return None;
+        }
+        self.apply += ApplyHealth {
+            stalled: u64::from(state == ApplyState::Stalled),
+            lagging: u64::from(state == ApplyState::Lagging),
+            lag_entries_max: held.apply_lag(),
+            waiting_for_max: host.watch.waiting_for(slot),
+            handovers: 0,
+        };
+        (state == ApplyState::Stalled).then_some(GroupProblem::EngineStalled)
     }
 
     /// Returns the worst problem among them.
@@ -67,21 +84,36 @@ impl CoreHealth {
             peer.replicas += 1;
             if follower.down_for.is_some() || !follower.reachable {
                 peer.replicas_down += 1;
-                Some(GroupProblem::ReplicaDown(peer.node))
-            } else if follower.pending || commit.0.saturating_sub(follower.match_index.0) > PeerHealth::LAG_ENTRIES_MAX
-            {
-                peer.replicas_lagging += 1;
-                Some(GroupProblem::ReplicaLagging(peer.node))
-            } else {
-                None
+                return Some(GroupProblem::ReplicaDown(peer.node));
             }
+            let mut problem = None;
+            if follower.pending || commit.0.saturating_sub(follower.match_index.0) > PeerHealth::LAG_ENTRIES_MAX {
+                peer.replicas_lagging += 1;
+                problem = Some(GroupProblem::ReplicaLagging(peer.node));
+            }
+            if let Some(report) = host.watch.lagging_peer(slot, follower.replica) {
+                peer.apply_lag_entries_max = peer.apply_lag_entries_max.max(commit.0.saturating_sub(report.applied.0));
+                if report.state == ApplyState::Stalled {
+                    peer.replicas_stalled += 1;
+                    problem = Some(GroupProblem::ReplicaStalled(peer.node));
+                }
+            }
+            problem
         });
         problems.min()
     }
 
     fn peer(&mut self, node: NodeId) -> &mut PeerHealth {
         let place = self.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|place| {
-            let new = PeerHealth { node, connected: false, replicas: 0, replicas_down: 0, replicas_lagging: 0 };
+            let new = PeerHealth {
+                node,
+                connected: false,
+                replicas: 0,
+                replicas_down: 0,
+                replicas_lagging: 0,
+                replicas_stalled: 0,
+                apply_lag_entries_max: 0,
+            };
             self.peers.insert(place, new);
             place
         });

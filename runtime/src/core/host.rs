@@ -2,6 +2,7 @@
 //! between cores. Every change of a replica may affect all of these, so all other parts of the core borrow the host to
 //! make one.
 
+use super::apply::ApplyWatch;
 use super::context::Context;
 use super::group::Groups;
 use super::liveness::heartbeats::Heartbeats;
@@ -15,4 +16,5 @@ pub(super) struct Host {
     pub(super) log: Log,
     pub(super) links: Links,
     pub(super) heartbeats: Heartbeats,
+    pub(super) watch: ApplyWatch,
 }

@@ -28,6 +28,11 @@ impl Core {
     pub(super) fn handle_mail(&mut self, now: Instant, mail: Mail) {
         let Some(mail) = self.lifecycle.route_mail(&mut self.host, mail) else { return };
         match mail {
+            mail @ (Mail::TransferLeadership { .. } | Mail::Compact { .. }) => {
+                if let Some(mail) = self.deferred.defer(&mut self.host, mail) {
+                    self.handle_deferrable(now, mail);
+                }
+            }
             Mail::Propose { group, data, reply } => {
                 self.admission.handle_propose(&mut self.host, now, group, data, reply)
             }
@@ -55,11 +60,6 @@ impl Core {
             }
             Mail::FirstIndex { group, reply } => self.host.handle_first_index(group, reply),
             Mail::LastPosition { group, reply } => self.host.handle_last_position(group, reply),
-            Mail::TransferLeadership { group, to, reply } => {
-                if self.host.handle_transfer(now, group, to, reply) {
-                    self.admission.hold(group, now.after(self.host.cx.settings.election_timeout_max));
-                }
-            }
             Mail::ChangeMembership { group, changes, context, reply } => {
                 self.host.handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
             }
@@ -68,7 +68,6 @@ impl Core {
             }
             Mail::Verify { group, timeout, reply } => self.checks.handle_verify(&mut self.host, group, timeout, reply),
             Mail::Campaign { group, reply } => self.host.handle_campaign(now, group, reply),
-            Mail::Compact { group, index, reply } => self.snapshots.handle_compact(&mut self.host, group, index, reply),
             Mail::Export { group, number, reply } => self.snapshots.handle_export(&mut self.host, group, number, reply),
             Mail::Import { group, number, step, reply } => {
                 self.snapshots.handle_import(&mut self.host, group, number, step, reply);
@@ -101,6 +100,7 @@ impl Core {
                 let status = slot.map(|&slot| Box::new(self.host.status_of(slot)));
                 self.host.cx.answer(Answer::Status(reply, status));
             }
+            Mail::ApplyStatus { group, reply } => self.host.handle_apply_status(group, reply),
             Mail::Locate { group, reply } => {
                 let location = self.host.locate(group);
                 self.host.cx.answer(Answer::Locate(reply, Ok(location)));
@@ -121,6 +121,27 @@ impl Core {
                 }
                 self.shutdowns.push(reply);
             }
+        }
+    }
+
+    /// Handles the requests that have waited long enough for a state machine.
+    pub(super) fn resume_deferred(&mut self) {
+        for mail in self.deferred.take_ready(&mut self.host) {
+            if let Some(mail) = self.lifecycle.route_mail(&mut self.host, mail) {
+                self.handle_deferrable(self.host.cx.now, mail);
+            }
+        }
+    }
+
+    fn handle_deferrable(&mut self, now: Instant, mail: Mail) {
+        match mail {
+            Mail::TransferLeadership { group, to, reply } => {
+                if self.host.handle_transfer(now, group, to, reply) {
+                    self.admission.hold(group, now.after(self.host.cx.settings.election_timeout_max));
+                }
+            }
+            Mail::Compact { group, index, reply } => self.snapshots.handle_compact(&mut self.host, group, index, reply),
+            _ => unreachable!("only transfers and compactions are deferred"),
         }
     }
 
@@ -272,6 +293,7 @@ impl Core {
                 }
                 Ok(())
             }
+            FrameKind::ApplyReports => self.host.handle_apply_reports(speaker, frame.body),
             FrameKind::Redirect => {
                 let redirect = Redirect::read(frame.body)?;
                 let asks = self.lifecycle.has_request_for(redirect.group);
@@ -551,12 +573,14 @@ impl Core {
         {
             return;
         }
-        if matches!(message.body, Body::TimeoutNow { .. }) && self.host.is_stalled(now) {
+        if matches!(message.body, Body::TimeoutNow { .. })
             // A candidate can't win while its disk is stalled, and would only depose the leader.
+            && (self.host.is_stalled(now) || self.host.delay_takeover(speaker.from, slot, message))
+        {
             return;
         }
         self.leadership.draining.note_candidate(&self.host, slot, message);
-        let favoured = self.leadership.draining.favour_candidate(message);
+        let favoured = self.leadership.draining.favour_candidate(&mut self.host, slot, message);
         let message = favoured.as_ref().unwrap_or(message);
         self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message));
     }

@@ -6,6 +6,7 @@
 //! carry out every [`poll_output`](Core::poll_output).
 
 mod admission;
+mod apply;
 mod config;
 mod consistency;
 mod context;
@@ -49,6 +50,9 @@ use crate::group::{Responses, StateMachineFactory};
 use crate::mail::{Mail, Reply};
 use crate::trace::Trace;
 use admission::Admission;
+use apply::ApplyWatch;
+use apply::deferred::DeferredRequests;
+use apply::durability::DurabilityChecks;
 use consistency::Checks;
 use context::{Context, Phase};
 use group::Groups;
@@ -65,6 +69,7 @@ use raftyard_storage::wal::{Recovered, Wal, WalError};
 use snapshot::Snapshots;
 use status::StatusQueries;
 use std::sync::Arc;
+use std::time::Duration;
 use tracer::Tracer;
 use transport::links::Links;
 
@@ -113,6 +118,8 @@ pub struct Core {
     conflicts: Conflicts,
     checks: Checks,
     queries: StatusQueries,
+    deferred: DeferredRequests,
+    durability: DurabilityChecks,
     shutdowns: Vec<Reply<()>>,
     responses: Responses,
 }
@@ -146,6 +153,8 @@ impl Core {
             conflicts: Conflicts::default(),
             checks: Checks::default(),
             queries: StatusQueries::default(),
+            deferred: DeferredRequests::default(),
+            durability: DurabilityChecks::default(),
             shutdowns: Vec::new(),
             responses: Responses::default(),
             host: Host {
@@ -153,6 +162,7 @@ impl Core {
                 log: Log::new(wal, now),
                 links: Links::new(&config, &recovered.peers, recovered.first_log_end),
                 heartbeats: Heartbeats::new(config.boot, now),
+                watch: ApplyWatch::default(),
                 cx: Context::new(config, machines, seed, now),
             },
         };
@@ -172,6 +182,12 @@ impl Core {
     #[doc(hidden)]
     pub fn limit_wire_version(&mut self, version: u8) {
         self.host.links.limit_wire_version(version);
+    }
+
+    /// Sets how long work may wait for a state machine before its replica counts as
+    /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
+    pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {
+        self.host.watch.stall_timeout = Some(timeout);
     }
 
     /// Handles one input. Read the clock for `now` after the input has arrived, not before: a follower's promise counts
@@ -295,6 +311,9 @@ impl Core {
         self.snapshots.handle_transfer_deadline(&mut self.host, now);
         self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
         if heartbeat {
+            let handed_over = self.host.sample_replicas();
+            self.hold_proposals(now, handed_over);
+            self.durability.handle_heartbeat(&mut self.host);
             if self.host.send_heartbeats(now) {
                 self.hand_over_leaderships(now);
             }

@@ -5,6 +5,7 @@ use super::group::deadlines::Slot;
 use super::host::Host;
 use super::lifecycle::former_members::members_without;
 use super::placement::preferred_leaders;
+use crate::apply::ApplyState;
 use crate::group::{CoreStatus, Failure, GroupStatus, PeerStatus, RoleName};
 use crate::health::CoreHealth;
 use crate::mail::{Answer, HealthReply, Limit, Only, StatusReply, Unavailable};
@@ -43,7 +44,7 @@ impl Found {
         match self {
             Found::Statuses(only, found, _) => {
                 let status = host.status_of(slot);
-                if *only == Only::Everybody || is_unhealthy(&status) {
+                if *only == Only::Everybody || is_unhealthy(&status) || has_stalled_replica(host, slot, &status) {
                     found.push(status);
                 }
             }
@@ -109,6 +110,11 @@ impl Host {
 fn is_unhealthy(status: &GroupStatus) -> bool {
     let here = matches!(status.role, RoleName::Failed | RoleName::Lost) || status.leader.is_none();
     here || status.peers.iter().any(|peer| !peer.is_healthy())
+}
+
+fn has_stalled_replica(host: &Host, slot: Slot, status: &GroupStatus) -> bool {
+    let peers = status.peers.iter().map(|peer| host.watch.peer_state(slot, peer.replica));
+    peers.chain([host.watch.state(slot)]).any(|state| state == ApplyState::Stalled)
 }
 
 impl StatusQueries {

@@ -69,6 +69,7 @@ impl TestHost {
             log: Log::new(wal, now),
             links: Links::new(&config, &[], Default::default()),
             heartbeats: Heartbeats::new(config.boot, now),
+            watch: Default::default(),
             cx: Context::new(config, Arc::new(|_| Memory::default()), 11, now),
         };
         host.links.dial_all(now, &mut VecDeque::new());

@@ -32,6 +32,10 @@ const SEAL_AFTER: Duration = Duration::from_millis(5);
 impl Core {
     /// Ends the turn. Call it after handling the inputs that were at hand, then carry out all outputs.
     pub fn end_turn(&mut self) {
+        if !self.deferred.is_empty() {
+            self.resume_deferred();
+        }
+        self.host.answer_apply_statuses();
         self.admission.serve_backlog(&mut self.host);
         self.host.note_progress();
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
@@ -189,11 +193,15 @@ impl Core {
             self.host.evict_applied(slot);
             self.host.poll_fetches(slot);
             self.snapshots.check_log_length(&mut self.host, slot);
+            if self.host.groups[slot].kept.queued {
+                self.durability.note_long_log(self.host.cx.now, slot);
+            }
         }
         self.host.groups[slot].check_leadership(&mut self.host.cx.outputs);
         self.host.end_poll(slot);
         self.leadership.note_leader(&mut self.host, slot);
         self.host.hand_over_as_witness(slot);
+        self.host.resume_takeover(slot);
         self.host.report_former_member(slot);
     }
 
@@ -220,6 +228,9 @@ impl Core {
                 // group again.
                 if advanced && has_entries {
                     self.host.poll_again(slot);
+                }
+                if has_entries {
+                    self.host.watch_replica(slot);
                 }
                 if let Some(expires) = answered {
                     self.host.note_answered(expires);

@@ -101,6 +101,8 @@ pub struct CoreStart {
 pub struct CoreOptions {
     /// Receives timestamps of proposals.
     pub trace: Option<Trace>,
+    /// See [`Core::set_engine_stall_timeout`](crate::Core::set_engine_stall_timeout). `None` selects the default.
+    pub engine_stall_timeout: Option<std::time::Duration>,
     /// The certificates for connections with other nodes.
     #[cfg(feature = "tls")]
     pub tls: Option<tls::NodeTls>,

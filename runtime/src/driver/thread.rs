@@ -82,6 +82,9 @@ pub(super) fn run(
     }
     // The node has written its manifest, which records the loss.
     opened.core.note_damage();
+    if let Some(timeout) = options.engine_stall_timeout {
+        opened.core.set_engine_stall_timeout(timeout);
+    }
     if let Some(trace) = options.trace {
         opened.core.trace_with(trace, clock::now);
     }

@@ -53,6 +53,8 @@ pub enum FrameKind {
     CoalesceAnswer = 14,
     /// A group is on another core of the sender's node.
     Redirect = 15,
+    /// How far replicas have applied their logs. Since wire version 7.
+    ApplyReports = 16,
     /// A leader asks for the checksum of a member's state (version 7).
     ChecksumRequest = 20,
     /// The member's reply (version 7).
@@ -203,6 +205,7 @@ fn kind_of(byte: u8) -> Result<FrameKind, FrameError> {
         13 => Ok(FrameKind::CoalesceRequest),
         14 => Ok(FrameKind::CoalesceAnswer),
         15 => Ok(FrameKind::Redirect),
+        16 => Ok(FrameKind::ApplyReports),
         20 => Ok(FrameKind::ChecksumRequest),
         21 => Ok(FrameKind::ChecksumReply),
         found => Err(FrameError::Kind { found }),

@@ -1,6 +1,7 @@
 //! The bytes between two cores: frames, the handshake, and batches of protocol messages. See docs/internals/wire.md for
 //! the layout. Everything that is read here comes from another machine and must not be trusted before it is parsed.
 
+mod apply_report;
 mod batch;
 mod checksum;
 mod decoder;
@@ -12,6 +13,7 @@ mod reluctance;
 mod replacement;
 mod snapshot;
 
+pub(crate) use apply_report::ApplyReport;
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub use decoder::Decoder;

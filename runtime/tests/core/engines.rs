@@ -199,7 +199,7 @@ fn a_log_begins_where_somebody_was_told_that_it_does() {
     assert!(base >= LogIndex(22), "it begins after {base}");
 }
 
-/// A group stands still to move to another core as soon as its engine has done what it was given; but that fails.
+/// A group is to move to another core as soon as its engine has done what it was given; but that fails.
 #[test]
 fn a_group_whose_engine_fails_on_its_way_has_failed() {
     let mut node = Node::with_engines();
@@ -210,7 +210,7 @@ fn a_group_whose_engine_fails_on_its_way_has_failed() {
     node.settle();
     let moved = node.move_group(home, away);
     node.settle();
-    assert!(moved.try_recv().is_err() && node.cores[home].replica(GROUP).is_none(), "it stands still");
+    assert!(moved.try_recv().is_err() && node.cores[home].replica(GROUP).is_some(), "it runs until its engine is idle");
     node.hold_jobs = false;
     node.pass(Duration::from_secs(10));
     assert!(late.try_recv().expect("answered").is_err());

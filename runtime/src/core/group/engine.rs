@@ -76,11 +76,19 @@ pub(in crate::core) struct HostedEngine {
     pub(in crate::core) installing: bool,
     /// How often it was given something and has not answered.
     busy: u32,
+    /// The number of these jobs that it has completed.
+    completed: u64,
+    /// Since when it is given no new work, so that its group can move to another core.
+    quiesced: Option<Instant>,
+    /// The leader and the term that it was last given.
+    pub(super) leader: (Option<NodeId>, Term),
     /// Reads that it was given, oldest first, and until when they wait. The caller may have been answered already.
     reads: VecDeque<(Instant, Option<ReadReply>)>,
     /// How many of them were not.
     awaited: usize,
     snapshot: EngineSnapshot,
+    /// How long it took to produce its last snapshot.
+    snapshot_took: Duration,
     /// Whether to ask it what it holds durably, though there is nothing to apply.
     asks: bool,
 }
@@ -89,8 +97,8 @@ pub(in crate::core) struct HostedEngine {
 enum EngineSnapshot {
     Unwanted,
     Wanted,
-    /// It was asked, and this is what will be in it.
-    Begun(Base),
+    /// It was asked at this time, and this is what will be in it.
+    Begun(Instant, Base),
     /// It had one, or none. Kept until whoever wanted it comes again.
     Made(Instant, Base, Option<Contained<dyn SnapshotSource + Send>>),
 }
@@ -148,9 +156,13 @@ impl HostedEngine {
             applied,
             installing: false,
             busy: 0,
+            completed: 0,
+            quiesced: None,
+            leader: (None, Term(0)),
             reads: VecDeque::new(),
             awaited: 0,
             snapshot: EngineSnapshot::Unwanted,
+            snapshot_took: Duration::ZERO,
             asks: false,
         }
     }
@@ -158,6 +170,38 @@ impl HostedEngine {
     /// Whether it has answered everything that it was given.
     pub(in crate::core) const fn is_idle(&self) -> bool {
         self.busy == 0 && !self.installing
+    }
+
+    pub(in crate::core) const fn jobs_completed(&self) -> u64 {
+        self.completed
+    }
+
+    pub(in crate::core) fn jobs_given(&self) -> u64 {
+        self.completed + u64::from(self.busy)
+    }
+
+    /// While the engine produces a snapshot, the time that its previous snapshot took. Otherwise zero.
+    pub(in crate::core) const fn expected_snapshot_time(&self) -> Duration {
+        if matches!(self.snapshot, EngineSnapshot::Begun(..)) { self.snapshot_took } else { Duration::ZERO }
+    }
+
+    /// Gives the engine no new work until [`resume`](Self::resume). Returns how long that has been the case.
+    pub(in crate::core) fn quiesce(&mut self, now: Instant) -> Duration {
+        now.since(*self.quiesced.get_or_insert(now))
+    }
+
+    /// Allows new work again. Returns whether work was held back, in which case the caller must poll the replica.
+    pub(in crate::core) const fn resume(&mut self) -> bool {
+        self.quiesced.take().is_some()
+    }
+
+    fn give(&mut self, slot: Slot, lane: Lane, jobs: &Jobs, fodder: Fodder) {
+        self.busy += 1;
+        let cell = self.cell.clone();
+        jobs.give(lane, move || {
+            let result = cell.call(|engine| fodder.feed_to(engine));
+            Outcome::Fed { slot, engine: cell, result }
+        });
     }
 
     pub(super) const fn reads(&self) -> usize {
@@ -192,7 +236,7 @@ impl HostedEngine {
     pub(in crate::core) fn drop_snapshot(&mut self) -> Option<Contained<dyn SnapshotSource + Send>> {
         match std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted) {
             EngineSnapshot::Made(_, _, source) => source,
-            EngineSnapshot::Unwanted | EngineSnapshot::Wanted | EngineSnapshot::Begun(_) => None,
+            EngineSnapshot::Unwanted | EngineSnapshot::Wanted | EngineSnapshot::Begun(..) => None,
         }
     }
 
@@ -200,7 +244,7 @@ impl HostedEngine {
     pub(in crate::core) fn keeps_snapshot(&self, now: Instant, timeout: Duration) -> bool {
         match self.snapshot {
             EngineSnapshot::Unwanted => false,
-            EngineSnapshot::Wanted | EngineSnapshot::Begun(_) => true,
+            EngineSnapshot::Wanted | EngineSnapshot::Begun(..) => true,
             EngineSnapshot::Made(at, ..) => at.after(timeout) > now,
         }
     }
@@ -226,24 +270,26 @@ impl Replica {
     /// Gives the engine what there is to do for it: committed entries, reads that these entries complete, a snapshot.
     pub(in crate::core) fn feed_engine(
         &mut self,
+        now: Instant,
         slot: Slot,
         bytes_max: usize,
         jobs: &Jobs,
         answers: &mut impl Extend<Answer>,
     ) {
-        let leader = self.changed_leader();
+        self.notified_leader = self.changed_leader().unwrap_or(self.notified_leader);
         let Replica { raft, reads, engine: Some(engine), control, .. } = self else { return };
         if let Some(held) = control {
             held.check_transfer(raft, answers);
             control.take_if(|control| control.is_empty());
         }
         reads.note_age(raft);
-        if engine.busy >= FED_MAX {
+        if engine.busy >= FED_MAX || engine.quiesced.is_some() {
             // What is left unsaid of the leader is found again at the next call.
             return;
         }
+        let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
         let (left, right) = raft.poll_committed(bytes_max).unwrap_or_default();
-        let entries = [left, right].concat();
+        let mut entries = [left, right].concat();
         let mut queries = Vec::new();
         if reads.len() > 0 {
             for (query, expires, reply) in reads.take_ready(raft, answers) {
@@ -256,21 +302,26 @@ impl Replica {
         if matches!(engine.snapshot, EngineSnapshot::Wanted)
             && let Some(base) = raft.base_at(raft.applied())
         {
-            engine.snapshot = EngineSnapshot::Begun(base);
+            engine.snapshot = EngineSnapshot::Begun(now, base);
             makes_snapshot = true;
         }
         let asks = std::mem::take(&mut engine.asks);
         if leader.is_none() && entries.is_empty() && queries.is_empty() && !makes_snapshot && !asks {
             return;
         }
-        self.notified_leader = leader.unwrap_or(self.notified_leader);
-        let fodder = Fodder { leader, entries, queries, applied: raft.applied(), makes_snapshot };
-        engine.busy += 1;
-        let cell = engine.cell.clone();
-        jobs.give(Lane::of(raft.group()), move || {
-            let result = cell.call(|engine| fodder.feed_to(engine));
-            Outcome::Fed { slot, engine: cell, result }
-        });
+        engine.leader = self.notified_leader;
+        let (lane, applied) = (Lane::of(raft.group()), raft.applied());
+        if !entries.is_empty() && (makes_snapshot || !queries.is_empty()) {
+            // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
+            let (leader, entries) = (leader.take(), std::mem::take(&mut entries));
+            engine.give(
+                slot,
+                lane,
+                jobs,
+                Fodder { leader, entries, queries: Vec::new(), applied, makes_snapshot: false },
+            );
+        }
+        engine.give(slot, lane, jobs, Fodder { leader, entries, queries, applied, makes_snapshot });
     }
 
     /// Tells the state machine or the engine that its group has failed.
@@ -308,6 +359,7 @@ impl Replica {
         let oldest = complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
         let engine = self.engine.as_mut()?;
         engine.busy -= 1;
+        engine.completed += 1;
         (engine.applied, engine.durable) = (applied, durable);
         for response in read {
             let (_, reply) = engine.reads.pop_front().expect("it answers what it was asked");
@@ -317,8 +369,10 @@ impl Replica {
             }
         }
         if let Some(source) = snapshot
-            && let EngineSnapshot::Begun(base) = std::mem::replace(&mut engine.snapshot, EngineSnapshot::Unwanted)
+            && let EngineSnapshot::Begun(began, base) =
+                std::mem::replace(&mut engine.snapshot, EngineSnapshot::Unwanted)
         {
+            engine.snapshot_took = now.since(began);
             engine.snapshot = EngineSnapshot::Made(now, base, source);
         }
         oldest

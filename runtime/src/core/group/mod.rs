@@ -117,6 +117,7 @@ impl Groups {
         self.reads -= std::mem::take(&mut before.reads_counted) as usize;
         self.proposals -= std::mem::take(&mut before.proposals_counted) as usize;
         after.dirty = std::mem::take(&mut before.dirty);
+        after.watched = std::mem::take(&mut before.watched);
         after.postponed = std::mem::take(&mut before.postponed);
         after.waits_to_campaign = std::mem::take(&mut before.waits_to_campaign);
         after.coalescing.listed = std::mem::take(&mut before.coalescing).listed;

@@ -52,12 +52,14 @@ pub(in crate::core) struct Replica {
     pub(super) pending: VecDeque<Pending>,
     pub(in crate::core) reads: Reads,
     pub(super) control: Option<Box<Control>>,
-    /// The leader and the term of which the state machine was last notified.
+    /// The leader and the term of which the state machine was last notified. A busy engine is notified later.
     pub(super) notified_leader: (Option<NodeId>, Term),
     /// Whether it is on the core's list of groups to poll.
     pub(in crate::core) dirty: bool,
     /// Whether it is on the core's list of groups that wait for the budget of a later turn.
     pub(in crate::core) postponed: bool,
+    /// Whether it is on the core's list of replicas whose apply progress is sampled.
+    pub(in crate::core) watched: bool,
     /// How much of its share of this turn the group has used, in units.
     pub(in crate::core) taken: u16,
     /// Whether it is on the core's list of replicas that wait for room to campaign.
@@ -109,6 +111,7 @@ impl Replica {
             notified_leader: (None, Term(0)),
             dirty: false,
             postponed: false,
+            watched: false,
             taken: 0,
             waits_to_campaign: false,
             last_batch: BatchSeq(0),
@@ -292,6 +295,17 @@ impl Replica {
         self.notified_leader
     }
 
+    /// The highest index that the state machine has applied. With an engine this can be below [`Raft::applied`], which
+    /// includes the entries that the engine is still working on.
+    pub(in crate::core) fn applied_index(&self) -> LogIndex {
+        self.engine.as_ref().map_or(self.raft.applied(), |engine| engine.applied)
+    }
+
+    /// The number of committed entries that the state machine has not applied.
+    pub(in crate::core) fn apply_lag(&self) -> u64 {
+        self.raft.commit().0.saturating_sub(self.applied_index().0)
+    }
+
     /// Whether a waiting read or one of the next committed entries has a cost.
     fn has_costly_work(&mut self, bytes_max: usize) -> bool {
         let Some(cost) = self.machine.cost_estimator() else { return false };
@@ -345,6 +359,7 @@ impl Replica {
         if let Some(engine) = &mut self.engine {
             // Whoever wanted it is on the other core.
             engine.drop_snapshot();
+            engine.resume();
         }
     }
 
@@ -423,6 +438,9 @@ impl Replica {
     /// A snapshot takes the place of the log up to there.
     pub(in crate::core) fn begin_after(&mut self, base: &Base, answers: &mut impl Extend<Answer>) {
         self.notified_leader = (None, Term(0));
+        if let Some(engine) = &mut self.engine {
+            engine.leader = self.notified_leader;
+        }
         while let Some(lost) = self.pending.pop_front_if(|front| front.position.index <= base.position.index) {
             let result = Err(ProposeError::Unknown(Unknown::LeaderChanged));
             answers.extend([Answer::Propose(lost.reply, result)]);
@@ -463,7 +481,7 @@ impl Replica {
             last_index: raft.last().index,
             durable_index: raft.durable(),
             commit_index: raft.commit(),
-            applied_index: self.engine.as_ref().map_or(raft.applied(), |engine| engine.applied),
+            applied_index: self.applied_index(),
             peers: Vec::new(),
             failure: None,
         }

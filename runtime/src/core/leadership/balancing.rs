@@ -119,19 +119,21 @@ impl Host {
         if waited < timeout * HEALTHY_AFTER || held.departs || has_change_under_way(raft) {
             return false;
         }
+        if self.watch.lagging_peer(slot, to.replica).is_some() {
+            return false;
+        }
         // The node may be healthy while its replica of this group is stopped.
         let answers = |peer: &PeerStatus| peer.replica == to.replica && peer.down_for.is_none();
         if !self.peers_of(slot).iter().any(answers) && !planted(Bug::HandedToFailed) {
             return false;
         }
         let seat = raft.configuration().member_index(to.replica).map_or(0, |seat| 1 << seat);
-        let idle = held.next_expiry().is_none() && raft.applied() == raft.commit();
+        let idle = held.next_expiry().is_none() && held.apply_lag() == 0;
         if idle && raft.caught_up() & held.commit_known() & seat != 0 {
             return true;
         }
         let keeps_up = raft.peers().any(|peer| peer.member == to && peer.matched >= raft.commit());
-        let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX
-            && raft.commit().0.saturating_sub(raft.applied().0) <= UNAPPLIED_MAX;
+        let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX && held.apply_lag() <= UNAPPLIED_MAX;
         waited >= timeout * BUSY_AFTER && keeps_up && little && !held.is_controlled()
     }
 }
@@ -165,6 +167,7 @@ impl Leadership {
             // The group is on the list since it was led here before, at an unknown place.
             self.balancing.unchecked = self.balancing.list.len();
         }
+        host.hold_promotions(slot);
     }
 
     /// Hands over the leaderships that are due, with every heartbeat. Returns their groups.

@@ -67,7 +67,7 @@ impl Leadership {
     }
 
     fn begin_campaign(&mut self, host: &mut Host, slot: Slot) {
-        if self.draining.abstains(host, slot) {
+        if self.abstains(host, slot) {
             return;
         }
         // A learner can't campaign, and the replica may have heard from a leader by now.
@@ -83,7 +83,7 @@ impl Leadership {
         }
         let raft = &host.groups[slot].raft;
         let campaigns = raft.role() != Role::Leader && raft.deadline().is_some_and(|deadline| deadline <= now);
-        if campaigns && self.draining.abstains(host, slot) {
+        if campaigns && self.abstains(host, slot) {
             return host.groups[slot].raft.put_off(now);
         }
         // Those in `first` come first; this replica may be among them.
@@ -103,6 +103,12 @@ impl Leadership {
         if campaigns && matches!(raft.role(), Role::PreCandidate | Role::Candidate) {
             self.campaigns.running.push_back((slot, now));
         }
+    }
+
+    /// Whether a replica leaves the election to the others for now. Both reasons are evaluated, so that their time limits
+    /// run concurrently.
+    fn abstains(&mut self, host: &mut Host, slot: Slot) -> bool {
+        self.draining.abstains(host, slot) | host.abstains_for_lag(slot)
     }
 
     fn has_room_to_campaign(&mut self, host: &mut Host, now: Instant) -> bool {

@@ -6,6 +6,7 @@
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
+use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::core::placement::preferred_leaders;
 use crate::group::PeerStatus;
@@ -104,8 +105,8 @@ impl Draining {
         });
     }
 
-    /// The voter that should take over a group that is led here: the least reluctant, then one that has all committed
-    /// entries, then the most preferred.
+    /// The voter that should take over a group that is led here: the least reluctant, then one whose state machine is
+    /// current, then one that has all committed entries, then the most preferred.
     fn successor(&self, host: &Host, slot: Slot) -> Option<Member> {
         let held = &host.groups[slot];
         let (raft, group) = (&held.raft, held.raft.group());
@@ -122,24 +123,31 @@ impl Draining {
             return None;
         }
         let can_lead = |peer: &PeerStatus| {
-            let keeps_up = peer.match_index.0 > 0 && peer.match_index.0 + LAG_MAX >= raft.commit().0;
-            let may_lead = configuration.keeps_vote(peer.replica) && !held.knows_as_witness(peer.replica);
-            keeps_up && may_lead && !self.failed.contains_key(&(group, peer.node))
+            let is_ready = held.could_hand_over_to(peer) && !host.watch.is_unfit_to_lead(slot, peer.replica);
+            is_ready && !self.failed.contains_key(&(group, peer.node))
         };
         preferred_leaders(group, configuration)
             .filter_map(|node| live.iter().find(|(peer, _)| peer.node == node))
             .filter(|(peer, reluctance)| *reluctance < self.reluctance && can_lead(peer))
-            .min_by_key(|(peer, reluctance)| (*reluctance, peer.match_index < raft.commit()))
+            .min_by_key(|(peer, reluctance)| {
+                (*reluctance, host.watch.peer_state(slot, peer.replica), peer.match_index < raft.commit())
+            })
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
 
-    /// For a pre-vote to a core that doesn't want to lead: the same with the highest priority. A replica that refused it for
-    /// being the better leader, and then abstained, would hold up the election.
+    /// For a pre-vote to a core that doesn't want to lead, or to a replica whose state machine lags: the same with the highest
+    /// priority. A replica that refused it for being the better leader, and then abstained, would hold up the election.
     #[inline]
-    pub(in crate::core) fn favour_candidate<'a>(&self, message: &Message<'a>) -> Option<Message<'a>> {
+    pub(in crate::core) fn favour_candidate<'a>(
+        &self,
+        host: &mut Host,
+        slot: Slot,
+        message: &Message<'a>,
+    ) -> Option<Message<'a>> {
         let Body::PreVote { last, .. } = message.body else { return None };
         let body = Body::PreVote { last, priority: u8::MAX };
-        (self.reluctance != Reluctance::Willing).then_some(Message { body, ..*message })
+        (host.yields_to_candidate(slot, last) || self.reluctance != Reluctance::Willing)
+            .then_some(Message { body, ..*message })
     }
 
     /// Ends the abstention of a draining replica that refuses a pre-vote for its longer log: it may be the only one that can win.
@@ -166,9 +174,17 @@ impl Draining {
     }
 }
 
+impl Replica {
+    /// Whether a follower is a voter with data whose log is close enough to this leader's log for a transfer.
+    pub(in crate::core) fn could_hand_over_to(&self, peer: &PeerStatus) -> bool {
+        let keeps_up = peer.match_index.0 > 0 && peer.match_index.0 + LAG_MAX >= self.raft.commit().0;
+        keeps_up && self.raft.configuration().keeps_vote(peer.replica) && !self.knows_as_witness(peer.replica)
+    }
+}
+
 impl Host {
     /// The other members of a group that answer its leader and need no snapshot, and how reluctant their cores are.
-    fn live_peers(&self, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
+    pub(in crate::core) fn live_peers(&self, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
         let live = self.peers_of(slot).into_iter().filter_map(|peer| {
             let session = &self.heartbeats.sessions[self.session_with(peer.node, slot)?];
             let is_heard = !session.lasts_for(self.cx.now, &self.cx.settings).is_zero();

@@ -4,7 +4,8 @@
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{ReplicaId, Role};
+use raftyard_raft::{Peer, ReplicaId, Role};
+use std::cmp::Reverse;
 
 impl Host {
     /// Begins to hand over the leadership of a group of which this node is a witness. Called after each poll of it.
@@ -23,10 +24,10 @@ impl Host {
             let has_data = !held.knows_as_witness(replica) && !peer.needs_snapshot;
             has_data && raft.configuration().keeps_vote(replica) && self.links.reaches(peer.member.node, group)
         });
-        let able: Vec<_> = able.map(|peer| (peer.matched, peer.member.replica)).collect();
-        let most = able.iter().map(|(matched, _)| *matched).max();
-        let best: Vec<ReplicaId> =
-            able.iter().filter(|(matched, _)| Some(*matched) == most).map(|(_, to)| *to).collect();
+        let rank = |peer: &Peer| (Reverse(self.watch.peer_state(slot, peer.member.replica)), peer.matched);
+        let able: Vec<_> = able.map(|peer| (rank(&peer), peer.member.replica)).collect();
+        let most = able.iter().map(|(rank, _)| *rank).max();
+        let best: Vec<ReplicaId> = able.iter().filter(|(rank, _)| Some(*rank) == most).map(|(_, to)| *to).collect();
         // One that doesn't take over within an election time-out is followed by the next.
         let timeouts =
             self.cx.now.0 / u64::try_from(self.cx.settings.election_timeout_max.as_nanos()).unwrap_or(u64::MAX);

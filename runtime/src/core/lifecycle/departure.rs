@@ -476,6 +476,7 @@ impl Lifecycle {
         }
         if host.groups.index.get(&group) == Some(&slot) {
             host.groups[slot].departs = false;
+            host.resume_engine(slot);
         }
         if host.groups[slot].life.moves().is_some() {
             host.update(slot, |replica, _| replica.life = Life::Running);

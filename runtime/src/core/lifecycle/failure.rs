@@ -158,8 +158,9 @@ impl Host {
         self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);
         // The voter with most of the log takes over at once. If that fails, the others elect a leader after an election
         // time-out.
+        let keeps_up = |replica| self.watch.lagging_peer(slot, replica).is_none();
         let Replica { raft, identity, .. } = &mut self.groups[slot];
-        if let Some(outgoing) = raft.resign(self.cx.now) {
+        if let Some(outgoing) = raft.resign_preferring(self.cx.now, keeps_up) {
             self.links.send(outgoing.node, *identity, &outgoing.message);
         }
         self.groups.failed.push(slot);

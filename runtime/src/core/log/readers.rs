@@ -183,7 +183,7 @@ impl Host {
     fn find_entries(&self, query: &Query) -> Result<Found, EntriesError> {
         let slot = self.available(query.group)?;
         let raft = &self.groups[slot].raft;
-        let (base, last) = (raft.base().position.index, query.last.min(raft.applied()));
+        let (base, last) = (raft.base().position.index, query.last.min(self.groups[slot].applied_index()));
         if query.first <= base {
             return Err(EntriesError::Compacted { first: base.next() });
         }
@@ -230,8 +230,8 @@ impl Host {
     #[inline]
     pub(in crate::core) fn note_applied(&mut self, slot: Slot) {
         if !self.log.readers.waiting.is_empty() {
-            let raft = &self.groups[slot].raft;
-            self.log.readers.wake(raft.group(), raft.applied());
+            let held = &self.groups[slot];
+            self.log.readers.wake(held.raft.group(), held.applied_index());
         }
     }
 

@@ -1,0 +1,65 @@
+//! How far the state machines of a group's replicas have applied its log.
+
+use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
+use std::time::Duration;
+
+/// Whether a replica's state machine keeps up with its log, from best to worst.
+///
+/// The state depends on how long work waits for the state machine, not on the number of entries. Any call into an
+/// [`Engine`](crate::engine::Engine) counts as work, and so does the wait for a free apply thread. A replica leaves a
+/// worse state only when it has completed its whole backlog within the limit of a better one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum ApplyState {
+    /// The state machine is idle or completes its work promptly.
+    #[default]
+    Current,
+    /// Work has waited for a quarter of `engine_stall_timeout`. The replica is not chosen as a leader while another
+    /// replica is current.
+    Lagging,
+    /// Work has waited for `engine_stall_timeout`. If the replica leads, it transfers the leadership to a replica that
+    /// is not stalled.
+    Stalled,
+}
+
+/// The apply progress of one group, as seen from this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct ApplyStatus {
+    /// The group.
+    pub group: GroupId,
+    /// The highest index that this replica knows to be committed.
+    pub commit_index: LogIndex,
+    /// The highest index that this replica's state machine has applied.
+    pub applied_index: LogIndex,
+    /// The number of committed entries that this replica has not applied.
+    pub lag_entries: u64,
+    /// Whether this replica's state machine keeps up.
+    pub state: ApplyState,
+    /// How long the state machine has been working on its current backlog, measured in heartbeat intervals.
+    pub waiting_for: Duration,
+    /// The other members. Empty unless this replica is the leader.
+    pub peers: Vec<PeerApplyStatus>,
+}
+
+/// The apply progress of another member of a group.
+///
+/// The optional fields are `None` if the member did not reply within `election_timeout_min`, or if its node runs a
+/// release that does not report apply progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize))]
+#[non_exhaustive]
+pub struct PeerApplyStatus {
+    /// The member's replica.
+    pub replica: ReplicaId,
+    /// The member's node.
+    pub node: NodeId,
+    /// The highest index that the member's state machine has applied.
+    pub applied_index: Option<LogIndex>,
+    /// The number of entries up to [`ApplyStatus::commit_index`] that the member has not applied.
+    pub lag_entries: Option<u64>,
+    /// Whether the member's state machine keeps up.
+    pub state: Option<ApplyState>,
+}

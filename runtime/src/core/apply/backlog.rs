@@ -1,0 +1,99 @@
+//! Measures how long work waits for one replica's state machine.
+//!
+//! The measurement runs in rounds. A round records all work that is outstanding at its start, and it ends when that work
+//! is complete. A hung call, a slow engine with a long backlog and an engine that gets no thread all show as a long round.
+
+use crate::apply::ApplyState;
+use crate::core::group::replica::Replica;
+use raftyard_raft::{Instant, LogIndex};
+use std::time::Duration;
+
+/// The stall timeout divided by this number is the time after which a replica counts as lagging.
+pub(super) const LAG_DIVISOR: u32 = 4;
+
+/// The work that was outstanding for a state machine at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Mark {
+    /// The last entry that could be applied.
+    index: LogIndex,
+    /// The number of jobs that the engine had been given.
+    jobs: u64,
+}
+
+impl Mark {
+    pub(super) fn of(replica: &Replica) -> Mark {
+        let index = replica.raft.commit().min(replica.raft.durable());
+        Mark { index, jobs: replica.engine.as_ref().map_or(0, |engine| engine.jobs_given()) }
+    }
+
+    /// This mark, extended by the next job that the engine is given.
+    pub(super) const fn with_next_job(self) -> Mark {
+        Mark { jobs: self.jobs + 1, ..self }
+    }
+
+    pub(super) fn is_reached(self, replica: &Replica) -> bool {
+        replica.applied_index() >= self.index
+            && replica.engine.as_ref().is_none_or(|engine| engine.jobs_completed() >= self.jobs)
+    }
+}
+
+#[derive(Debug)]
+struct Round {
+    mark: Mark,
+    began: Instant,
+    /// The age of the round when it was last seen incomplete. The time up to the next sample is not the engine's fault.
+    waited: Duration,
+    /// Additional time before a leader hands over, because the round includes a snapshot that is known to be slow.
+    grace: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    round: Option<Round>,
+    state: ApplyState,
+}
+
+impl Backlog {
+    pub(super) const fn state(&self) -> ApplyState {
+        self.state
+    }
+
+    pub(super) const fn is_pending(&self) -> bool {
+        self.round.is_some()
+    }
+
+    pub(super) fn waited(&self) -> Duration {
+        self.round.as_ref().map_or(Duration::ZERO, |round| round.waited)
+    }
+
+    /// Whether the current round has lasted so long that a leader should hand over.
+    pub(super) fn is_overdue(&self, stall_timeout: Duration) -> bool {
+        self.round.as_ref().is_some_and(|round| round.waited >= stall_timeout.saturating_add(round.grace))
+    }
+
+    pub(super) fn sample(&mut self, replica: &Replica, now: Instant, stall_timeout: Duration) {
+        let state_after = |waited: Duration| match waited {
+            _ if waited >= stall_timeout => ApplyState::Stalled,
+            _ if waited >= stall_timeout / LAG_DIVISOR => ApplyState::Lagging,
+            _ => ApplyState::Current,
+        };
+        if let Some(round) = &mut self.round {
+            if !round.mark.is_reached(replica) {
+                round.waited = now.since(round.began);
+                // Without the grace, each leader in turn would hand over before its slow snapshot is ready, and the
+                // follower that needs the snapshot would never get one.
+                let expected = replica.engine.as_ref().map_or(Duration::ZERO, |engine| engine.expected_snapshot_time());
+                round.grace = round.grace.max(expected.saturating_mul(2));
+                self.state = self.state.max(state_after(round.waited));
+                return;
+            }
+            self.state = state_after(round.waited);
+        }
+        let mark = Mark::of(replica);
+        if mark.is_reached(replica) {
+            *self = Backlog::default();
+        } else {
+            self.round = Some(Round { mark, began: now, waited: Duration::ZERO, grace: Duration::ZERO });
+        }
+    }
+}

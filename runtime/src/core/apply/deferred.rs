@@ -1,0 +1,183 @@
+//! Requests that wait a bounded time for news about a state machine: the apply status of a group, a leadership transfer to
+//! a lagging follower, and a compaction beyond the last durable position that the engine reported.
+
+use super::backlog::Mark;
+use crate::apply::{ApplyStatus, PeerApplyStatus};
+use crate::core::context::Phase;
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use crate::mail::{Answer, Limit, Mail, Reply, TransferError, Unavailable};
+use crate::wire::ApplyReport;
+use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
+
+/// Maximum number of status requests that wait for peers. Further requests are rejected.
+const STATUS_REQUESTS_MAX: usize = 1024;
+/// Maximum number of deferred transfers and compactions. Further requests are decided immediately.
+const DEFERRED_MAX: usize = 1024;
+
+type StatusReply = Reply<Result<ApplyStatus, Unavailable>>;
+
+/// A request for the apply status of a group that waits for reports.
+pub(super) struct StatusRequest {
+    status: ApplyStatus,
+    /// The members that were asked and have not replied.
+    awaited: Vec<ReplicaId>,
+    expires: Instant,
+    reply: StatusReply,
+}
+
+impl StatusRequest {
+    pub(super) fn handle_report(&mut self, report: ApplyReport) {
+        if report.group != self.status.group {
+            return;
+        }
+        self.awaited.retain(|replica| *replica != report.replica);
+        let lag_entries = self.status.commit_index.0.saturating_sub(report.applied.0);
+        if let Some(peer) = self.status.peers.iter_mut().find(|peer| peer.replica == report.replica) {
+            (peer.applied_index, peer.lag_entries) = (Some(report.applied), Some(lag_entries));
+            peer.state = Some(report.state);
+        }
+    }
+}
+
+impl Host {
+    pub(in crate::core) fn handle_apply_status(&mut self, group: GroupId, reply: StatusReply) {
+        let slot = match self.available(group) {
+            Ok(slot) if self.watch.status_requests.len() < STATUS_REQUESTS_MAX => slot,
+            Ok(_) => {
+                let overloaded = Unavailable::Overloaded(self.overload(Limit::Surveys));
+                return self.cx.answer(Answer::ApplyStatus(reply, Err(overloaded)));
+            }
+            Err(error) => return self.cx.answer(Answer::ApplyStatus(reply, Err(error))),
+        };
+        let status = self.local_apply_status(slot);
+        let asked = status.peers.iter().filter(|peer| self.send_report(slot, status.state, peer.node, true));
+        let awaited = asked.map(|peer| peer.replica).collect();
+        self.flush_reports();
+        let expires = self.cx.now.after(self.cx.settings.election_timeout_min);
+        self.watch.status_requests.push(StatusRequest { status, awaited, expires, reply });
+    }
+
+    fn local_apply_status(&self, slot: Slot) -> ApplyStatus {
+        let held = &self.groups[slot];
+        let peers = held.raft.peers().map(|peer| PeerApplyStatus {
+            replica: peer.member.replica,
+            node: peer.member.node,
+            applied_index: None,
+            lag_entries: None,
+            state: None,
+        });
+        ApplyStatus {
+            group: held.raft.group(),
+            commit_index: held.raft.commit(),
+            applied_index: held.applied_index(),
+            lag_entries: held.apply_lag(),
+            state: self.watch.state(slot),
+            waiting_for: self.watch.waiting_for(slot),
+            peers: peers.collect(),
+        }
+    }
+
+    /// Answers the status requests that are complete or have expired. Called in each turn.
+    #[inline]
+    pub(in crate::core) fn answer_apply_statuses(&mut self) {
+        if self.watch.status_requests.is_empty() {
+            return;
+        }
+        let (now, stops) = (self.cx.now, self.cx.phase != Phase::Running);
+        let is_due = |request: &mut StatusRequest| stops || request.awaited.is_empty() || now >= request.expires;
+        for StatusRequest { status, reply, .. } in self.watch.status_requests.extract_if(.., is_due) {
+            self.cx.answer(Answer::ApplyStatus(reply, Ok(Box::new(status))));
+        }
+    }
+
+    /// Whether this core leads `group` and knows that the voter on `node` is not ready to take over.
+    fn is_transfer_premature(&self, group: GroupId, node: NodeId) -> bool {
+        let Ok(slot) = self.available(group) else { return false };
+        let raft = &self.groups[slot].raft;
+        let voter =
+            raft.configuration().member_on(node).filter(|member| raft.configuration().keeps_vote(member.replica));
+        raft.role() == Role::Leader
+            && raft.transferee().is_none()
+            && voter.is_some_and(|voter| self.watch.is_unfit_to_lead(slot, voter.replica))
+    }
+
+    /// Asks an engine for its durable position if the last one is too low for a compaction up to `index`. Returns the work
+    /// after which the new position is known.
+    fn refresh_durable(&mut self, group: GroupId, index: LogIndex) -> Option<Mark> {
+        let slot = self.available(group).ok()?;
+        let held = &mut self.groups[slot];
+        let (applied, mark) = (held.raft.applied(), Mark::of(held).with_next_job());
+        let engine = held.engine.as_mut()?;
+        engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
+        engine.ask();
+        self.poll_again(slot);
+        Some(mark)
+    }
+}
+
+/// The transfers and compactions that wait for a state machine.
+#[derive(Default)]
+pub(in crate::core) struct DeferredRequests(Vec<Deferred>);
+
+struct Deferred {
+    mail: Mail,
+    /// For a compaction: the work that the engine must complete first.
+    mark: Option<Mark>,
+    expires: Instant,
+}
+
+impl DeferredRequests {
+    pub(in crate::core) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Keeps a request that has to wait, and returns any other. The group accepts proposals while a transfer waits here.
+    pub(in crate::core) fn defer(&mut self, host: &mut Host, mail: Mail) -> Option<Mail> {
+        let has_room = self.0.len() < DEFERRED_MAX;
+        let (mark, timeout) = match mail {
+            Mail::TransferLeadership { group, to, .. } if host.is_transfer_premature(group, to) => {
+                if !has_room {
+                    return give_up(host, mail);
+                }
+                (None, host.cx.settings.election_timeout_max)
+            }
+            Mail::Compact { group, index, .. } if has_room => match host.refresh_durable(group, index) {
+                Some(mark) => (Some(mark), host.cx.config.proposal_timeout),
+                None => return Some(mail),
+            },
+            _ => return Some(mail),
+        };
+        self.0.push(Deferred { mail, mark, expires: host.cx.now.after(timeout) });
+        None
+    }
+
+    /// Returns the requests that the core should handle now, without deferring them again.
+    pub(in crate::core) fn take_ready(&mut self, host: &mut Host) -> Vec<Mail> {
+        let mut ready = Vec::new();
+        for deferred in std::mem::take(&mut self.0) {
+            let waits = match (&deferred.mail, deferred.mark) {
+                (Mail::TransferLeadership { group, to, .. }, _) => host.is_transfer_premature(*group, *to),
+                (Mail::Compact { group, .. }, Some(mark)) => {
+                    host.available(*group).is_ok_and(|slot| !mark.is_reached(&host.groups[slot]))
+                }
+                _ => false,
+            };
+            if !waits {
+                ready.push(deferred.mail);
+            } else if host.cx.now >= deferred.expires {
+                ready.extend(give_up(host, deferred.mail));
+            } else {
+                self.0.push(deferred);
+            }
+        }
+        ready
+    }
+}
+
+/// Fails a transfer that cannot wait any longer. A compaction is returned, and is decided by the last known position.
+fn give_up(host: &mut Host, mail: Mail) -> Option<Mail> {
+    let Mail::TransferLeadership { reply, .. } = mail else { return Some(mail) };
+    host.cx.answer(Answer::Transfer(reply, Err(TransferError::TimedOut)));
+    None
+}

@@ -1,0 +1,68 @@
+//! Asks state machines again for their durable position, so that a log is compacted after a late fsync even if its group
+//! receives no further request.
+//!
+//! A state machine is asked only while the answer could free space: its log is due for compaction, or the disk is full.
+//! Idle groups with short logs cost nothing.
+
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use raftyard_raft::Instant;
+use rustc_hash::FxHashSet;
+use std::collections::VecDeque;
+
+/// The number of heartbeat intervals between two checks of a log that is due for compaction.
+const RECHECK_AFTER: u32 = 10;
+/// Maximum number of replicas that are checked with one heartbeat, for each of the two reasons.
+const RECHECKED_MAX: u32 = 256;
+
+#[derive(Default)]
+pub(in crate::core) struct DurabilityChecks {
+    /// The replicas whose logs were due for compaction, and when that was noted. Each slot appears at most once.
+    due: VecDeque<(Instant, Slot)>,
+    listed: FxHashSet<Slot>,
+    /// The slot that was checked last because the disk is full.
+    hand: Slot,
+}
+
+impl DurabilityChecks {
+    /// Notes that a replica's log is due for compaction. The check polls the replica, which calls this again if the log is
+    /// still too long.
+    #[cold]
+    pub(in crate::core) fn note_long_log(&mut self, now: Instant, slot: Slot) {
+        if self.listed.insert(slot) {
+            self.due.push_back((now, slot));
+        }
+    }
+
+    pub(in crate::core) fn handle_heartbeat(&mut self, host: &mut Host) {
+        let (now, interval) = (host.cx.now, host.cx.config.heartbeat_interval * RECHECK_AFTER);
+        for _ in 0..RECHECKED_MAX {
+            let Some((_, slot)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
+            self.listed.remove(&slot);
+            if host.groups[slot].runs() {
+                ask_engine(host, slot);
+                host.poll_again(slot);
+            }
+        }
+        // On a full disk the compaction itself visits every group, but it can only see an engine's last answer.
+        if host.log.wal.is_full() && host.cx.has_engines() {
+            for _ in 0..host.groups.count().min(RECHECKED_MAX) {
+                self.hand = (self.hand + 1) % host.groups.count();
+                if host.groups[self.hand].runs() && ask_engine(host, self.hand) {
+                    host.poll_again(self.hand);
+                }
+            }
+        }
+    }
+}
+
+/// Asks an idle engine that has applied more than it last reported as durable. Returns whether it was asked.
+fn ask_engine(host: &mut Host, slot: Slot) -> bool {
+    let Some(engine) = &mut host.groups[slot].engine else { return false };
+    let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
+    let asks = is_unsynced && engine.is_idle();
+    if asks {
+        engine.ask();
+    }
+    asks
+}

@@ -1,0 +1,161 @@
+//! How a leader uses apply progress: it tracks its lagging followers, promotes learners only when they have applied the
+//! log, and hands over when its own state machine is stalled.
+
+use super::Watched;
+use crate::apply::ApplyState;
+use crate::core::context::Phase;
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use crate::wire::{ApplyReport, Reluctance};
+use raftyard_raft::{GroupId, Instant, LogIndex, Member, ReplicaId};
+
+/// Maximum number of election timeouts between two attempts of a stalled leader to hand over.
+const RETRY_TIMEOUTS_MAX: u32 = 4;
+/// The number of election timeouts after which a leader asks a lagging follower that has stopped reporting.
+const ASK_AFTER: u32 = 2;
+
+/// What a leader knows about the state machines of its group.
+#[derive(Debug, Default)]
+pub(super) struct Leading {
+    /// The last report of each lagging follower, and when it arrived or the follower was last asked.
+    lagging: Vec<(ApplyReport, Instant)>,
+    /// The index that a learner must have applied to be promoted, and when that index was chosen.
+    promotion: Option<(LogIndex, Instant)>,
+    /// The number of attempts to hand over during the current stall.
+    attempts: u32,
+    next_attempt: Instant,
+}
+
+impl Leading {
+    pub(super) fn lagging_peer(&self, replica: ReplicaId) -> Option<ApplyReport> {
+        self.lagging.iter().map(|(report, _)| *report).find(|report| report.replica == replica)
+    }
+
+    /// Whether the leader waits for a follower to catch up.
+    pub(super) const fn is_waiting(&self) -> bool {
+        !self.lagging.is_empty() || self.promotion.is_some()
+    }
+
+    /// Discards what is known about followers. The attempts are kept, because a leader with leases is briefly a candidate
+    /// after each failed transfer.
+    pub(super) fn step_down(&mut self) {
+        (self.lagging, self.promotion) = (Vec::new(), None);
+    }
+}
+
+impl Host {
+    /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
+    /// replica becomes the leader, and when a leader's configuration changes.
+    pub(in crate::core) fn hold_promotions(&mut self, slot: Slot) {
+        for learner in self.promoting(slot) {
+            if !self.runs_older_release(slot, learner) {
+                self.groups[slot].raft.hold_promotion(learner.replica);
+                self.watch_replica(slot);
+            }
+        }
+    }
+
+    pub(super) fn handle_follower_report(&mut self, slot: Slot, report: ApplyReport) {
+        let now = self.cx.now;
+        self.watch.status_requests.iter_mut().for_each(|request| request.handle_report(report));
+        if report.state != ApplyState::Current {
+            self.watched(slot);
+        }
+        let Some(Watched { leading, .. }) = self.watch.entries.get_mut(&slot) else { return };
+        leading.lagging.retain(|(known, _)| known.replica != report.replica);
+        if report.state != ApplyState::Current {
+            leading.lagging.push((report, now));
+        }
+        let Some((target, _)) = leading.promotion else { return };
+        if report.applied >= target && report.state != ApplyState::Stalled {
+            self.update(slot, |held, _| held.raft.release_promotion(report.replica));
+        } else {
+            self.groups[slot].raft.hold_promotion(report.replica);
+        }
+    }
+
+    /// Asks for the reports that a leader is waiting for.
+    pub(super) fn poll_followers(&mut self, slot: Slot, watched: &mut Watched) {
+        let (now, timeout, state) = (self.cx.now, self.cx.settings.election_timeout_max, watched.backlog.state());
+        let leading = &mut watched.leading;
+        leading.lagging.retain_mut(|(report, heard)| {
+            let Some(node) = self.groups[slot].raft.configuration().node_of(report.replica) else { return false };
+            if now.since(*heard) >= timeout * ASK_AFTER && self.send_report(slot, state, node, true) {
+                *heard = now;
+            }
+            self.links.supports(node, ApplyReport::WIRE_VERSION)
+        });
+        let learners = self.promoting(slot);
+        // Under load a learner never matches the leader at any one moment, so it gets an election timeout for each target.
+        let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < timeout);
+        let applied = self.groups[slot].applied_index();
+        leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
+        for learner in learners {
+            if !self.runs_older_release(slot, learner) {
+                self.send_report(slot, state, learner.node, true);
+            } else if self.peers_of(slot).iter().any(|peer| peer.replica == learner.replica && peer.is_healthy()) {
+                self.update(slot, |held, _| held.raft.release_promotion(learner.replica));
+            }
+        }
+    }
+
+    /// The learners that are waiting for an automatic promotion.
+    fn promoting(&self, slot: Slot) -> Vec<Member> {
+        let configuration = self.groups[slot].raft.configuration();
+        let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
+        configuration.members().iter().filter(is_promoting).copied().collect()
+    }
+
+    /// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
+    fn runs_older_release(&self, slot: Slot, member: Member) -> bool {
+        self.links.reaches(member.node, self.groups[slot].raft.group())
+            && !self.links.supports(member.node, ApplyReport::WIRE_VERSION)
+    }
+
+    /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the
+    /// group if a transfer has begun.
+    pub(super) fn hand_over_if_stalled(&mut self, slot: Slot, watched: &mut Watched) -> Option<GroupId> {
+        let (now, leading) = (self.cx.now, &mut watched.leading);
+        if !watched.backlog.is_overdue(self.stall_timeout()) {
+            leading.attempts = 0;
+            return None;
+        }
+        let raft = &self.groups[slot].raft;
+        if now < leading.next_attempt || raft.transferee().is_some() || self.cx.phase != Phase::Running {
+            return None;
+        }
+        let (group, timeout) = (raft.group(), self.cx.settings.election_timeout_max);
+        let successors = self.successors_of_stalled(slot, leading);
+        let Some(&to) = successors.get(leading.attempts as usize % successors.len().max(1)) else {
+            leading.next_attempt = now.after(self.cx.settings.election_timeout_min);
+            return None;
+        };
+        // The report tells the successor that a late takeover is better than none.
+        self.send_report(slot, ApplyState::Stalled, to.node, false);
+        self.update(slot, |held, _| held.raft.transfer_leadership(now, to.replica)).ok()?;
+        tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");
+        leading.attempts = leading.attempts.saturating_add(1);
+        leading.next_attempt = now.after(timeout * leading.attempts.min(RETRY_TIMEOUTS_MAX));
+        self.watch.handovers += 1;
+        Some(group)
+    }
+
+    /// The voters that may take over from a stalled leader, best first. A lagging voter qualifies only if it has applied
+    /// more than the leader, so the leadership stays where it is when all state machines hang at the same entry.
+    fn successors_of_stalled(&self, slot: Slot, leading: &Leading) -> Vec<Member> {
+        let held = &self.groups[slot];
+        let mut successors = self.live_peers(slot);
+        successors.retain(|(peer, reluctance)| {
+            let does_better = leading
+                .lagging_peer(peer.replica)
+                .is_none_or(|report| report.state < ApplyState::Stalled && report.applied > held.applied_index());
+            does_better && *reluctance < Reluctance::DiskFull && held.could_hand_over_to(peer)
+        });
+        successors.sort_by_key(|(peer, reluctance)| {
+            let is_unknown = !self.links.supports(peer.node, ApplyReport::WIRE_VERSION);
+            let lags = leading.lagging_peer(peer.replica).is_some();
+            (lags, is_unknown, *reluctance, peer.match_index < held.raft.commit())
+        });
+        successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
+    }
+}

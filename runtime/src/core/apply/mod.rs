@@ -1,0 +1,160 @@
+//! Watches whether state machines keep up with their logs, on this core and on the peers of the groups that it leads.
+//!
+//! Only replicas with outstanding work are watched, and they are sampled once per heartbeat interval, so idle groups
+//! cost nothing. A follower reports to its leader only while it lags. Safety must never depend on anything here: the
+//! results only start, delay or skip ordinary leadership transfers, campaigns and promotions.
+
+mod backlog;
+pub(super) mod deferred;
+pub(super) mod durability;
+mod leading;
+mod reports;
+mod takeover;
+
+use super::group::deadlines::Slot;
+use super::host::Host;
+use super::port::CoreId;
+use crate::apply::ApplyState;
+use crate::wire::ApplyReport;
+use backlog::Backlog;
+use deferred::StatusRequest;
+use leading::Leading;
+use raftyard_raft::{GroupId, Instant, NodeId, ReplicaId, Role, Term};
+use rustc_hash::FxHashMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use takeover::Takeover;
+
+/// The default stall timeout, unless the election timeout is longer.
+const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
+/// Maximum number of replicas that are sampled with one heartbeat. The others follow with the next heartbeats.
+const SAMPLED_MAX: usize = 8192;
+
+/// The apply progress of a core's replicas.
+#[derive(Default)]
+pub(super) struct ApplyWatch {
+    /// `None` selects the default.
+    pub(super) stall_timeout: Option<Duration>,
+    /// The number of leadership transfers that were started because the leader's state machine was stalled.
+    pub(super) handovers: u64,
+    /// The slots whose replicas have `watched` set, each once.
+    list: VecDeque<Slot>,
+    /// The replicas that still needed watching when they were last sampled. At most one entry per slot.
+    entries: FxHashMap<Slot, Watched>,
+    /// Requests to take over a leadership that wait for the state machine. At most one per slot.
+    takeovers: FxHashMap<Slot, Takeover>,
+    /// Status requests that wait for reports from peers. Bounded by `STATUS_REQUESTS_MAX`.
+    status_requests: Vec<StatusRequest>,
+    /// Encoded reports by destination. Flushed before the input that caused them is complete.
+    outbox: BTreeMap<(NodeId, CoreId), Vec<u8>>,
+}
+
+/// What is known about one watched replica.
+#[derive(Default)]
+struct Watched {
+    backlog: Backlog,
+    /// Follower: the last report, if that said that the replica lags, with the leader's term and the time.
+    reported: Option<(ApplyState, Term, Instant)>,
+    /// Follower: until when the leader counts as stalled.
+    leader_stalled_until: Instant,
+    /// Follower: the term in which it began to leave an election to the others, and when.
+    abstains: Option<(Term, Instant)>,
+    leading: Leading,
+}
+
+impl ApplyWatch {
+    /// The state of the replica in `slot` when it was last sampled.
+    pub(super) fn state(&self, slot: Slot) -> ApplyState {
+        self.entries.get(&slot).map_or(ApplyState::Current, |watched| watched.backlog.state())
+    }
+
+    /// How long the replica in `slot` had been working on its backlog when it was last sampled.
+    pub(super) fn waiting_for(&self, slot: Slot) -> Duration {
+        self.entries.get(&slot).map_or(Duration::ZERO, |watched| watched.backlog.waited())
+    }
+
+    /// The last report of a follower of the leader in `slot`, if that follower lags.
+    pub(super) fn lagging_peer(&self, slot: Slot, replica: ReplicaId) -> Option<ApplyReport> {
+        self.entries.get(&slot)?.leading.lagging_peer(replica)
+    }
+
+    /// The state of a follower of the leader in `slot`. A follower that sends no reports counts as current.
+    pub(super) fn peer_state(&self, slot: Slot, replica: ReplicaId) -> ApplyState {
+        self.lagging_peer(slot, replica).map_or(ApplyState::Current, |report| report.state)
+    }
+
+    /// Whether a follower's state machine is a reason not to transfer the leadership to it. A lagging follower is
+    /// acceptable if the leader lags too, or a cluster whose engines are all slow could never move a leader.
+    pub(super) fn is_unfit_to_lead(&self, slot: Slot, replica: ReplicaId) -> bool {
+        self.peer_state(slot, replica) > self.state(slot).min(ApplyState::Lagging)
+    }
+
+    /// Discards the state of a replica that leaves its slot.
+    pub(super) fn forget(&mut self, slot: Slot) {
+        self.entries.remove(&slot);
+        self.takeovers.remove(&slot);
+    }
+}
+
+impl Host {
+    /// How long work may wait for a state machine before its replica counts as stalled.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        self.watch.stall_timeout.unwrap_or(STALL_TIMEOUT_DEFAULT.max(self.cx.settings.election_timeout_max))
+    }
+
+    /// Samples a replica with each heartbeat from now on, until nothing about it needs attention.
+    #[inline]
+    pub(super) fn watch_replica(&mut self, slot: Slot) {
+        if !std::mem::replace(&mut self.groups[slot].watched, true) {
+            self.watch.list.push_back(slot);
+        }
+    }
+
+    /// Samples the watched replicas. Returns the groups whose leadership transfers have begun.
+    pub(super) fn sample_replicas(&mut self) -> Vec<GroupId> {
+        let (now, mut handed_over) = (self.cx.now, Vec::new());
+        self.watch.takeovers.retain(|_, takeover| !takeover.has_expired(now));
+        for _ in 0..self.watch.list.len().min(SAMPLED_MAX) {
+            let Some(slot) = self.watch.list.pop_front() else { break };
+            // A replica that is paused for a move may resume on this core.
+            if self.groups[slot].life.moves().is_some() || self.sample_replica(slot, &mut handed_over) {
+                self.watch.list.push_back(slot);
+            } else {
+                self.groups[slot].watched = false;
+            }
+        }
+        self.flush_reports();
+        handed_over
+    }
+
+    /// Returns whether the replica must be sampled again.
+    fn sample_replica(&mut self, slot: Slot, handed_over: &mut Vec<GroupId>) -> bool {
+        let mut watched = self.watch.entries.remove(&slot).unwrap_or_default();
+        if !self.groups[slot].runs() {
+            return false;
+        }
+        watched.backlog.sample(&self.groups[slot], self.cx.now, self.stall_timeout());
+        if self.groups[slot].raft.role() == Role::Leader {
+            watched.reported = None;
+            self.poll_followers(slot, &mut watched);
+            handed_over.extend(self.hand_over_if_stalled(slot, &mut watched));
+        } else {
+            watched.leading.step_down();
+            self.report_to_leader(slot, &mut watched);
+        }
+        let needs_watching = watched.backlog.is_pending()
+            || watched.reported.is_some()
+            || watched.leading.is_waiting()
+            || self.cx.now < watched.leader_stalled_until;
+        if needs_watching {
+            self.watch.entries.insert(slot, watched);
+        }
+        needs_watching
+    }
+
+    /// The entry of a replica, which is watched from now on.
+    fn watched(&mut self, slot: Slot) -> &mut Watched {
+        self.watch_replica(slot);
+        self.watch.entries.entry(slot).or_default()
+    }
+}

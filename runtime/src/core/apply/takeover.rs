@@ -1,0 +1,112 @@
+//! Keeps a follower from becoming the leader before its state machine is ready.
+//!
+//! The leader's knowledge can be out of date, and an idle engine may be unable to get a thread, so the follower has the
+//! last word. It delays a `TimeoutNow` message until its state machine has proved that it is responsive and has caught up.
+//! To Raft this is the same as a slow network. A lagging follower also delays its own campaigns, but only for a bounded
+//! time: a group must never stay without a leader because all its replicas lag.
+
+use super::backlog::{LAG_DIVISOR, Mark};
+use crate::apply::ApplyState;
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use raftyard_raft::{Body, Instant, LogPosition, Message, Role, Sender};
+
+/// The number of election timeouts for which a lagging replica leaves an election to the others.
+const ABSTAIN_FOR: u32 = 2;
+/// Maximum number of unapplied entries with which a state machine on the core takes over immediately.
+const UNAPPLIED_MAX: u64 = 1024;
+
+/// A `TimeoutNow` message that waits for the state machine.
+pub(super) struct Takeover {
+    sender: Sender,
+    message: Message<'static>,
+    mark: Mark,
+    expires: Instant,
+}
+
+impl Takeover {
+    pub(super) fn has_expired(&self, now: Instant) -> bool {
+        now >= self.expires
+    }
+}
+
+impl Host {
+    /// Keeps a `TimeoutNow` message until the state machine is ready. Returns false if the caller should deliver it now.
+    #[cold]
+    pub(in crate::core) fn delay_takeover(&mut self, sender: Sender, slot: Slot, message: &Message<'_>) -> bool {
+        let Message { group, from, to, term, body: Body::TimeoutNow { last } } = *message else { return false };
+        let (held, now) = (&self.groups[slot], self.cx.now);
+        let from_leader = held.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
+        let unapplied = held.raft.commit().0.saturating_sub(held.applied_index().0);
+        let may_lag = held.engine.is_some() || unapplied > if held.watched { 0 } else { UNAPPLIED_MAX };
+        if !held.runs() || !from_leader || held.raft.term() != term || !may_lag {
+            return false;
+        }
+        let message = Message { group, from, to, term, body: Body::TimeoutNow { last } };
+        let earlier = self.watch.takeovers.get_mut(&slot);
+        if let Some(earlier) = earlier.filter(|earlier| earlier.message.term == term && !earlier.has_expired(now)) {
+            earlier.message = message;
+            return true;
+        }
+        // A healthy leader resumes after an election timeout, and a much later campaign would only disturb it.
+        let leader_stalled = self.watch.entries.get(&slot).is_some_and(|watched| now < watched.leader_stalled_until);
+        let patience = self.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
+        let expires = now.after(patience.max(self.cx.settings.election_timeout_min));
+        let mut mark = Mark::of(held);
+        self.update(slot, |held, _| {
+            if let Some(engine) = held.engine.as_mut().filter(|engine| engine.is_idle()) {
+                engine.ask();
+                mark = mark.with_next_job();
+            }
+        });
+        self.watch.takeovers.insert(slot, Takeover { sender, message, mark, expires });
+        true
+    }
+
+    /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.
+    #[inline]
+    pub(in crate::core) fn resume_takeover(&mut self, slot: Slot) {
+        if !self.watch.takeovers.is_empty() {
+            self.take_over_if_ready(slot);
+        }
+    }
+
+    #[cold]
+    fn take_over_if_ready(&mut self, slot: Slot) {
+        let (held, now) = (&self.groups[slot], self.cx.now);
+        if !self.watch.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(held)) {
+            return;
+        }
+        let Some(takeover) = self.watch.takeovers.remove(&slot) else { return };
+        let is_current = held.runs() && held.raft.term() == takeover.message.term && !takeover.has_expired(now);
+        if is_current && !self.is_stalled(now) {
+            self.update(slot, |held, _| held.raft.handle_message(now, takeover.sender, takeover.message).is_ok());
+        }
+    }
+
+    /// Whether a replica that would campaign now leaves the election to the others because its state machine lags.
+    pub(in crate::core) fn abstains_for_lag(&mut self, slot: Slot) -> bool {
+        let (raft, now) = (&self.groups[slot].raft, self.cx.now);
+        let Some(watched) = self.watch.entries.get_mut(&slot) else { return false };
+        if watched.backlog.state() == ApplyState::Current || raft.role() != Role::Follower || raft.is_alone() {
+            return false;
+        }
+        let since = watched.abstains.filter(|(term, _)| *term == raft.term()).map_or(now, |(_, since)| since);
+        watched.abstains = Some((raft.term(), since));
+        since != Instant(0) && now.since(since) < self.cx.settings.election_timeout_max * ABSTAIN_FOR
+    }
+
+    /// Notes a pre-vote from a candidate whose log ends at `last`. Returns whether this replica lags, in which case it must
+    /// not reject the candidate for a lower priority. If this replica has the longer log it stops abstaining, because it
+    /// may be the only one that can win.
+    #[cold]
+    pub(in crate::core) fn yields_to_candidate(&mut self, slot: Slot, last: LogPosition) -> bool {
+        let raft = &self.groups[slot].raft;
+        let Some(watched) = self.watch.entries.get_mut(&slot) else { return false };
+        let lags = watched.backlog.state() != ApplyState::Current;
+        if lags && self.cx.now >= raft.promise() && (last.term, last.index) < (raft.last().term, raft.last().index) {
+            watched.abstains = Some((raft.term(), Instant(0)));
+        }
+        lags
+    }
+}
