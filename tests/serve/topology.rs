@@ -285,3 +285,24 @@ fn a_backup_goes_on_without_a_node_that_falls_silent() {
     eventually("the backup ends", || ended.is_finished());
     assert!(ended.join().expect("no panic").expect("a child").status.success());
 }
+
+#[test]
+fn verify_compares_all_replicas_and_names_a_node_that_is_down() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    cluster.for_each_key(
+        0,
+        |key| format!("EVAL \"redis.call('HSET', KEYS[1], 'b', 1, 'a', 2) return 'x'\" 1 h{key}\r\n"),
+        |_, _| (),
+    );
+    eventually("all replicas are verified", || {
+        let code = cluster.run(&format!("cluster verify --target {}", cluster.addresses[0])).status.code();
+        assert_ne!(code, Some(4), "no replica differs");
+        code == Some(0)
+    });
+    cluster.kill(2);
+    eventually("node 3 is reported", || {
+        let ended = cluster.run(&format!("cluster verify --target {}", cluster.addresses[0]));
+        ended.status.code() == Some(3) && String::from_utf8_lossy(&ended.stdout).contains("not verified")
+    });
+}

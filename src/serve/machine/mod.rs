@@ -22,7 +22,7 @@ use bytes::Bytes;
 use clock::{Clock, SharedClock};
 use command::{Command, Operation};
 use keys::{Keys, Time};
-use raftyard::{Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
+use raftyard::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
 use snapshot::{Reading, Writing};
 use std::time::Duration;
 
@@ -111,6 +111,10 @@ impl StateMachine for Machine {
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         Some(Box::new(Reading::new(&self.keys)))
+    }
+
+    fn checksum(&mut self) -> Option<Checksum> {
+        Some(snapshot::checksum(&self.keys))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {

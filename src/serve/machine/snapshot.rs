@@ -15,9 +15,10 @@ use super::clock::SharedClock;
 use super::keys::{Field, Kept, Keys, Time, Value, WATCHES};
 use super::map::Map;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raftyard::{Base, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard::{Base, Checksum, SnapshotSink, SnapshotSource, StateMachine};
 use std::io::{Error, ErrorKind, Result};
 use std::sync::Arc;
+use xxhash_rust::xxh3::Xxh3Default;
 
 const VERSION_OF_STRINGS: u8 = 1;
 const VERSION: u8 = 2;
@@ -37,6 +38,8 @@ pub(super) struct Reading {
     /// Hashes to write before that, the last one first.
     hashes: Vec<Hash>,
     piece: Piece,
+    /// Whether fields are written with their ranks, which differ between replicas.
+    with_ranks: bool,
     ended: bool,
 }
 
@@ -72,7 +75,16 @@ impl Reading {
         let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION };
         let piece = Piece { bytes: BytesMut::from(&[version][..]), records: 0 };
         let buckets = keys.buckets.clone();
-        Reading { buckets, now: keys.now, bucket: 0, position: 0, hashes: Vec::new(), piece, ended: false }
+        Reading {
+            buckets,
+            now: keys.now,
+            bucket: 0,
+            position: 0,
+            hashes: Vec::new(),
+            piece,
+            with_ranks: true,
+            ended: false,
+        }
     }
 
     fn put_keys(&mut self, bytes_max: usize) {
@@ -106,7 +118,7 @@ impl Reading {
             self.piece.put(HASH | hash.bucket, hash.expires, &hash.key, &[]);
         }
         let next = hash.fields.scan(hash.position, |name, field| {
-            self.piece.put(FIELD, field.rank, name, value(&field.value));
+            self.piece.put(FIELD, if self.with_ranks { field.rank } else { 0 }, name, value(&field.value));
             self.piece.bytes.len() < bytes_max
         });
         self.hashes.extend(next.map(|position| Hash { position, ..hash }));
@@ -132,6 +144,22 @@ impl SnapshotSource for Reading {
         }
         Ok(Some(std::mem::take(&mut self.piece.bytes).freeze()))
     }
+}
+
+/// Hashes the records of a snapshot, without the version byte and the ranks. Nodes of different releases compare the
+/// result, so it must not change.
+pub(super) fn checksum(keys: &Keys) -> Checksum {
+    const STEP_BYTES: usize = 64 << 10;
+    let mut records = Reading { with_ranks: false, ..Reading::new(keys) };
+    records.piece.bytes.clear();
+    let mut hasher = Xxh3Default::new();
+    Checksum::in_steps(move || match records.next(STEP_BYTES)? {
+        Some(chunk) => {
+            hasher.update(&chunk);
+            Ok(None)
+        }
+        None => Ok(Some(hasher.digest())),
+    })
 }
 
 /// A machine that is put together from pieces.

@@ -193,6 +193,29 @@ fn a_snapshot_is_the_machine_as_it_was_whatever_is_changed_meanwhile() {
 }
 
 #[test]
+fn the_checksum_covers_the_data_but_not_the_ranks_of_fields() {
+    let checksum = |m: &Machine| {
+        let mut records = snapshot::checksum(&m.keys);
+        std::iter::repeat_with(|| records.step().unwrap()).flatten().next().unwrap()
+    };
+    let (mut first, mut second) = (filled(), filled());
+    // This advances the rank counter of one machine only.
+    for text in ["hset gone a 1", "del gone"] {
+        second.ask(77, text);
+    }
+    for m in [&mut first, &mut second] {
+        m.ask(77, "hset hash0 new v");
+    }
+    assert_ne!(first.bytes(), second.bytes());
+    assert_eq!(checksum(&first), checksum(&second));
+    for text in ["hset hash0 new w", "persist key7", "del key8"] {
+        let before = checksum(&second);
+        second.ask(77, text);
+        assert_ne!(checksum(&second), before, "{text}");
+    }
+}
+
+#[test]
 fn a_snapshot_that_is_cut_or_changed_is_no_machine() {
     let mut bytes = filled().bytes();
     for cut in [0, 1, 5, bytes.len() - 1] {

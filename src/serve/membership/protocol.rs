@@ -27,8 +27,21 @@ pub(in crate::serve) enum Request {
     Recreate { place: usize },
     /// Answered with [`Exported`], by the group's leader.
     Export { place: usize },
+    /// Answered with [`Verified`], by the group's leader.
+    Verify { place: usize, timeout_seconds: u64 },
     /// Answered with the next bytes of an export.
     Read { export: u64, offset: u64 },
+}
+
+/// The result of a group's consistency check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct Verified {
+    /// The log index at which the replicas were compared.
+    pub(in crate::serve) index: u64,
+    /// The nodes whose replica differs from the others.
+    pub(in crate::serve) differing: Vec<Id>,
+    /// The nodes whose replica reported no checksum, with the reason.
+    pub(in crate::serve) unverified: Vec<(Id, String)>,
 }
 
 /// The member that asks. This is how others learn its address.

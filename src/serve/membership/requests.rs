@@ -1,12 +1,13 @@
 //! Answers the command `RAFTYARD`.
 
-use super::protocol::{Failure, Replica, Request};
+use super::protocol::{Failure, Replica, Request, Verified};
 use super::{Membership, status};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
 use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
+use std::time::Duration;
 
 fn json(answer: impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&answer).expect("plain data")
@@ -45,6 +46,7 @@ impl Membership {
             Request::Force { place } => self.force(place).await.map(json),
             Request::Recreate { place } => self.recreate(place).await.map(json),
             Request::Export { place } => self.export(place).await.map(json),
+            Request::Verify { place, timeout_seconds } => self.verify(place, timeout_seconds).await.map(json),
             Request::Read { export, offset } => self.exports.read(export, offset).await,
         }
     }
@@ -70,6 +72,15 @@ impl Membership {
             replicas.push(Replica { place, id: status.replica.0, last: (last.term.0, last.index.0), voters });
         }
         Ok(replicas)
+    }
+
+    async fn verify(&self, place: usize, timeout_seconds: u64) -> Result<Verified, Failure> {
+        let report = self.led(place)?.verify(Duration::from_secs(timeout_seconds)).await.map_err(Failure::later)?;
+        Ok(Verified {
+            index: report.index.0,
+            differing: report.differing().map(|replica| replica.node.0).collect(),
+            unverified: report.unverified().map(|replica| (replica.node.0, replica.outcome.to_string())).collect(),
+        })
     }
 
     async fn force(&self, place: usize) -> Result<(), Failure> {

@@ -1,7 +1,7 @@
 //! `raftyard cluster`: asks for a change, and watches until the cluster has made it.
 
 use super::target::{Target, TargetArgs};
-use super::{OperatorError, recover, status};
+use super::{OperatorError, recover, status, verify};
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
 use crate::serve::membership::protocol::{Change, Request};
@@ -36,6 +36,11 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
+    /// Compares the data of all replicas of every group, and lists the replicas that differ.
+    #[command(
+        after_help = "Exit codes: 0 all replicas are equal, 1 the cluster cannot be reached, 3 some replicas were not verified, 4 replicas differ."
+    )]
+    Verify,
     /// Takes in an empty node that was started with --join, and gives it its share of the groups.
     Add {
         /// Its address for clients.
@@ -90,6 +95,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     let mut change = |change| target.ask(&Request::Change(change));
     let epoch = match args.action {
         Action::Status { json } => return status::show(&before, json),
+        Action::Verify => return verify::run(target, &before),
         Action::Add { ref address } => change(Change::Add { address: address.to_string() })?,
         Action::Remove { node, replicas } => change(Change::Remove { node, replicas })?,
         Action::Replace { node, ref with } => {

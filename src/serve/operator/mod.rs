@@ -6,6 +6,7 @@ mod recover;
 mod restore;
 mod status;
 mod target;
+mod verify;
 
 use super::membership::protocol::Failure;
 use super::tls::TlsError;
@@ -38,6 +39,9 @@ pub(crate) enum OperatorError {
     /// The cluster is not whole, or a change is still under way.
     #[error("{0}")]
     Unsettled(String),
+    /// The replicas of a group hold different data.
+    #[error("{0}")]
+    Diverged(String),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -67,7 +71,7 @@ impl OperatorError {
         match self {
             OperatorError::Usage(_) => 2,
             OperatorError::Unsettled(_) => 3,
-            OperatorError::Damaged(_) => 4,
+            OperatorError::Damaged(_) | OperatorError::Diverged(_) => 4,
             _ => 1,
         }
     }

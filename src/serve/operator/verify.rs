@@ -1,0 +1,77 @@
+//! `raftyard cluster verify`: compares the replicas of every group.
+
+use super::OperatorError;
+use super::target::Target;
+use crate::cli::progress::Progress;
+use crate::cli::stdout::say;
+use crate::cli::table::Table;
+use crate::serve::membership::protocol::{ClusterStatus, Request, Verified};
+use crate::serve::membership::topology::list;
+use std::time::Instant;
+
+/// How long a group's leader waits for the checksums of its replicas.
+const REPLICA_TIMEOUT_SECONDS: u64 = 30;
+
+/// The replicas that differ or could not be verified.
+struct Findings {
+    table: Table<4>,
+    differing_groups: usize,
+    unverified_groups: usize,
+}
+
+pub(super) fn run(target: &mut Target, status: &ClusterStatus) -> Result<(), OperatorError> {
+    let down: Vec<_> = status.nodes.iter().filter(|node| !node.up).map(|node| node.id).collect();
+    if status.without_leader > 0 {
+        let problem = format!(
+            "{} groups have no leader and cannot be verified; see `raftyard cluster status`",
+            status.without_leader
+        );
+        return Err(OperatorError::Unsettled(problem));
+    }
+    // A node that hangs keeps its connections, so each of its groups waits for the whole timeout.
+    let timeout_seconds = if down.is_empty() { REPLICA_TIMEOUT_SECONDS } else { 2 };
+    let (mut findings, mut progress) = (Findings::new(), Progress::new());
+    progress.phase("verifying groups", status.groups.into());
+    for place in 0..usize::from(status.groups) {
+        let verified = target.ask(&Request::Verify { place, timeout_seconds }).inspect_err(|_| progress.clear())?;
+        findings.add(place, &verified);
+        progress.draw(Instant::now(), place as u64 + 1, String::new());
+    }
+    progress.clear();
+    findings.report(status.groups, &down)
+}
+
+impl Findings {
+    fn new() -> Findings {
+        Findings { table: Table::new(["group", "index", "node", "result"]), differing_groups: 0, unverified_groups: 0 }
+    }
+
+    fn add(&mut self, place: usize, verified: &Verified) {
+        self.differing_groups += usize::from(!verified.differing.is_empty());
+        self.unverified_groups += usize::from(!verified.unverified.is_empty());
+        let differing = verified.differing.iter().map(|node| (node, "differs from the other replicas".to_owned()));
+        let unverified =
+            verified.unverified.iter().map(|(node, why)| (node, format!("not verified: {}", why.escape_debug())));
+        for (node, result) in differing.chain(unverified) {
+            self.table.row([place.to_string(), verified.index.to_string(), node.to_string(), result]);
+        }
+    }
+
+    fn report(self, groups: u16, down: &[u64]) -> Result<(), OperatorError> {
+        let Findings { table, differing_groups, unverified_groups } = self;
+        if differing_groups + unverified_groups == 0 {
+            return Ok(say(&format!("the replicas of all {groups} groups are equal\n"))?);
+        }
+        say(&table.to_string())?;
+        if differing_groups > 0 {
+            return Err(OperatorError::Diverged(format!(
+                "the replicas of {differing_groups} of {groups} groups differ; drain each listed node so that it serves no \
+                 clients, take a backup, and then replace the node with `raftyard cluster replace`"
+            )));
+        }
+        let down = if down.is_empty() { String::new() } else { format!(" (node {} is down)", list(down)) };
+        Err(OperatorError::Unsettled(format!(
+            "no difference was found, but {unverified_groups} of {groups} groups have replicas that were not verified{down}"
+        )))
+    }
+}
