@@ -3,9 +3,10 @@
 
 mod rig;
 
+use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::io::{Disk, IoId, IoOp};
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::wal::{Wal, WalConfig};
+use raftyard_storage::wal::{StateChange, Wal, WalConfig};
 use rig::{Model, Random, config, settle};
 
 /// An item of a checkpoint that is longer than a batch ends in a later one. Logs were written in which records of its group stand
@@ -93,4 +94,24 @@ fn each_planted_bug_of_checkpoints_is_found() {
         println!("{bug:?}: {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");
     }
+}
+
+#[test]
+fn the_identity_of_a_replica_is_recovered_from_a_checkpoint() {
+    let mut disk = SimDisk::new();
+    let (mut wal, _) = Wal::open(&mut disk, WalConfig { checkpoint_bytes: 20 << 10, ..config(false) }, 1).unwrap();
+    let (idle, busy, replica) = (GroupId(1), GroupId(2), ReplicaId(1));
+    for group in [idle, busy] {
+        wal.record_creation(group, replica, &rig::configuration());
+    }
+    let recorded = wal.record_state(idle, replica, StateChange { identity: Some(42), ..StateChange::default() });
+    for index in 1..=100 {
+        settle(&mut wal, &mut disk);
+        wal.record_group(busy, replica, None, (&[rig::entry(1, index, &[0; 2000])], &[]));
+    }
+    settle(&mut wal, &mut disk);
+    let (_, recovered) = rig::open(&mut disk, true).unwrap();
+    assert!(recovered.stats.checkpoint.is_some_and(|checkpoint| checkpoint.sequence > recorded));
+    let identities: Vec<_> = recovered.groups.iter().map(|group| (group.group, group.identity)).collect();
+    assert_eq!(identities, [(idle, 42), (busy, 0)]);
 }

@@ -10,7 +10,7 @@ use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, redistribute};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
 use raftyard_storage::starts::PeerStart;
-use raftyard_storage::wal::{Settled, StoreId, Wal, WalConfig};
+use raftyard_storage::wal::{Settled, StateChange, StoreId, Wal, WalConfig};
 use rig::{Random, config, configuration, entry, settle};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -73,6 +73,7 @@ fn founded(logs: u16) -> SimDisk {
     for group in (1..=GROUPS + 1).map(GroupId) {
         let wal = &mut wals[usize::from(home(group, logs).0)];
         wal.record_creation(group, REPLICA, &configuration());
+        wal.record_state(group, REPLICA, StateChange { identity: Some(!group.0), ..StateChange::default() });
         let entries: Vec<_> = (1..=group.0).map(|index| entry(1, index, &[group.0 as u8; 500])).collect();
         wal.record_group(group, REPLICA, None, (&entries, &[]));
         if group.0 > GROUPS {
@@ -102,6 +103,7 @@ fn check(disk: &mut SimDisk, logs: u16) {
             let at = wal.config().wal;
             assert!(found.insert(group.group, at).is_none(), "{} is there twice", group.group);
             assert_eq!(at, home(group.group, logs), "{}", group.group);
+            assert_eq!(group.identity, !group.group.0);
             assert_eq!(loaded.remove(&group.group).unwrap().len() as u64, group.group.0);
         }
         let gone = GroupId(GROUPS + 1);
