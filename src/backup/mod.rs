@@ -141,8 +141,18 @@ fn on_a_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
 }
 
 fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, BackupError> {
+    match export_once(group, cores, path, 0) {
+        // The group may have moved to another core, and a snapshot cannot follow it. Moves wait for the second attempt.
+        Err(BackupError::Snapshot(SnapshotError::Interrupted)) => {
+            when_free(|| export_once(group, cores, path, Exported::RESTART))
+        }
+        result => result,
+    }
+}
+
+fn export_once(group: GroupId, cores: &Cores, path: &Path, start: u64) -> Result<LogPosition, BackupError> {
     let next = |number| request(cores, group, |reply| Mail::Export { group, number, reply });
-    let Exported { number, position, piece } = next(0)?;
+    let Exported { number, position, piece } = next(start)?;
     let mut first = Some(piece);
     let written = file::write(path, position, || match first.take() {
         Some(piece) => Ok(piece),

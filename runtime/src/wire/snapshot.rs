@@ -66,9 +66,41 @@ pub enum Said {
     Busy,
     /// The receiver can't take the snapshot, or what arrived is damaged.
     Failed,
+    /// The request for a slot waits in the receiver's queue. Since wire version 7.
+    Queued,
+    /// The receiver has reserved a slot, so the transfer may start. Since wire version 7.
+    Reserved,
+    /// A witness asks its leader how far it may compact its log. It refers to no transfer. Since wire version 7.
+    FloorQuery {
+        /// The group.
+        group: GroupId,
+        /// The index after which the witness's log starts.
+        base: LogIndex,
+    },
+    /// The leader's reply to [`FloorQuery`](Said::FloorQuery). Since wire version 7.
+    Floor {
+        /// The group.
+        group: GroupId,
+        /// No voter with data needs the witness's entries up to this index.
+        index: LogIndex,
+    },
+}
+
+impl Said {
+    /// The first wire version that has [`FloorQuery`](Said::FloorQuery).
+    pub(crate) const FLOOR_VERSION: u8 = 7;
 }
 
 impl SnapshotBegin {
+    /// The first wire version that has [requests](SnapshotBegin::is_request).
+    pub(crate) const REQUEST_VERSION: u8 = 7;
+
+    /// Whether this frame only requests a slot at the receiver. The sender has no snapshot yet, so the position is zero.
+    #[must_use]
+    pub fn is_request(&self) -> bool {
+        self.base.position == LogPosition::default()
+    }
+
     /// The protocol message that the complete snapshot stands for.
     pub(crate) fn message(&self) -> Message<'_> {
         let Base { position: last, ref configuration, configuration_index } = self.base;
@@ -160,13 +192,17 @@ impl TransferId {
 impl SnapshotAnswer {
     /// Appends the bytes.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let (said, bytes) = match self.said {
-            Said::Taken(bytes) => (1, bytes),
-            Said::Done => (2, 0),
-            Said::Busy => (3, 0),
-            Said::Failed => (4, 0),
+        let (code, value, group) = match self.said {
+            Said::Taken(bytes) => (1, bytes, None),
+            Said::Done => (2, 0, None),
+            Said::Busy => (3, 0, None),
+            Said::Failed => (4, 0, None),
+            Said::Queued => (5, 0, None),
+            Said::Reserved => (6, 0, None),
+            Said::FloorQuery { group, base } => (7, base.0, Some(group.0)),
+            Said::Floor { group, index } => (8, index.0, Some(group.0)),
         };
-        for value in [self.transfer.0, said, bytes] {
+        for value in [self.transfer.0, code, value].into_iter().chain(group) {
             out.extend_from_slice(&value.to_le_bytes());
         }
     }
@@ -176,16 +212,19 @@ impl SnapshotAnswer {
     /// # Errors
     /// Too few or too many bytes, or an unknown answer.
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotAnswer, FrameError> {
-        let (transfer, said, taken) = (TransferId(take(&mut bytes)?), take(&mut bytes)?, take(&mut bytes)?);
-        end(bytes)?;
-        let said = match said {
-            1 => Said::Taken(taken),
+        let (transfer, code, value) = (TransferId(take(&mut bytes)?), take(&mut bytes)?, take(&mut bytes)?);
+        let said = match code {
+            1 => Said::Taken(value),
             2 => Said::Done,
             3 => Said::Busy,
             4 => Said::Failed,
+            5 => Said::Queued,
+            6 => Said::Reserved,
+            7 => Said::FloorQuery { group: GroupId(take(&mut bytes)?), base: LogIndex(value) },
+            8 => Said::Floor { group: GroupId(take(&mut bytes)?), index: LogIndex(value) },
             _ => return Err(FrameError::Body("an unknown report on a snapshot transfer")),
         };
-        Ok(SnapshotAnswer { transfer, said })
+        end(bytes).map(|()| SnapshotAnswer { transfer, said })
     }
 }
 
@@ -252,7 +291,10 @@ mod tests {
         let chunk = SnapshotChunk { transfer: TransferId(3), offset: 4 };
         chunk.write(&mut bytes);
         assert_eq!(SnapshotChunk::read(&bytes), Ok(chunk));
-        for said in [Said::Taken(9), Said::Done, Said::Busy, Said::Failed] {
+        let (group, index) = (GroupId(5), LogIndex(6));
+        let added =
+            [Said::Queued, Said::Reserved, Said::FloorQuery { group, base: index }, Said::Floor { group, index }];
+        for said in [Said::Taken(9), Said::Done, Said::Busy, Said::Failed].into_iter().chain(added) {
             let answer = SnapshotAnswer { transfer: TransferId(3), said };
             bytes.clear();
             answer.write(&mut bytes);

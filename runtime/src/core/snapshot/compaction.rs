@@ -24,6 +24,8 @@ use raftyard_storage::wal::{BatchSeq, StateChange};
 const COMPACTIONS_MAX: u32 = 256;
 /// Requests to compact a log that may wait.
 const REQUESTS_MAX: usize = 1024;
+/// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
+const HELD_BYTES_MIN: u64 = 1 << 20;
 
 impl Snapshots {
     /// Queues a group's log for compaction if it is too long.
@@ -31,10 +33,17 @@ impl Snapshots {
         let full = host.log.wal.is_full();
         let group = &host.groups[slot];
         let long = group.runs() && !group.kept.queued && group.is_long(&host.cx.config, full);
-        if long && (full || !self.keeps_log(host, slot)) {
+        if long && (full || !self.is_held(host, slot)) {
             host.groups[slot].kept.queued = true;
             self.compactions.push_back(slot);
         }
+    }
+
+    /// Whether a log that is due for compaction has to wait for a peer.
+    fn is_held(&mut self, host: &mut Host, slot: Slot) -> bool {
+        let Some(floor) = self.witness_floor(host, slot) else { return self.keeps_log(host, slot) };
+        self.ask_for_floor(host, slot);
+        floor <= host.groups[slot].kept.base
     }
 
     /// Compacts logs, as far as the batch has room.
@@ -48,6 +57,7 @@ impl Snapshots {
                 );
             }
         }
+        self.sweep_floors(host);
         self.serve_requests(host);
         self.save_snapshots(host);
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
@@ -106,13 +116,14 @@ impl Snapshots {
         let full = host.log.wal.is_full();
         let keeps = !full && self.keeps_log(host, slot);
         let retained = if keeps { u64::MAX } else { host.groups[slot].retained(&host.cx.config, full) };
+        let floor = self.witness_floor(host, slot).unwrap_or(held);
         let Replica { raft, kept, .. } = &mut host.groups[slot];
         assert!(held <= raft.applied() && held <= raft.durable(), "only what is applied and durable is given up");
         let last = raft.last().index;
-        let index = LogIndex(held.0.saturating_sub(retained));
+        let index = LogIndex(held.0.saturating_sub(retained)).min(floor);
         let index = index.max(at_least).max(kept.base).min(held.max(kept.base));
         // The members at `index` may be known only later in the log.
-        let later = || raft.base_at(held).filter(|_| !keeps);
+        let later = || raft.base_at(held).filter(|_| !keeps && held <= floor);
         let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > kept.base);
         if base.is_none() && snapshot.is_none() {
             return None;
@@ -206,6 +217,10 @@ impl Snapshots {
                 return host.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
             }
         };
+        if group.engine.as_ref().is_some_and(|engine| engine.installing) {
+            // The engine may take arbitrarily long, and the snapshot replaces the log anyway.
+            return host.cx.answer(Answer::Compact(request.reply, Err(CompactError::Overtaken)));
+        }
         if group.kept.reset_due {
             return self.requests.push_back(request);
         }
@@ -227,7 +242,21 @@ struct Retention {
     entries: u64,
 }
 
+impl Retention {
+    /// The size above which a log is compacted, given the size of the snapshot that compaction has to write.
+    fn threshold_bytes(&self, snapshot_bytes: u64) -> u64 {
+        self.bytes.saturating_add(self.bytes.max(snapshot_bytes))
+    }
+}
+
 impl Replica {
+    /// Maximum size of the log while it is held for a peer whose snapshot transfer has earned `allowance` bytes.
+    pub(super) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
+        let retention = self.retention(config);
+        let threshold = retention.threshold_bytes(self.kept.snapshot.map_or(0, |(_, bytes)| bytes));
+        threshold.saturating_add(allowance.max(retention.bytes).max(HELD_BYTES_MIN))
+    }
+
     fn retention(&self, config: &CoreConfig) -> Retention {
         let of =
             |own: fn(&GroupOptions) -> Option<u64>, else_: u64| self.options.as_deref().and_then(own).unwrap_or(else_);
@@ -239,7 +268,7 @@ impl Replica {
 
     /// Whether it is time to compact the log: when it holds twice what is kept for lagging peers, and more beyond that
     /// than the snapshot takes that has to be written for it. On a full disk, when anything would be gained.
-    fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
+    pub(super) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let kept = &self.kept;
         let entries = self.raft.applied().0 - kept.base.0;
         let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
@@ -253,7 +282,7 @@ impl Replica {
             return false;
         }
         let retention = self.retention(config);
-        kept.entry_bytes > retention.bytes.saturating_add(retention.bytes.max(snapshot_bytes))
+        kept.entry_bytes > retention.threshold_bytes(snapshot_bytes)
             || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
     }
 

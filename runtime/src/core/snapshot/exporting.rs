@@ -5,6 +5,8 @@
 //! votes for others only, and those who have the state win. So the group begins with it however many of its nodes end amid
 //! that, and a member that was given none gets it from the leader.
 
+use super::budget::Share;
+use super::sending::INSTALL_TIMEOUTS;
 use super::streams::EngineSource;
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -16,7 +18,8 @@ use crate::core::snapshot::Snapshots;
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Exported, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
-use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId, Sender};
+use bytes::Bytes;
+use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket, ReplicaId, Role, Sender};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::BTreeMap;
 
@@ -25,17 +28,77 @@ const NO_LINK: LinkId = LinkId::accepted(u64::MAX >> 1);
 
 type ExportReply = Reply<Result<Exported, SnapshotError>>;
 
+/// The number of an export holds its core above this many bits, so that it matches no export of the core that the group
+/// moves to.
+const CORE_SHIFT: u32 = 47;
+
+impl Exported {
+    /// Pass this as the `number` of [`Mail::Export`](crate::mail::Mail::Export) to start an export again after it was
+    /// [interrupted](SnapshotError::Interrupted). A move between cores interrupts an ordinary export, but waits for an
+    /// export that was started with this number.
+    pub const RESTART: u64 = u64::MAX;
+}
+
 /// A snapshot that a program reads.
 pub(super) struct Export {
     number: u64,
     slot: Slot,
     group: GroupId,
-    /// What was applied when it was asked for. An engine may have an older snapshot, made for somebody who did not come back.
-    applied: LogIndex,
-    /// `None`: the state machine is still making it.
+    target: Target,
+    /// `None` until the state machine has returned the snapshot.
     source: Option<(LogPosition, Contained<dyn SnapshotSource>)>,
+    /// Bytes that were read from the source and wait for the rate limit.
+    rest: Bytes,
+    pub(super) share: Share,
+    /// Moves wait until this export has ended.
+    restarted: bool,
     reply: Option<ExportReply>,
-    asked_at: Instant,
+    /// The applied index at the last check. An export that waits for a backlog makes progress while this index grows.
+    applied: LogIndex,
+    progress_at: Instant,
+}
+
+/// The index that the snapshot of an export must include.
+#[derive(Clone, Copy)]
+enum Target {
+    /// The replica leads, but has not yet committed an entry of its term. It may not know all committed entries.
+    Unknown,
+    /// The replica leads, and waits until a majority has confirmed that.
+    Confirming(ReadTicket),
+    Index(LogIndex),
+}
+
+impl Export {
+    /// Whether a move of the replica in `slot` has to wait for this export.
+    pub(super) const fn pins(&self, slot: Slot) -> bool {
+        self.slot == slot && (self.restarted || self.source.is_none())
+    }
+
+    /// Returns the index that the snapshot must include, once it is known. A leader determines the index as it does for
+    /// a linearizable read. If it loses the leadership first, it exports the entries that it knows to be committed.
+    fn target(&mut self, host: &mut Host) -> Option<LogIndex> {
+        let raft = &host.groups[self.slot].raft;
+        let (leads, commit) = (raft.role() == Role::Leader, raft.commit());
+        self.target = match self.target {
+            Target::Index(index) => return Some(index),
+            Target::Unknown if !leads => Target::Index(commit),
+            Target::Unknown if raft.entry_term(commit) != Some(raft.term()) => return None,
+            Target::Unknown => match host.update(self.slot, |replica, cx| replica.raft.read_index(cx.now)) {
+                Ok(ticket) => Target::Confirming(ticket),
+                Err(_) => return None,
+            },
+            Target::Confirming(ticket) => {
+                // The confirmation may have arrived with a coalesced heartbeat.
+                host.update(self.slot, |_, _| false);
+                match host.groups[self.slot].raft.read_state(&ticket) {
+                    ReadState::Waiting => return None,
+                    ReadState::Ready(index) => Target::Index(index),
+                    ReadState::Lost => Target::Unknown,
+                }
+            }
+        };
+        self.target(host)
+    }
 }
 
 /// Somebody gives a group its first state, and waits for an answer.
@@ -47,111 +110,142 @@ pub(in crate::core) struct Import {
     installed: bool,
     /// The batch with the record of that, or a later one.
     recorded_in: Option<BatchSeq>,
+    asked_at: Instant,
 }
 
 /// The imports of a core that wait for an answer, at most one a group.
 pub(in crate::core) type Imports = BTreeMap<GroupId, Import>;
 
 impl Snapshots {
-    /// Somebody asks for the first or the next piece of a snapshot.
+    /// Handles a request for the first or the next chunk of an export.
     pub(in crate::core) fn handle_export(&mut self, host: &mut Host, group: GroupId, number: u64, reply: ExportReply) {
         let slot = match host.available(group) {
             Ok(slot) => slot,
             Err(error) => return host.cx.answer(Answer::Export(reply, Err(error.into()))),
         };
-        let asked_at = host.cx.now;
-        if number == 0 {
-            if self.exports.len() >= host.cx.config.snapshots_max {
-                return host.cx.answer(Answer::Export(reply, Err(SnapshotError::Busy)));
-            }
-            self.export_number += 1;
-            let (number, reply) = (self.export_number, Some(reply));
-            let applied = host.groups[slot].raft.applied();
-            return self.exports.push(Export { number, slot, group, applied, source: None, reply, asked_at });
+        let now = host.cx.now;
+        if number != 0 && number != Exported::RESTART {
+            return match self.exports.iter_mut().find(|export| export.number == number && export.group == group) {
+                Some(export) => (export.reply, export.progress_at) = (Some(reply), now),
+                None => host.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted))),
+            };
         }
-        match self.exports.iter_mut().find(|export| export.number == number && export.group == group) {
-            Some(export) => (export.reply, export.asked_at) = (Some(reply), asked_at),
-            None => host.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted))),
+        if self.exports.len() >= host.cx.config.snapshots_max {
+            return host.cx.answer(Answer::Export(reply, Err(SnapshotError::Busy)));
         }
+        self.export_number += 1;
+        let raft = &host.groups[slot].raft;
+        self.exports.push(Export {
+            number: u64::from(host.cx.config.core.0) << CORE_SHIFT | self.export_number,
+            slot,
+            group,
+            target: if raft.role() == Role::Leader { Target::Unknown } else { Target::Index(raft.applied()) },
+            source: None,
+            rest: Bytes::new(),
+            share: Share::new(now),
+            restarted: number == Exported::RESTART,
+            reply: Some(reply),
+            applied: raft.applied(),
+            progress_at: now,
+        });
     }
 
-    /// Serves those who wait for a piece.
+    /// Replies to the callers that wait for a chunk, and ends the exports that make no progress.
     pub(super) fn export_snapshots(&mut self, host: &mut Host) {
-        let timeout = host.cx.config.snapshot_timeout;
+        let (now, timeout) = (host.cx.now, host.cx.config.snapshot_timeout);
         for mut export in std::mem::take(&mut self.exports) {
-            if let Some(reply) = export.reply.take() {
-                match self.next_piece(host, &mut export) {
-                    Ok(None) => export.reply = Some(reply),
-                    Ok(Some(exported)) => {
-                        let ends = exported.piece.is_none();
-                        host.cx.answer(Answer::Export(reply, Ok(exported)));
-                        if ends {
-                            continue;
-                        }
-                    }
-                    Err(error) => {
-                        host.cx.answer(Answer::Export(reply, Err(error)));
-                        continue;
-                    }
+            let Some(reply) = export.reply.take() else {
+                // A caller that does not ask for the next chunk has gone away.
+                if now < export.progress_at.after(timeout) {
+                    self.exports.push(export);
                 }
-            } else if export.asked_at.after(timeout) <= host.cx.now {
-                // Whoever read it has gone.
                 continue;
+            };
+            match self.next_piece(host, &mut export).transpose() {
+                None if export.progress_at.after(timeout) <= now => {
+                    tracing::warn!(group = %export.group, "an export made no progress within snapshot_timeout");
+                    self.stalls.insert(host, export.slot);
+                    host.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted)));
+                }
+                None => self.exports.push(Export { reply: Some(reply), ..export }),
+                Some(result) => {
+                    if result.as_ref().is_ok_and(|exported| exported.piece.is_some()) {
+                        self.exports.push(Export { progress_at: now, ..export });
+                    }
+                    host.cx.answer(Answer::Export(reply, result));
+                }
             }
-            self.exports.push(export);
         }
     }
 
+    /// Returns `None` if the export has to wait.
     fn next_piece(&mut self, host: &mut Host, export: &mut Export) -> Result<Option<Exported>, SnapshotError> {
         let Export { slot, group, number, .. } = *export;
-        if host.groups.index.get(&group) != Some(&slot) || !host.groups[slot].runs() {
+        if host.groups.index.get(&group) != Some(&slot) || host.groups[slot].life.failure().is_some() {
             return Err(Unavailable::GroupFailed.into());
         }
-        let chunk_bytes_max = host.chunk_bytes_max();
         if export.source.is_none() {
-            let held = &host.groups[slot];
-            // No group could begin with the state of one that has applied nothing.
-            let base = held.raft.base_at(held.raft.applied()).filter(|base| base.position != LogPosition::default());
-            let base = base.ok_or(SnapshotError::None)?;
-            export.source = match host.snapshot_of(slot, base) {
-                Ok(Snapshot::OnCore(base, source)) => Some((base.position, source)),
-                Ok(Snapshot::OfEngine(base, source)) if base.position.index < export.applied => {
-                    host.cx.jobs.discard(group, source);
-                    return Ok(None);
-                }
-                Ok(Snapshot::OfEngine(base, source)) => {
-                    let source = EngineSource::new(source, group, &host.cx.jobs);
-                    Some((base.position, Contained::new(Box::new(source) as Box<dyn SnapshotSource>)))
-                }
-                Ok(Snapshot::Later { begins }) => {
-                    if begins {
-                        host.poll_again(slot);
-                    }
-                    return Ok(None);
-                }
-                Ok(Snapshot::None) => return Err(SnapshotError::None),
+            self.open_export(host, export)?;
+        }
+        let Some((position, source)) = &mut export.source else { return Ok(None) };
+        let (position, chunk_bytes_max) = (*position, host.chunk_bytes_max());
+        if export.rest.is_empty() {
+            match contain(|| source.next(chunk_bytes_max)) {
+                Ok(None) => return Ok(Some(Exported { number, position, piece: None })),
+                Ok(Some(piece)) if piece.is_empty() => return Ok(None),
+                Ok(Some(piece)) => export.rest = piece,
                 Err(failed) => {
                     self.fail(host, slot, failed);
                     return Err(Unavailable::GroupFailed.into());
                 }
-            };
-        }
-        let Some((position, source)) = &mut export.source else { return Ok(None) };
-        let position = *position;
-        match contain(|| source.next(chunk_bytes_max)) {
-            Ok(Some(piece)) if piece.is_empty() => Ok(None),
-            Ok(piece) => Ok(Some(Exported { number, position, piece })),
-            Err(failed) => {
-                self.fail(host, slot, failed);
-                Err(Unavailable::GroupFailed.into())
             }
         }
+        export.progress_at = host.cx.now;
+        let allowed = self.sending.budget.take(&host.cx, &mut export.share, export.rest.len() as u64);
+        Ok((allowed > 0).then(|| Exported { number, position, piece: Some(export.rest.split_to(allowed as usize)) }))
     }
 
-    pub(super) fn end_exports(&mut self, host: &mut Host, why: Unavailable, of: impl Fn(Slot) -> bool) {
+    /// Asks the state machine for the snapshot of an export, once the target index is applied.
+    fn open_export(&mut self, host: &mut Host, export: &mut Export) -> Result<(), SnapshotError> {
+        let Export { slot, group, .. } = *export;
+        if self.stalls.contains(host, slot) {
+            return Err(SnapshotError::Interrupted);
+        }
+        let Some(target) = export.target(host) else { return Ok(()) };
+        let raft = &host.groups[slot].raft;
+        if raft.applied() < target {
+            if std::mem::replace(&mut export.applied, raft.applied()) < raft.applied() {
+                export.progress_at = host.cx.now;
+            }
+            return Ok(());
+        }
+        // From here on, `Stalls` bounds the wait for the engine.
+        export.progress_at = host.cx.now;
+        // A replica that has applied nothing has no state that a group could start with.
+        let base = raft.base_at(raft.applied()).filter(|base| base.position != LogPosition::default());
+        match host.snapshot_of(slot, base.ok_or(SnapshotError::None)?) {
+            Ok(Snapshot::OnCore(base, source)) => export.source = Some((base.position, source)),
+            // The engine took this snapshot earlier, for a caller that never claimed it.
+            Ok(Snapshot::OfEngine(base, source)) if base.position.index < target => host.cx.jobs.discard(group, source),
+            Ok(Snapshot::OfEngine(base, source)) => {
+                let source = EngineSource::new(source, group, &host.cx.jobs);
+                export.source = Some((base.position, Contained::new(Box::new(source) as Box<dyn SnapshotSource>)));
+            }
+            Ok(Snapshot::Later { begins: true }) => host.poll_again(slot),
+            Ok(Snapshot::Later { begins: false }) => {}
+            Ok(Snapshot::None) => return Err(SnapshotError::None),
+            Err(failed) => {
+                self.fail(host, slot, failed);
+                return Err(Unavailable::GroupFailed.into());
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn end_exports(&mut self, host: &mut Host, why: SnapshotError, of: impl Fn(Slot) -> bool) {
         for export in self.exports.extract_if(.., |export| of(export.slot)) {
             if let Some(reply) = export.reply {
-                host.cx.answer(Answer::Export(reply, Err(why.into())));
+                host.cx.answer(Answer::Export(reply, Err(why)));
             }
         }
     }
@@ -189,7 +283,7 @@ impl Snapshots {
             (_, None) => return host.cx.answer(Answer::Import(reply, Err(SnapshotError::Interrupted))),
         };
         if let Some(before) =
-            host.cx.imports.insert(group, Import { reply, wanted, installed: false, recorded_in: None })
+            host.cx.imports.insert(group, Import { reply, wanted, installed: false, recorded_in: None, asked_at: now })
         {
             host.cx.answer(Answer::Import(before.reply, Err(SnapshotError::Interrupted)));
         }
@@ -235,6 +329,8 @@ impl Host {
             Said::Done => import.installed = true,
             Said::Busy => self.end_import(group, Err(SnapshotError::Busy)),
             Said::Failed => self.end_import(group, Err(SnapshotError::Refused)),
+            // These reports are only sent to other nodes.
+            Said::Queued | Said::Reserved | Said::FloorQuery { .. } | Said::Floor { .. } => {}
         }
     }
 
@@ -249,6 +345,7 @@ impl Host {
         if self.cx.imports.is_empty() {
             return;
         }
+        self.expire_imports();
         let released = self.log.wal.released();
         let installed = self.cx.imports.iter().filter(|(_, import)| import.installed).map(|(group, _)| *group);
         for group in installed.collect::<Vec<_>>() {
@@ -266,6 +363,21 @@ impl Host {
                     }
                 }
             }
+        }
+    }
+
+    /// Fails the imports whose engines take too long to install the state. The installation itself continues.
+    fn expire_imports(&mut self) {
+        let (now, wait_max) = (self.cx.now, self.cx.config.snapshot_timeout * INSTALL_TIMEOUTS);
+        let installs = |group| {
+            let engine = self.groups.index.get(group).and_then(|&slot| self.groups[slot].engine.as_ref());
+            engine.is_some_and(|engine| engine.installing)
+        };
+        let imports = self.cx.imports.iter();
+        let late = imports.filter(|(group, import)| import.asked_at.after(wait_max) <= now && installs(group));
+        for group in late.map(|(group, _)| *group).collect::<Vec<_>>() {
+            tracing::warn!(%group, "the engine has not finished installing the imported state");
+            self.end_import(group, Err(SnapshotError::Interrupted));
         }
     }
 

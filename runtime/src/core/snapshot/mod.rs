@@ -8,11 +8,13 @@ pub(super) mod receiving;
 pub(super) mod restoring;
 pub(super) mod saving;
 pub(super) mod sending;
+mod stalls;
 mod streams;
+mod witness;
 
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::mail::Mail;
+use crate::mail::{Mail, SnapshotError};
 use exporting::Export;
 use raftyard_raft::Instant;
 use raftyard_storage::wal::FetchId;
@@ -21,7 +23,9 @@ use restoring::Restoring;
 use rustc_hash::FxHashMap;
 use saving::{CompactionRequest, Saving};
 use sending::Sending;
+use stalls::Stalls;
 use std::collections::VecDeque;
+use witness::Floors;
 
 /// Snapshot transfers, saves and restores under way, and logs to compact.
 pub(super) struct Snapshots {
@@ -32,6 +36,8 @@ pub(super) struct Snapshots {
     /// Snapshots that programs read. Bounded by `snapshots_max`.
     exports: Vec<Export>,
     export_number: u64,
+    stalls: Stalls,
+    floors: Floors,
     /// Groups whose logs are too long; each at most once.
     compactions: VecDeque<Slot>,
     /// The slot that was last checked because the disk is full.
@@ -52,6 +58,8 @@ impl Snapshots {
             saving: Vec::new(),
             exports: Vec::new(),
             export_number: 0,
+            stalls: Stalls::default(),
+            floors: Floors::default(),
             compactions: VecDeque::new(),
             compact_hand: 0,
             requests: VecDeque::new(),
@@ -62,8 +70,8 @@ impl Snapshots {
 
     /// When a transfer times out, or a read is retried.
     pub(super) fn next_deadline(&self, host: &Host) -> Option<Instant> {
-        let transfers = self.sending.next_deadline(&host.cx.config).into_iter();
-        transfers.chain(self.receiving.next_deadline(&host.cx.config)).chain(self.next_retry(host)).min()
+        let transfers = self.sending.next_deadline(&host.cx).into_iter();
+        transfers.chain(self.receiving.next_deadline(&host.cx)).chain(self.next_retry(host)).min()
     }
 
     /// Whether something waits for room in the log.
@@ -71,9 +79,11 @@ impl Snapshots {
         self.saving.iter().any(Saving::has_work) || self.receiving.wants_room()
     }
 
-    /// Whether a snapshot of a replica is being saved or received.
+    /// Whether a move of a replica has to wait for a snapshot that is being saved, received or exported.
     pub(super) fn is_busy_with(&self, slot: Slot) -> bool {
-        self.saving.iter().any(|saving| saving.slot == slot) || self.is_receiving(slot)
+        self.saving.iter().any(|saving| saving.slot == slot)
+            || self.is_receiving(slot)
+            || self.exports.iter().any(|export| export.pins(slot))
     }
 
     /// Takes the waiting requests to compact a group's log.
@@ -87,6 +97,7 @@ impl Snapshots {
 
     /// Drops everything of a group that leaves this core.
     pub(super) fn forget(&mut self, host: &mut Host, slot: Slot) {
+        self.end_exports(host, SnapshotError::Interrupted, |of| of == slot);
         self.drop_snapshots(host, slot);
         self.compactions.retain(|queued| *queued != slot);
     }

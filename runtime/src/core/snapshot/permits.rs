@@ -1,31 +1,90 @@
-//! How many snapshots all cores of a node together send, or receive, at a time. A core that finds no permit asks again with its
-//! next turn, so none ever waits for another.
+//! Limits how many snapshots all cores of a node together send, or receive, at a time. No core blocks for a permit: it
+//! takes a ticket and asks again in a later turn. Tickets are served in order, so a core with a long backlog cannot
+//! starve the other cores.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The permits that are left. Clones share them.
+/// A pool of permits for snapshot transfers. Clones share the pool.
 #[derive(Clone, Debug)]
-pub struct Permits(Arc<AtomicUsize>);
+pub struct Permits(Arc<Mutex<Pool>>);
 
-/// Allows one transfer, until it is dropped.
+#[derive(Debug)]
+struct Pool {
+    free: usize,
+    /// The tickets that wait, oldest first. Each core holds at most one.
+    waiting: VecDeque<u64>,
+    next_ticket: u64,
+}
+
+/// Allows one transfer until it is dropped.
 pub(super) struct Permit(Permits);
 
+/// A core's position in the queue for permits. Dropping the ticket leaves the queue.
+pub(super) struct Ticket(Permits, u64);
+
 impl Permits {
-    /// So many of them.
+    /// Creates a pool of `count` permits.
     #[must_use]
     pub fn new(count: usize) -> Permits {
-        Permits(Arc::new(AtomicUsize::new(count)))
+        Permits(Arc::new(Mutex::new(Pool { free: count, waiting: VecDeque::new(), next_ticket: 0 })))
     }
 
+    /// Takes a permit that no waiting core is entitled to.
     pub(super) fn take(&self) -> Option<Permit> {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).ok()?;
-        Some(Permit(self.clone()))
+        self.take_or_wait(&mut None)
+    }
+
+    /// Takes a permit if it is the caller's turn, and consumes `ticket`. Otherwise leaves a ticket in `ticket`.
+    pub(super) fn take_or_wait(&self, ticket: &mut Option<Ticket>) -> Option<Permit> {
+        let mut pool = self.lock();
+        let own = ticket.as_ref().map(|ticket| ticket.1);
+        let ahead = pool.waiting.iter().take_while(|number| Some(**number) != own).count();
+        if ahead < pool.free {
+            pool.free -= 1;
+            drop(pool);
+            *ticket = None;
+            return Some(Permit(self.clone()));
+        }
+        if ticket.is_none() {
+            let number = pool.next_ticket;
+            pool.next_ticket += 1;
+            pool.waiting.push_back(number);
+            *ticket = Some(Ticket(self.clone(), number));
+        }
+        None
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pool> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.0.fetch_add(1, Ordering::Relaxed);
+        self.0.lock().free += 1;
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.0.lock().waiting.retain(|number| *number != self.1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_returned_permit_goes_to_the_core_that_has_waited_longest() {
+        let (permits, mut first, mut second) = (Permits::new(1), None, None);
+        let held = permits.take_or_wait(&mut first);
+        assert!(held.is_some() && permits.take_or_wait(&mut second).is_none());
+        drop(held);
+        assert!(permits.take().is_none() && permits.take_or_wait(&mut first).is_none());
+        assert!(permits.take_or_wait(&mut second).is_some());
+        drop(first);
+        assert!(permits.take().is_some(), "a core that no longer waits blocks no other core");
     }
 }

@@ -1,26 +1,33 @@
-//! Snapshots that leaders send to this core. Their chunks go into the machine's sink and, for a machine in memory, into
-//! the log too; a chunk is acknowledged when it is there. When all are, the protocol decides: only if it takes the
-//! snapshot in place of its log does the new machine replace the old one, in the same turn, before anything is applied.
+//! Receives snapshots from leaders. Each chunk goes to the state machine's sink and, for an in-memory state machine,
+//! also to the log. A chunk is acknowledged once it is written there. When all chunks have arrived, the protocol decides
+//! whether the snapshot replaces its log. Only then does the new state machine replace the old one, in the same turn and
+//! before any further entry is applied.
 //!
-//! A sender that has sent everything can only wait for the answer. So whatever ends a transfer here, its sender is told.
+//! A sender that has sent all chunks can only wait, so the sender is notified however the transfer ends.
 //!
-//! Order. A machine with a disk of its own is durable before the record that resets the log is in a batch: a crash in
-//! between leaves a machine ahead of its log, which the protocol accepts. The log has recorded the new members before
-//! that: a machine may know its position alone, and by the old log's members the replica could elect itself outside the
-//! group. A machine in memory is named by that very record, which stands behind its chunks: a crash anywhere before
-//! leaves the old log and the old snapshot.
+//! The order of writes matters for crash safety. For a state machine with its own storage:
+//!
+//! 1. The log records the snapshot's members. The state machine may know only its position, and with the members of
+//!    the old log the replica could elect itself outside the group.
+//! 2. The new state machine becomes durable. A crash now leaves it ahead of its log, which the protocol accepts.
+//! 3. The log records its reset.
+//!
+//! For an in-memory state machine, the reset record follows the chunks and also makes them the current snapshot. A crash
+//! before that record leaves the old log and the old snapshot.
 
 mod begin;
 mod chunks;
 mod install;
+mod reservations;
 #[cfg(test)]
 mod tests;
 
-use super::budget::Budget;
+use super::budget::{Budget, Share, TICK};
 use super::permits::Permit;
 use super::sending::{INSTALL_TIMEOUTS, REMINDERS};
 use super::streams::Sink;
 use crate::core::config::CoreConfig;
+use crate::core::context::Context;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::machine::MachineFailed;
 use crate::core::host::Host;
@@ -30,23 +37,25 @@ use crate::event::Event;
 use crate::wire::{FrameKind, Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
+use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
 use raftyard_storage::wal::BatchSeq;
+use reservations::Reservations;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// A snapshot that is being received.
 pub(super) struct Incoming {
     slot: Slot,
-    /// `None`: it broke. The sender goes on over the next one.
+    /// `None` if the connection broke. The sender resumes on the next connection.
     link: Option<LinkId>,
     sender: Sender,
     begin: SnapshotBegin,
     sink: Sink,
-    /// `None` for what is imported.
+    /// `None` for an import.
     _permit: Option<Permit>,
+    share: Share,
     received: u64,
-    /// What the sender was told that this node has taken.
+    /// Bytes that were acknowledged to the sender.
     told: u64,
     checksum: u32,
     /// For a machine in memory: how much of the snapshot is in the log.
@@ -84,7 +93,7 @@ impl Incoming {
         self.log.is_none() && self.members_in.is_none()
     }
 
-    /// How much of the snapshot is written wherever it has to be. It may not be more than this ahead for ever.
+    /// Bytes that are written to the sink and, if required, to the log.
     fn taken(&self) -> Result<u64, MachineFailed> {
         let written = self.sink.written(self.received)?;
         Ok(self.log.as_ref().map_or(written, |log| log.taken().min(written)))
@@ -96,7 +105,10 @@ impl Incoming {
             Some(log) => log.waiting.is_empty(),
             None => self.members_in.is_some_and(|seq| seq <= released),
         };
-        self.complete && recorded && self.sink.written(self.received).is_ok_and(|written| written == self.received)
+        // Only written bytes are acknowledged. Waiting for the last acknowledgement also applies the rate limit to
+        // snapshots that are smaller than the window.
+        let written = self.sink.written(self.received).is_ok() && self.told == self.received;
+        self.complete && recorded && written
     }
 }
 
@@ -108,7 +120,7 @@ struct Installing {
     bytes: u64,
     /// What the replica had applied before.
     applied: LogIndex,
-    /// When the sender was last told that this goes on.
+    /// When the sender was last notified that the installation is still in progress.
     reminded_at: Instant,
 }
 
@@ -139,9 +151,9 @@ pub(super) struct Receiving {
     incoming: Vec<Incoming>,
     /// At most one a group.
     installing: Vec<Installing>,
+    reservations: Reservations,
+    /// Shared with imports.
     budget: Budget,
-    /// Somebody waits for the budget.
-    waits: bool,
     /// Final answers, kept until their senders have given up. Bounded by `FINAL_ANSWERS_MAX`.
     final_answers: Vec<FinalAnswer>,
 }
@@ -153,11 +165,18 @@ impl Receiving {
         self.incoming.iter().any(|incoming| unrecorded(incoming) || incoming.needs_members())
     }
 
-    pub(in crate::core) fn next_deadline(&self, config: &CoreConfig) -> Option<Instant> {
+    pub(in crate::core) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+        let config = &cx.config;
         let stalled = self.incoming.iter().map(|incoming| incoming.progress_at.after(config.snapshot_timeout));
         let reminders =
             self.installing.iter().map(|installing| installing.reminded_at.after(reminder_interval(config)));
-        stalled.chain(reminders).chain(self.waits.then(|| self.budget.next())).min()
+        let permit = self.reservations.waits_for_permit().then(|| cx.now.after(TICK));
+        stalled.chain(reminders).chain(self.budget.next_deadline()).chain(permit).min()
+    }
+
+    /// Rejects the request for a slot that a leader has made for a group.
+    pub(super) fn reject_request(&mut self, host: &mut Host, slot: Slot) {
+        self.reservations.reject(host, slot);
     }
 
     pub(super) fn push(&mut self, incoming: Incoming) {
@@ -171,6 +190,7 @@ impl Receiving {
 
     /// A connection ended.
     pub(super) fn note_broken(&mut self, link: LinkId) {
+        self.reservations.cancel(link, None);
         for incoming in self.incoming.iter_mut().filter(|incoming| incoming.link == Some(link)) {
             incoming.link = None;
         }
@@ -208,6 +228,7 @@ impl Snapshots {
         if planted(Bug::AnsweredOnce) {
             return;
         }
+        self.receiving.reservations.report_again(host, node);
         for place in 0..self.receiving.incoming.len() {
             let incoming = &self.receiving.incoming[place];
             if incoming.sender.node == node {
@@ -273,6 +294,11 @@ impl Snapshots {
     fn end_receiving(&mut self, host: &mut Host, place: usize) -> Incoming {
         let incoming = self.receiving.incoming.swap_remove(place);
         host.log.wal.abandon_snapshot(incoming.begin.group);
+        // Otherwise each new attempt would get another window of chunks past the rate limit.
+        self.receiving.budget.charge(&host.cx, incoming.received - incoming.told);
+        if incoming.sink.is_busy() {
+            self.stalls.insert(host, incoming.slot);
+        }
         incoming
     }
 
@@ -299,14 +325,18 @@ impl Host {
         });
     }
 
-    fn send_snapshot_answer(&mut self, sender: Sender, group: raftyard_raft::GroupId, answer: &SnapshotAnswer) {
+    fn send_snapshot_answer(&mut self, sender: Sender, group: GroupId, answer: &SnapshotAnswer) {
         if sender.node == self.cx.config.node {
             return self.answer_import(group, answer.said);
         }
+        self.send_snapshot_report(sender.node, group, answer);
+    }
+
+    /// Sends a report to the core of `node` that hosts `group`. A lost report is repeated, or its transfer times out.
+    pub(super) fn send_snapshot_report(&mut self, node: NodeId, group: GroupId, answer: &SnapshotAnswer) {
         let mut body = Vec::new();
         answer.write(&mut body);
-        // If this answer is lost, the transfer times out at the sender.
-        self.links.send_apart(sender.node, group, FrameKind::SnapshotAnswer, &body);
+        self.links.send_apart(node, group, FrameKind::SnapshotAnswer, &body);
     }
 }
 

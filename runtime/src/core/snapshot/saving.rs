@@ -12,7 +12,7 @@ use crate::group::SnapshotSource;
 use crate::mail::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, ReplicaId};
+use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, LogPosition, ReplicaId};
 use std::sync::Arc;
 
 /// Bytes of snapshots recorded in one turn. They share the batch with callers' proposals.
@@ -48,6 +48,8 @@ pub(super) struct Saving {
     rest: Bytes,
     /// Bytes recorded.
     offset: u64,
+    /// When the save last recorded a chunk or waited for the log rather than for the state machine.
+    progress_at: Instant,
     requests: Vec<CompactionRequest>,
 }
 
@@ -68,6 +70,10 @@ impl Snapshots {
                 request => saving.requests.extend(request),
             }
             return true;
+        }
+        if self.stalls.contains(host, slot) {
+            host.refuse(request, CompactError::NoSnapshot);
+            return false;
         }
         if self.saving.len() >= host.cx.config.snapshots_max || self.is_receiving(slot) {
             self.requests.extend(request);
@@ -128,6 +134,7 @@ impl Snapshots {
             waits: false,
             rest: envelope(&base),
             offset: 0,
+            progress_at: host.cx.now,
             requests: request.into_iter().collect(),
         });
         true
@@ -138,6 +145,13 @@ impl Snapshots {
         let mut budget = TURN_BYTES_MAX;
         for mut saving in std::mem::take(&mut self.saving) {
             match host.save(&mut saving, &mut budget) {
+                Ok(false) if saving.progress_at.after(host.cx.config.snapshot_timeout) <= host.cx.now => {
+                    tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
+                    self.stalls.insert(host, saving.slot);
+                    let held = &mut host.groups[saving.slot];
+                    held.kept.refused_at = held.raft.applied();
+                    host.end_saving(saving, CompactError::NoSnapshot);
+                }
                 Ok(false) => self.saving.push(saving),
                 Ok(true) => self.name_snapshot(host, saving),
                 Err(failed) => {
@@ -185,12 +199,13 @@ impl Host {
             }
             let chunk = saving.rest.split_to(saving.rest.len().min(chunk_bytes_max));
             self.log.wal.record_chunk(saving.group, saving.replica, saving.position, saving.offset, &chunk);
-            saving.offset += chunk.len() as u64;
+            (saving.offset, saving.progress_at) = (saving.offset + chunk.len() as u64, self.cx.now);
             *budget = budget.saturating_sub(chunk.len());
             if planted(Bug::SnapshotNamedEarly) {
                 return Ok(true);
             }
         }
+        saving.progress_at = self.cx.now;
         Ok(false)
     }
 
@@ -263,7 +278,6 @@ mod tests {
     use super::*;
     use crate::core::testing::{Memory, TestHost, is_awaited};
     use crate::group::{Commands, Responses, StateMachine, StateMachineFactory};
-    use raftyard_raft::Instant;
 
     type Waits = oneshot::Receiver<Result<(), CompactError>>;
 

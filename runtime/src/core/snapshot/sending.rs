@@ -1,25 +1,24 @@
-//! Snapshots for peers that need entries which the log no longer has. They go over connections of their own, with a
-//! bounded number of bytes ahead of what the peer has acknowledged.
+//! Sends snapshots to peers that need entries which the log no longer has. Snapshots use dedicated connections, and
+//! only a bounded number of bytes is in flight.
 //!
-//! A connection that breaks costs no more than what was on its way: the transfer goes on over the next one. A peer that knows
-//! nothing of it any more says so, and is sent everything anew.
+//! A transfer resumes on the next connection if its connection breaks. A peer that no longer knows the transfer rejects
+//! it, and the transfer starts again from scratch.
 //!
-//! It must never keep a peer waiting for a snapshot that will not come: whatever goes wrong, the protocol is notified
-//! and tries again. After each failure it waits longer, because every attempt costs the machine a snapshot of itself.
-//!
-//! Nor may a log give up the entries behind a snapshot before the peer has them, too: it would need the next snapshot
-//! as soon as it has this one, for as long as the group is written to. Only a full disk comes first. And the log must
-//! not be kept for a peer that receives less than is written: that would fill the disk.
+//! A peer must never wait for a snapshot that will not come. After any failure the protocol is notified, so that it
+//! asks for another snapshot. The pause before that grows with each failure.
 
 mod frames;
+mod holding;
+mod requests;
 mod schedule;
 #[cfg(test)]
 mod tests;
 
-use super::budget::Budget;
-use super::permits::Permit;
+use super::budget::{Budget, Share, TICK};
+use super::permits::{Permit, Ticket};
 use super::receiving::Receiving;
 use crate::core::config::CoreConfig;
+use crate::core::context::Context;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::machine::{Contained, MachineFailed};
 use crate::core::host::Host;
@@ -30,8 +29,10 @@ use crate::group::SnapshotSource;
 use crate::mail::{Answer, Unavailable};
 use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, SnapshotEnd};
 use bytes::Bytes;
+use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Instant, NodeId, ReplicaId, Term};
+use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
+use requests::Request;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -67,6 +68,12 @@ struct Receiver {
     term: Term,
 }
 
+impl Receiver {
+    fn is(&self, slot: Slot, to: ReplicaId) -> bool {
+        (self.slot, self.to) == (slot, to)
+    }
+}
+
 /// A snapshot that is being sent.
 struct Outgoing {
     receiver: Receiver,
@@ -77,6 +84,7 @@ struct Outgoing {
     /// another permit, and begin anew.
     permit: Option<Permit>,
     source: Contained<dyn SnapshotSource>,
+    share: Share,
     /// Bytes that were read from the machine and are not sent yet.
     rest: Bytes,
     /// Chunks that were sent, and that the peer has not said to have, and the offset of the first.
@@ -95,6 +103,34 @@ struct Outgoing {
 }
 
 impl Outgoing {
+    fn new(
+        receiver: Receiver,
+        begin: SnapshotBegin,
+        link: LinkId,
+        permit: Option<Permit>,
+        source: Contained<dyn SnapshotSource>,
+        now: Instant,
+    ) -> Outgoing {
+        Outgoing {
+            receiver,
+            begin,
+            link: Some(link),
+            permit,
+            source,
+            share: Share::new(now),
+            rest: Bytes::new(),
+            unacked: VecDeque::new(),
+            unacked_at: 0,
+            sent: 0,
+            taken: 0,
+            checksum: 0,
+            ended: false,
+            progress_at: now,
+            reminders: 0,
+            patience: 0,
+        }
+    }
+
     /// The peer has so many bytes.
     fn trim(&mut self) {
         while let Some(chunk) = self.unacked.front()
@@ -121,9 +157,8 @@ impl Outgoing {
 pub(in crate::core) struct Due {
     receiver: Receiver,
     at: Instant,
-    /// The peer took the snapshot, and was so many entries behind at the last check: the log is kept for it while they
-    /// get fewer.
-    behind: Option<u64>,
+    /// Set if the peer has installed the snapshot.
+    catching_up: Option<CatchingUp>,
 }
 
 /// The snapshots that are being sent, and the peers that need one.
@@ -132,14 +167,19 @@ pub(super) struct Sending {
     wanted: BTreeMap<(Slot, ReplicaId), Wanted>,
     /// The peer that was checked last.
     hand: (Slot, ReplicaId),
+    /// Oldest first. At most `snapshots_max` per receiving core wait without a slot.
+    requests: VecDeque<Request>,
+    /// Held while a request waits for one of the node's permits.
+    ticket: Option<Ticket>,
     /// At most one for each peer of each group that is led here. `snapshots_max` bounds those that are not being installed.
     outgoing: Vec<Outgoing>,
     due: Vec<Due>,
     /// How many transfers to a peer have failed in succession.
     failures: BTreeMap<(Slot, ReplicaId), u32>,
-    budget: Budget,
-    /// Somebody waits for the budget.
-    waits: bool,
+    /// How many snapshots for a peer the log has outrun since the peer last caught up.
+    outruns: BTreeMap<(Slot, ReplicaId), u32>,
+    /// Shared with exports.
+    pub(super) budget: Budget,
     next: u64,
 }
 
@@ -150,32 +190,49 @@ impl Sending {
         Sending {
             wanted: BTreeMap::new(),
             hand: Default::default(),
+            requests: VecDeque::new(),
+            ticket: None,
             outgoing: Vec::new(),
             due: Vec::new(),
             failures: BTreeMap::new(),
+            outruns: BTreeMap::new(),
             budget: Budget::default(),
-            waits: false,
             next,
         }
     }
 
-    /// When [`Snapshots::handle_transfer_deadline`] has something to do.
-    pub(in crate::core) fn next_deadline(&self, config: &CoreConfig) -> Option<Instant> {
-        let stalled = self.outgoing.iter().map(|out| out.deadline(config.snapshot_timeout));
-        let budget = self.waits.then(|| self.budget.next());
-        stalled.chain(self.due.iter().map(|due| due.at)).chain(budget).min()
+    /// When a transfer times out, is retried, or may continue.
+    pub(in crate::core) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+        let stalled = self.outgoing.iter().map(|out| out.deadline(cx.config.snapshot_timeout));
+        let permit = self.ticket.as_ref().map(|_| cx.now.after(TICK));
+        stalled.chain(self.due.iter().map(|due| due.at)).chain(self.budget.next_deadline()).chain(permit).min()
     }
 
-    fn forget(&mut self, slot: Slot) {
+    /// How many more transfers may start. A peer that is disconnected or slow to install a snapshot occupies no slot.
+    fn free_slots(&self, config: &CoreConfig) -> usize {
+        let sending = self.outgoing.iter().filter(|out| out.patience == 0 && out.link.is_some()).count();
+        let starting = self.requests.iter().filter(|request| request.has_slot()).count();
+        config.snapshots_max.saturating_sub(sending + starting)
+    }
+
+    /// Ends the requests, transfers and retries for some peers, and frees the slots that these peers hold for them.
+    fn cancel(&mut self, host: &mut Host, matches: impl Fn(&Receiver) -> bool) {
+        self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(host));
+        self.requests.retain(|request| !matches(&request.receiver));
+        self.outgoing.extract_if(.., |out| matches(&out.receiver)).for_each(|out| host.abort(&out));
+        self.due.retain(|due| !matches(&due.receiver));
+    }
+
+    fn forget(&mut self, host: &mut Host, slot: Slot) {
+        self.cancel(host, |receiver| receiver.slot == slot);
         self.wanted.retain(|(of, _), _| *of != slot);
-        self.outgoing.retain(|out| out.receiver.slot != slot);
-        self.due.retain(|due| due.receiver.slot != slot);
         self.failures.retain(|(of, _), _| *of != slot);
+        self.outruns.retain(|(of, _), _| *of != slot);
     }
 }
 
 impl Snapshots {
-    /// Handles a peer's answer to a transfer.
+    /// Handles a peer's report.
     pub(in crate::core) fn handle_snapshot_answer(
         &mut self,
         host: &mut Host,
@@ -183,40 +240,57 @@ impl Snapshots {
         node: NodeId,
         answer: &SnapshotAnswer,
     ) {
-        let same = |out: &Outgoing| out.begin.transfer == answer.transfer && out.receiver.node == node;
-        let Some(place) = self.sending.outgoing.iter().position(same) else { return };
-        let out = &mut self.sending.outgoing[place];
-        match answer.said {
-            // No peer has received more than it was sent.
-            Said::Taken(bytes) if bytes > out.sent => host.cx.counters.messages_refused += 1,
-            Said::Taken(bytes) => {
-                if bytes > out.taken {
+        let Sending { requests, outgoing, .. } = &mut self.sending;
+        let request = requests.iter().position(|own| (own.transfer, own.receiver.node) == (answer.transfer, node));
+        let out = outgoing.iter().position(|out| (out.begin.transfer, out.receiver.node) == (answer.transfer, node));
+        match (answer.said, request, out) {
+            (Said::FloorQuery { group, base }, ..) => self.handle_floor_query(host, node, group, base),
+            (Said::Floor { group, index }, ..) => self.handle_floor(host, node, group, index),
+            (said @ (Said::Queued | Said::Reserved), Some(position), _) => {
+                requests[position].handle_report(now, said == Said::Reserved);
+            }
+            (Said::Taken(bytes), _, Some(position)) => {
+                let out = &mut outgoing[position];
+                if bytes > out.sent {
+                    host.cx.counters.messages_refused += 1;
+                } else if bytes > out.taken {
                     (out.taken, out.progress_at, out.patience) = (bytes, now, 0);
                     out.trim();
                 } else if out.ended && out.reminders < REMINDERS_MAX {
-                    // It says that it is still installing the snapshot.
+                    // The peer is still installing the snapshot.
                     (out.progress_at, out.patience, out.reminders) = (now, 1, out.reminders + 1);
                 }
             }
-            Said::Done => {
-                let out = self.sending.outgoing.swap_remove(place);
-                self.finish_sending(host, out.receiver);
+            (Said::Done, _, Some(position)) => {
+                let out = outgoing.swap_remove(position);
+                self.finish_sending(host, &out);
             }
-            Said::Busy | Said::Failed => {
-                let out = self.sending.outgoing.swap_remove(place);
-                let backoff_max = if answer.said == Said::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
-                self.fail_sending(host, out.receiver, now, backoff_max);
+            (said @ (Said::Busy | Said::Failed), ..) => {
+                let requested = request.and_then(|position| requests.remove(position)).map(|own| own.receiver);
+                if let Some(receiver) = requested.or(out.map(|position| outgoing.swap_remove(position).receiver)) {
+                    let backoff_max = if said == Said::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
+                    self.fail_sending(host, receiver, now, backoff_max);
+                }
             }
+            // The report is late: its request or transfer has ended.
+            (Said::Queued | Said::Reserved | Said::Taken(_) | Said::Done, ..) => {}
         }
     }
 
-    /// A connection ended, dialled or accepted. The transfers over it go on when the next one stands.
+    /// Handles the end of a connection. Its transfers resume on the next connection, and its requests start again.
     pub(in crate::core) fn handle_transfers_down(&mut self, link: LinkId) {
         if link.is_accepted() {
             return self.receiving.note_broken(link);
         }
         for out in self.sending.outgoing.iter_mut().filter(|out| out.link == Some(link)) {
             out.link = None;
+        }
+        for request in std::mem::take(&mut self.sending.requests) {
+            if request.link == link {
+                self.sending.want(request.receiver);
+            } else {
+                self.sending.requests.push_back(request);
+            }
         }
     }
 
@@ -237,32 +311,24 @@ impl Snapshots {
         while let Some(place) = self.sending.outgoing.iter().position(|out| out.deadline(timeout) <= now) {
             let out = self.sending.outgoing.swap_remove(place);
             let Receiver { to, node, .. } = out.receiver;
-            tracing::warn!(replica = %to, %node, "a snapshot transfer makes no progress; it is tried again");
+            tracing::warn!(replica = %to, %node, "a snapshot transfer made no progress within snapshot_timeout; retrying");
+            if !out.ended && out.rest.is_empty() && out.taken == out.sent {
+                // The peer has acknowledged everything, so the transfer was waiting for the state machine.
+                self.stalls.insert(host, out.receiver.slot);
+            }
             host.abort(&out);
             self.fail_sending(host, out.receiver, now, 0);
         }
         while let Some(place) = self.sending.due.iter().position(|due| due.at <= now) {
-            let Due { receiver, behind, .. } = self.sending.due.swap_remove(place);
+            let Due { receiver, catching_up, .. } = self.sending.due.swap_remove(place);
             if host.groups[receiver.slot].raft.term() == receiver.term {
                 host.update(receiver.slot, |replica, _| replica.raft.handle_snapshot_failed(receiver.to));
-                // The peer is catching up: it gets more time.
-                let left = host.entries_behind(receiver).filter(|left| behind.is_some_and(|before| *left < before));
-                if left.is_some() {
-                    self.sending.due.push(Due { receiver, at: now.after(timeout.max(RETRY_PAUSE)), behind: left });
+                if let Some(before) = catching_up {
+                    self.check_catching_up(host, now, receiver, before);
                 }
             }
         }
         self.end_stalled_receiving(host, now);
-    }
-
-    /// Whether a group's log must not be compacted now: a peer is being sent a snapshot, or the entries behind it.
-    pub(super) fn keeps_log(&self, host: &Host, slot: Slot) -> bool {
-        let Sending { outgoing, due, .. } = &self.sending;
-        let sent = outgoing.iter().any(|out| out.receiver.slot == slot);
-        let behind = |due: &Due| {
-            due.receiver.slot == slot && due.behind.is_some() && host.entries_behind(due.receiver).is_some()
-        };
-        (sent || due.iter().any(behind)) && !planted(Bug::CutUnderSnapshot)
     }
 
     /// A state machine failed amid a snapshot. Returns whether its group ran: one that is paused for a move may go on,
@@ -277,19 +343,20 @@ impl Snapshots {
 
     /// Ends the transfers and saves of a group that was removed, stopped or replaced.
     pub(in crate::core) fn drop_snapshots(&mut self, host: &mut Host, slot: Slot) {
-        self.sending.forget(slot);
+        self.sending.forget(host, slot);
+        self.floors.forget(slot);
+        self.receiving.reject_request(host, slot);
         while let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
             let saving = self.saving.swap_remove(place);
             host.end_saving(saving, Unavailable::GroupFailed.into());
         }
         self.end_receiving_of(host, slot);
-        self.end_exports(host, Unavailable::GroupFailed, |of| of == slot);
+        self.end_exports(host, Unavailable::GroupFailed.into(), |of| of == slot);
     }
 
     /// Ends all transfers and saves, because the core stops or its log failed.
     pub(in crate::core) fn drop_all_snapshots(&mut self, host: &mut Host, why: Unavailable) {
-        (self.sending.wanted, self.sending.outgoing, self.sending.due) = Default::default();
-        self.sending.failures.clear();
+        self.sending = Sending::new(self.sending.next);
         while let Some(saving) = self.saving.pop() {
             host.end_saving(saving, why.into());
         }
@@ -297,20 +364,26 @@ impl Snapshots {
             host.cx.answer(Answer::Compact(request.reply, Err(why.into())));
         }
         self.receiving = Receiving::default();
-        self.end_exports(host, why, |_| true);
+        self.end_exports(host, why.into(), |_| true);
         host.end_imports(why);
     }
 
     /// A peer has a snapshot.
-    fn finish_sending(&mut self, host: &mut Host, receiver: Receiver) {
+    fn finish_sending(&mut self, host: &mut Host, out: &Outgoing) {
+        let receiver = out.receiver;
         host.cx.counters.snapshots_sent += 1;
         let group = host.groups[receiver.slot].raft.group();
         host.cx.report(Event::SnapshotSent { group, to: receiver.node });
         self.sending.failures.remove(&(receiver.slot, receiver.to));
         // The peer may lose it before it is durable there, and the protocol's answer may be lost.
         if !planted(Bug::SnapshotForgotten) {
-            let (at, behind) = (host.cx.now.after(host.cx.config.snapshot_timeout), Some(u64::MAX));
-            self.sending.due.push(Due { receiver, at, behind });
+            let catching_up =
+                Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
+            self.sending.due.push(Due {
+                receiver,
+                at: host.cx.now.after(host.cx.config.snapshot_timeout),
+                catching_up,
+            });
         }
     }
 
@@ -320,7 +393,7 @@ impl Snapshots {
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
         *times += 1;
-        self.sending.due.push(Due { receiver, at: now.after(RETRY_PAUSE * (1 << backoff)), behind: None });
+        self.sending.due.push(Due { receiver, at: now.after(RETRY_PAUSE * (1 << backoff)), catching_up: None });
     }
 }
 
@@ -341,13 +414,9 @@ impl Host {
         peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
     }
 
-    /// How many entries a peer is behind, if that is more than half of what is kept for lagging peers.
-    fn entries_behind(&self, receiver: Receiver) -> Option<u64> {
-        let held = &self.groups[receiver.slot];
-        let (raft, last) = (&held.raft, held.raft.last().index);
-        let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
-        let retained = held.retained(&self.cx.config, false);
-        let behind = last.0 - matched.0;
-        (raft.term() == receiver.term && behind > retained / 2).then_some(behind)
+    /// Whether the replica still leads the term in which the peer needed a snapshot.
+    fn leads(&self, receiver: Receiver) -> bool {
+        let raft = &self.groups[receiver.slot].raft;
+        raft.role() == Role::Leader && raft.term() == receiver.term
     }
 }

@@ -133,6 +133,13 @@ impl Sink {
         matches!(self, Sink::OfEngine(writer) if lock(&writer.state).refused)
     }
 
+    /// Whether the engine has yet to open the sink or to write a chunk.
+    pub(super) fn is_busy(&self) -> bool {
+        let Sink::OfEngine(writer) = self else { return false };
+        let writing = lock(&writer.state);
+        writing.failed.is_none() && !writing.refused && (writing.busy || writing.sink.is_none())
+    }
+
     /// How many of the bytes that it was given are written.
     ///
     /// # Errors
@@ -246,6 +253,8 @@ impl Writing {
 impl Drop for EngineWriter {
     /// What was written of a snapshot that came to nothing is dropped behind all that is still being written.
     fn drop(&mut self) {
+        // A hung engine must not keep these chunks in memory.
+        lock(&self.state).waiting.clear();
         let state = Arc::clone(&self.state);
         self.jobs.give(self.lane, move || {
             drop(lock(&state).sink.take());

@@ -5,6 +5,7 @@ use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
 use crate::core::port::LinkId;
 use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::budget::Share;
 use crate::core::snapshot::permits::Permit;
 use crate::core::snapshot::saving::envelope;
 use crate::core::snapshot::streams::Sink;
@@ -26,7 +27,14 @@ impl Snapshots {
             (incoming.sender.node, incoming.begin.transfer, incoming.begin.group)
                 == (sender.node, begin.transfer, begin.group)
         };
-        if let Some(place) = self.receiving.incoming.iter().position(same) {
+        let resumed = self.receiving.incoming.iter().position(same);
+        if begin.is_request() {
+            if resumed.is_none() {
+                self.handle_slot_request(host, link, sender.node, &begin);
+            }
+            return;
+        }
+        if let Some(place) = resumed {
             // Its connection broke. What the sender was told may have been lost with it.
             let incoming = &mut self.receiving.incoming[place];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
@@ -49,8 +57,9 @@ impl Snapshots {
     ) -> Result<Incoming, Said> {
         // What is imported has no leader; its term is that of its last entry.
         let imported = sender.node == host.cx.config.node;
+        let reserved = self.receiving.reservations.redeem(sender.node, begin);
         let slot = self.check_begin(host, now, sender, begin, imported)?;
-        let permit = self.make_room(host, slot, imported)?;
+        let permit = self.take_slot(host, slot, sender, reserved)?;
         let (in_memory, sink) = self.open_sink(host, slot)?;
         if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log takes one snapshot a group at a time, and the received one goes further.
@@ -70,6 +79,7 @@ impl Snapshots {
             begin,
             sink,
             _permit: permit,
+            share: Share::new(now),
             received,
             told,
             checksum,
@@ -122,18 +132,53 @@ impl Snapshots {
         if late { Err(Said::Failed) } else { Ok(slot) }
     }
 
-    /// Finds room for another transfer. An import needs no permit.
-    fn make_room(&mut self, host: &mut Host, slot: Slot, imported: bool) -> Result<Option<Permit>, Said> {
-        let snapshots_max = host.cx.config.snapshots_max;
-        if self.receiving.incoming.len() >= snapshots_max
+    /// Takes the slot that is reserved for a transfer, or a slot that no other sender waits for. An import needs none
+    /// of the node's permits.
+    fn take_slot(
+        &mut self,
+        host: &mut Host,
+        slot: Slot,
+        sender: Sender,
+        reserved: Option<Permit>,
+    ) -> Result<Option<Permit>, Said> {
+        let imported = sender.node == host.cx.config.node;
+        if self.is_blocked(host, slot) {
+            return Err(Said::Busy);
+        }
+        if reserved.is_some() {
+            return Ok(reserved.filter(|_| !imported));
+        }
+        self.evict_disconnected(host);
+        if self.has_free_slot(host) && !self.receiving.reservations.has_waiting() {
+            if imported {
+                return Ok(None);
+            }
+            if !self.receiving.budget.is_overdrawn()
+                && let Some(permit) = host.cx.config.snapshots_in.take()
+            {
+                return Ok(Some(permit));
+            }
+        }
+        self.receiving.reservations.expect_retry(host.cx.now, sender.node);
+        Err(Said::Busy)
+    }
+
+    fn has_free_slot(&self, host: &Host) -> bool {
+        self.receiving.incoming.len() + self.receiving.reservations.reserved() < host.cx.config.snapshots_max
+    }
+
+    /// Whether a replica could not receive a snapshot now even with a slot.
+    pub(super) fn is_blocked(&self, host: &Host, slot: Slot) -> bool {
+        host.groups[slot].kept.reset_due || host.log.wal.is_full() || self.stalls.contains(host, slot)
+    }
+
+    /// If no slot is free, ends one transfer whose connection broke. Its sender may never reconnect.
+    pub(super) fn evict_disconnected(&mut self, host: &mut Host) {
+        if !self.has_free_slot(host)
             && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
         {
-            // Its sender may never come back.
             self.fail_receiving(host, place);
         }
-        let permit = if imported { None } else { host.cx.config.snapshots_in.take() };
-        let full = self.receiving.incoming.len() >= snapshots_max || permit.is_none() && !imported;
-        if full || host.groups[slot].kept.reset_due || host.log.wal.is_full() { Err(Said::Busy) } else { Ok(permit) }
     }
 
     /// Returns whether the replica's machine is in memory, and its sink.

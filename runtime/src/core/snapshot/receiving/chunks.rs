@@ -66,6 +66,7 @@ impl Snapshots {
     }
 
     pub(in crate::core) fn handle_snapshot_abort(&mut self, host: &mut Host, link: LinkId, transfer: TransferId) {
+        self.receiving.reservations.cancel(link, Some(transfer));
         if let Some(place) = self.receiving.find(link, transfer) {
             self.end_receiving(host, place);
         }
@@ -73,6 +74,7 @@ impl Snapshots {
 
     /// Records chunks, as far as the batch has room, and installs the snapshots that are complete.
     pub(in crate::core) fn receive_snapshots(&mut self, host: &mut Host) {
+        self.stalls.update(host);
         let mut budget = TURN_BYTES_MAX;
         for incoming in &mut self.receiving.incoming {
             let Some(log) = &mut incoming.log else { continue };
@@ -95,12 +97,14 @@ impl Snapshots {
             let incoming = self.receiving.incoming.swap_remove(place);
             self.install(host, incoming);
         }
+        self.grant_reservations(host);
     }
 
     /// Tells the senders what was taken since they were last told.
     fn answer_taken(&mut self, host: &mut Host) {
-        let (mut place, rate) = (0, host.cx.config.snapshot_bytes_per_second);
-        self.receiving.waits = false;
+        let shares = self.receiving.incoming.iter_mut().map(|incoming| &mut incoming.share);
+        self.receiving.budget.distribute(&host.cx, shares);
+        let mut place = 0;
         while let Some(incoming) = self.receiving.incoming.get_mut(place) {
             if incoming.sink.is_refused() {
                 tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, and its engine takes none");
@@ -115,18 +119,14 @@ impl Snapshots {
                     continue;
                 }
                 Ok(taken) if taken > incoming.told => {
-                    // Who is told of less sends less.
-                    let budget = &mut self.receiving.budget;
-                    let taken = taken.min(incoming.told + budget.left(host.cx.now, rate));
-                    incoming.progress_at = host.cx.now;
-                    if taken == incoming.told {
-                        self.receiving.waits = true;
-                        return;
+                    // The receiver limits the rate by delaying acknowledgements, which keeps the sender's window closed.
+                    let allowed = self.receiving.budget.take(&host.cx, &mut incoming.share, taken - incoming.told);
+                    (incoming.told, incoming.progress_at) = (incoming.told + allowed, host.cx.now);
+                    if allowed > 0 {
+                        // If this report is lost, the next one includes it, or the transfer times out.
+                        let said = Said::Taken(incoming.told);
+                        self.answer_snapshot(host, place, said);
                     }
-                    budget.spend(taken - incoming.told);
-                    incoming.told = taken;
-                    // If this answer is lost, the next one includes it, or the transfer times out and begins anew.
-                    self.answer_snapshot(host, place, Said::Taken(taken));
                 }
                 Ok(_) => {}
             }

@@ -12,11 +12,14 @@ impl Host {
     pub(super) fn begin_transfer(&mut self, link: LinkId, begin: &SnapshotBegin) {
         let mut body = Vec::new();
         begin.write(&mut body);
-        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &self.identity_payload(begin.group), &body);
+        // Raft messages to an older peer carry no identity, so its snapshots carry none either.
+        let identified = self.links.dialled_peer(link).is_some_and(|(node, ..)| self.links.supports(node, 7));
+        let identity = if identified { self.identity_payload(begin.group) } else { Vec::new() };
+        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &identity, &body);
     }
 
-    /// Goes on with a transfer whose connection broke, if there is another one: says again what the peer may not have heard.
-    pub(super) fn resume(&mut self, out: &mut Outgoing) {
+    /// Resumes a transfer on a new connection, if there is one, and sends all unacknowledged frames again.
+    pub(super) fn resume(&mut self, out: &mut Outgoing, budget: &mut Budget) {
         if out.link.is_some() {
             return;
         }
@@ -29,6 +32,7 @@ impl Host {
             self.send_chunk(link, out.begin.transfer, offset, chunk);
             offset += chunk.len() as u64;
         }
+        budget.charge(&self.cx, offset - out.unacked_at);
         if out.ended {
             self.end_transfer(link, &out.end());
         }
@@ -46,14 +50,11 @@ impl Host {
         self.links.send_snapshot(link, FrameKind::SnapshotEnd, &[], &body);
     }
 
-    /// Sends what the peer has room for. Returns whether it would be more with a larger budget.
-    pub(super) fn send_more(&mut self, out: &mut Outgoing, budget: &mut Budget) -> Result<bool, MachineFailed> {
-        let (chunk_bytes_max, rate) = (self.chunk_bytes_max(), self.cx.config.snapshot_bytes_per_second);
-        let Some(link) = out.link else { return Ok(false) };
+    /// Sends as many chunks as the window and the transfer's share of the rate limit allow.
+    pub(super) fn send_more(&mut self, out: &mut Outgoing, budget: &mut Budget) -> Result<(), MachineFailed> {
+        let chunk_bytes_max = self.chunk_bytes_max();
+        let Some(link) = out.link else { return Ok(()) };
         while !out.ended && out.sent < out.taken + WINDOW_CHUNKS * chunk_bytes_max as u64 {
-            if budget.left(self.cx.now, rate) == 0 {
-                return Ok(true);
-            }
             if out.rest.is_empty() {
                 match contain(|| out.source.next(chunk_bytes_max))? {
                     None => {
@@ -66,21 +67,29 @@ impl Host {
                     Some(chunk) => out.rest = chunk,
                 }
             }
-            let chunk = out.rest.split_to(out.rest.len().min(chunk_bytes_max));
+            let allowed = budget.take(&self.cx, &mut out.share, out.rest.len().min(chunk_bytes_max) as u64);
+            if allowed == 0 {
+                break;
+            }
+            let chunk = out.rest.split_to(allowed as usize);
             self.send_chunk(link, out.begin.transfer, out.sent, &chunk);
-            budget.spend(chunk.len() as u64);
             out.sent += chunk.len() as u64;
             out.checksum = crc32c::crc32c_append(out.checksum, &chunk);
             out.unacked.push_back(chunk);
         }
-        Ok(false)
+        Ok(())
     }
 
     /// Notifies the peer that no more chunks will follow.
     pub(super) fn abort(&mut self, out: &Outgoing) {
-        let Some(link) = out.link else { return };
+        if let Some(link) = out.link {
+            self.send_abort(link, out.begin.transfer);
+        }
+    }
+
+    pub(super) fn send_abort(&mut self, link: LinkId, transfer: TransferId) {
         let mut body = Vec::new();
-        out.begin.transfer.write(&mut body);
+        transfer.write(&mut body);
         self.links.send_snapshot(link, FrameKind::SnapshotAbort, &[], &body);
     }
 }

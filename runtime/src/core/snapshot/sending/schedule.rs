@@ -1,23 +1,17 @@
-//! Decides which peers are sent a snapshot now.
+//! Decides which peers are sent a snapshot now, and drives the transfers in progress.
 
+use super::requests::Request;
 use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, Wanted};
 use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
-use crate::core::group::machine::Contained;
-use crate::core::group::replica::Snapshot;
 use crate::core::host::Host;
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::streams::EngineSource;
-use crate::group::SnapshotSource;
-use crate::wire::{SnapshotBegin, TransferId};
-use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{NodeId, ReplicaId, Role, Term};
-use std::collections::VecDeque;
+use raftyard_raft::{NodeId, ReplicaId, Term};
 use std::ops::Bound;
 
 impl Snapshots {
-    /// The protocol reports that a peer needs entries that the log no longer has.
+    /// Handles the protocol's report that a peer needs entries that the log no longer has.
     pub(in crate::core) fn want_snapshot(
         &mut self,
         host: &mut Host,
@@ -26,134 +20,96 @@ impl Snapshots {
         to: ReplicaId,
         term: Term,
     ) {
-        let same = |receiver: &Receiver| (receiver.slot, receiver.to) == (slot, to);
-        while let Some(place) = self.sending.outgoing.iter().position(|out| same(&out.receiver)) {
-            let out = self.sending.outgoing.swap_remove(place);
-            host.abort(&out);
+        let receiver = Receiver { slot, to, node, term };
+        let outrun = self.sending.due.iter().any(|due| {
+            let is_outrun = due.catching_up.is_some_and(|snapshot| host.has_outrun(slot, snapshot.index));
+            due.receiver.is(slot, to) && due.receiver.term == term && is_outrun
+        });
+        self.sending.cancel(host, |other| other.is(slot, to));
+        if outrun {
+            self.back_off_after_outrun(host, receiver);
+        } else {
+            self.sending.want(receiver);
         }
-        self.sending.due.retain(|due| !same(&due.receiver));
-        self.sending.wanted.insert((slot, to), Wanted { node, term });
     }
 
-    /// Begins the transfers that can begin, and sends more of those under way.
+    /// Starts the transfers that can start, and sends more chunks of the transfers and exports in progress.
     pub(in crate::core) fn send_snapshots(&mut self, host: &mut Host) {
+        self.make_requests(host);
+        self.advance_requests(host);
+        let shares = self.sending.outgoing.iter_mut().map(|out| &mut out.share);
+        self.sending.budget.distribute(&host.cx, shares.chain(self.exports.iter_mut().map(|export| &mut export.share)));
         self.export_snapshots(host);
-        for _ in 0..CHECKED_MAX {
-            // Who takes long to install one, or can't be heard, takes no place from the others.
-            let busy = |out: &&Outgoing| out.patience == 0 && out.link.is_some();
-            let sent = self.sending.outgoing.iter().filter(busy).count();
-            if sent >= host.cx.config.snapshots_max {
-                break;
+        for out in std::mem::take(&mut self.sending.outgoing) {
+            self.advance_transfer(host, out);
+        }
+    }
+
+    /// Turns waiting peers into requests, in round-robin order.
+    fn make_requests(&mut self, host: &mut Host) {
+        for _ in 0..self.sending.wanted.len().min(CHECKED_MAX) {
+            let free = self.sending.free_slots(&host.cx.config);
+            if free == 0 {
+                return;
             }
             let after = (Bound::Excluded(self.sending.hand), Bound::Unbounded);
             let next = self.sending.wanted.range(after).next().or_else(|| self.sending.wanted.iter().next());
-            let Some((&(slot, to), &wanted)) = next else { break };
+            let Some((&(slot, to), &Wanted { node, term })) = next else { return };
             self.sending.hand = (slot, to);
-            if self.begin_sending(host, slot, to, wanted) {
+            if self.make_request(host, Receiver { slot, to, node, term }, free) {
                 self.sending.wanted.remove(&(slot, to));
-            }
-        }
-        self.sending.waits = false;
-        for mut out in std::mem::take(&mut self.sending.outgoing) {
-            let Receiver { slot, term, .. } = out.receiver;
-            let group = &host.groups[slot];
-            if group.raft.role() != Role::Leader || group.raft.term() != term {
-                // The new leader sends the peer what it needs.
-                host.cx.counters.snapshots_failed += 1;
-                host.abort(&out);
-                continue;
-            }
-            if !host.needs_snapshot(out.receiver) {
-                // Its answer to the transfer is late or lost, or it took an earlier one after all.
-                host.abort(&out);
-                self.finish_sending(host, out.receiver);
-                continue;
-            }
-            host.resume(&mut out);
-            out.permit.take_if(|_| out.patience > 0);
-            match host.send_more(&mut out, &mut self.sending.budget) {
-                Ok(waits) => {
-                    self.sending.waits |= waits;
-                    self.sending.outgoing.push(out);
-                }
-                Err(failed) => {
-                    host.abort(&out);
-                    if !self.fail(host, slot, failed) {
-                        self.fail_sending(host, out.receiver, host.cx.now, BACKOFF_MAX);
-                    }
-                }
             }
         }
     }
 
-    /// Begins a transfer if its connection is up. Returns true if it began, or is not needed any more.
-    fn begin_sending(&mut self, host: &mut Host, slot: Slot, to: ReplicaId, wanted: Wanted) -> bool {
-        let group = &mut host.groups[slot];
-        let Wanted { node, term } = wanted;
-        let (id, from) = (group.raft.group(), group.raft.replica());
+    /// Returns true if a request was made or is no longer needed.
+    fn make_request(&mut self, host: &mut Host, receiver: Receiver, free_slots: usize) -> bool {
+        let group = &host.groups[receiver.slot];
         if matches!(group.life, Life::Moving(_) | Life::Stranded(_)) && !planted(Bug::WaitForgotten) {
-            // The group is paused for a move to another core, and may stay here after all.
+            // The group is paused for a move to another core. It stays here if the move is abandoned.
             return false;
         }
-        if !group.runs() || group.raft.role() != Role::Leader || group.raft.term() != term {
+        if !group.runs() || !host.leads(receiver) || !host.needs_snapshot(receiver) {
             return true;
         }
-        let receiver = Receiver { slot, to, node, term };
-        let Some(link) = host.links.snapshot_link(node, id) else { return false };
-        let Some(base) = group.raft.base_at(group.raft.applied()) else { return false };
-        let Some(permit) = host.cx.config.snapshots_out.take() else { return false };
-        let (base, source) = match host.snapshot_of(slot, base) {
-            Ok(Snapshot::OnCore(base, source)) => (base, source),
-            // The log begins later by now, so that the peer would lack what is between.
-            Ok(Snapshot::OfEngine(base, source))
-                if base.position.index < host.groups[slot].raft.base().position.index =>
-            {
-                host.cx.jobs.discard(id, source);
-                return false;
-            }
-            Ok(Snapshot::OfEngine(base, source)) => {
-                let source = EngineSource::new(source, id, &host.cx.jobs);
-                (base, Contained::new(Box::new(source) as Box<dyn SnapshotSource>))
-            }
-            Ok(Snapshot::Later { begins }) => {
-                if begins {
-                    host.poll_again(slot);
-                }
-                return false;
-            }
-            Ok(Snapshot::None) => {
-                tracing::warn!(group = %id, replica = %to, "a peer needs a snapshot, and the machine has none now");
-                if !planted(Bug::NoneForEver) {
-                    self.fail_sending(host, receiver, host.cx.now, BACKOFF_MAX);
-                }
-                return true;
-            }
-            Err(failed) => {
-                self.fail(host, slot, failed);
-                return true;
-            }
-        };
-        let transfer = TransferId(self.sending.next);
-        self.sending.next = self.sending.next.wrapping_add(1);
-        let begin = SnapshotBegin { transfer, group: id, from, to, term, base };
-        host.begin_transfer(link, &begin);
-        self.sending.outgoing.push(Outgoing {
-            receiver,
-            begin,
-            link: Some(link),
-            permit: Some(permit),
-            source,
-            rest: Bytes::new(),
-            unacked: VecDeque::new(),
-            unacked_at: 0,
-            sent: 0,
-            taken: 0,
-            checksum: 0,
-            ended: false,
-            progress_at: host.cx.now,
-            reminders: 0,
-            patience: 0,
-        });
+        let Some(link) = host.links.snapshot_link(receiver.node, group.raft.group()) else { return false };
+        // One receiving core is not asked for more slots than this core could use.
+        let waiting = self.sending.requests.iter().filter(|request| request.link == link && !request.has_slot());
+        if waiting.count() >= free_slots || self.stalls.contains(host, receiver.slot) {
+            return false;
+        }
+        let transfer = self.sending.next_id();
+        self.sending.requests.push_back(Request::new(host, receiver, transfer, link));
         true
+    }
+
+    fn advance_transfer(&mut self, host: &mut Host, mut out: Outgoing) {
+        let slot = out.receiver.slot;
+        if !host.leads(out.receiver) {
+            // The new leader sends the peer what it needs.
+            host.cx.counters.snapshots_failed += 1;
+            return host.abort(&out);
+        }
+        if !host.needs_snapshot(out.receiver) {
+            // The peer's report is late or lost, or the peer installed an earlier snapshot after all.
+            host.abort(&out);
+            return self.finish_sending(host, &out);
+        }
+        if !out.ended && host.has_outrun(slot, out.begin.base.position.index) {
+            host.cx.counters.snapshots_failed += 1;
+            host.abort(&out);
+            return self.back_off_after_outrun(host, out.receiver);
+        }
+        host.resume(&mut out, &mut self.sending.budget);
+        out.permit.take_if(|_| out.patience > 0);
+        match host.send_more(&mut out, &mut self.sending.budget) {
+            Ok(()) => self.sending.outgoing.push(out),
+            Err(failed) => {
+                host.abort(&out);
+                if !self.fail(host, slot, failed) {
+                    self.fail_sending(host, out.receiver, host.cx.now, BACKOFF_MAX);
+                }
+            }
+        }
     }
 }

@@ -46,7 +46,7 @@ fn a_peer_that_takes_no_snapshot_is_offered_one_ever_more_seldom() {
         let pauses = expected.map(|_| {
             let (begun, _) = send(&mut snapshots, &mut host);
             answer(&mut snapshots, &mut host, begun[0], said);
-            let next = snapshots.sending.next_deadline(&host.cx.config).expect("it is tried again");
+            let next = snapshots.sending.next_deadline(&host.cx).expect("it is tried again");
             let pause = next.since(host.cx.now);
             assert_eq!(send(&mut snapshots, &mut host).0, [], "not before");
             let now = host.pass(pause);
@@ -100,7 +100,7 @@ fn a_core_sends_so_many_bytes_in_a_second() {
     let (begun, first) = send(&mut snapshots, &mut host);
     answer(&mut snapshots, &mut host, begun[0], Said::Taken(first));
     assert_eq!(send(&mut snapshots, &mut host).1, 0);
-    assert!(snapshots.sending.next_deadline(&host.cx.config) < Some(host.cx.now.after(Duration::from_millis(50))));
+    assert!(snapshots.sending.next_deadline(&host.cx) < Some(host.cx.now.after(Duration::from_millis(50))));
     host.pass(Duration::from_millis(100));
     assert_eq!(send(&mut snapshots, &mut host).1, PIECE);
 }
@@ -113,7 +113,7 @@ fn a_snapshot_that_moves_no_more_is_given_up_and_said_so() {
     let now = host.pass(timeout);
     snapshots.handle_transfer_deadline(&mut host, now);
     assert!(host.sent().iter().any(|frame| frame.kind == FrameKind::SnapshotAbort));
-    assert_eq!(snapshots.sending.next_deadline(&host.cx.config), Some(now.after(RETRY_PAUSE)));
+    assert_eq!(snapshots.sending.next_deadline(&host.cx), Some(now.after(RETRY_PAUSE)));
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_peer_that_was_sent_everything_has_time_to_install_it() {
         let now = host.pass(timeout);
         snapshots.handle_transfer_deadline(&mut host, now);
         assert!(host.sent().is_empty() && snapshots.keeps_log(&host, 0), "its log goes on from there");
-        assert!(snapshots.sending.next_deadline(&host.cx.config) > Some(now));
+        assert!(snapshots.sending.next_deadline(&host.cx) > Some(now));
     }
     answer(&mut snapshots, &mut host, begun[0], Said::Done);
     assert_eq!(host.cx.counters.snapshots_sent, 1);

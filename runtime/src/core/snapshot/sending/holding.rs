@@ -1,0 +1,100 @@
+//! Holds back the compaction of a log while a peer receives a snapshot and then the entries after it.
+//!
+//! Without the hold, the peer would need the next snapshot as soon as it has installed this one. The hold is bounded:
+//! it ends when the log has grown by more than the peer has received of the snapshot. The log then *outruns* the
+//! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
+
+use super::{BACKOFF_MAX, Due, RETRY_PAUSE, Receiver, Sending};
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use crate::core::snapshot::Snapshots;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Instant, LogIndex, ReplicaId};
+
+/// Each snapshot that the log outruns doubles the hold of the next one, at most this many times.
+const DOUBLINGS_MAX: u32 = 2;
+
+/// A peer that has installed a snapshot and receives the entries after it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CatchingUp {
+    /// The last entry in the snapshot.
+    pub(super) index: LogIndex,
+    /// The size of the snapshot.
+    pub(super) bytes: u64,
+    /// How many entries the peer lacked at the last check. The log is held while this number decreases.
+    pub(super) behind: u64,
+}
+
+impl Snapshots {
+    /// Whether the compaction of a group's log has to wait for a peer.
+    pub(in crate::core::snapshot) fn keeps_log(&self, host: &Host, slot: Slot) -> bool {
+        let Sending { outgoing, due, outruns, .. } = &self.sending;
+        let in_flight = outgoing
+            .iter()
+            .filter(|out| out.receiver.slot == slot && !host.has_outrun(slot, out.begin.base.position.index))
+            .map(|out| (out.receiver.to, out.taken));
+        let catching_up = due
+            .iter()
+            .filter(|due| due.receiver.slot == slot && host.entries_behind(due.receiver).is_some())
+            .filter_map(|due| Some((due.receiver.to, due.catching_up?.bytes)));
+        let allowances = in_flight.chain(catching_up).map(|(to, bytes)| {
+            let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
+            bytes.saturating_mul(1 << doublings)
+        });
+        let replica = &host.groups[slot];
+        let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&host.cx.config, allowance);
+        allowances.max().is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
+    }
+
+    /// Schedules the next snapshot for a peer whose last snapshot the log has outrun.
+    pub(super) fn back_off_after_outrun(&mut self, host: &Host, receiver: Receiver) {
+        let (group, replica) = (host.groups[receiver.slot].raft.group(), receiver.to);
+        tracing::warn!(
+            %group, %replica,
+            "the log was compacted past the snapshot that a peer is catching up from, so the peer needs another one; \
+             if this repeats, raise the snapshot rate limit or retain_bytes"
+        );
+        let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
+        let at = host.cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
+        *times = times.saturating_add(1);
+        self.sending.due.push(Due { receiver, at, catching_up: None });
+    }
+
+    /// Extends the hold by one `snapshot_timeout` if the peer has gained on the log since the last check.
+    pub(super) fn check_catching_up(&mut self, host: &Host, now: Instant, receiver: Receiver, before: CatchingUp) {
+        match host.entries_behind(receiver) {
+            None => drop(self.sending.outruns.remove(&(receiver.slot, receiver.to))),
+            Some(behind) if behind < before.behind => {
+                let at = now.after(host.cx.config.snapshot_timeout.max(RETRY_PAUSE));
+                self.sending.due.push(Due { receiver, at, catching_up: Some(CatchingUp { behind, ..before }) });
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+impl Sending {
+    /// Whether a peer is being sent a snapshot, or has just installed one.
+    pub(in crate::core::snapshot) fn serves(&self, slot: Slot, to: ReplicaId) -> bool {
+        self.requests.iter().any(|request| request.receiver.is(slot, to))
+            || self.outgoing.iter().any(|out| out.receiver.is(slot, to))
+            || self.due.iter().any(|due| due.receiver.is(slot, to) && due.catching_up.is_some())
+    }
+}
+
+impl Host {
+    /// Whether the log lacks entries that follow a snapshot at `index`.
+    pub(super) fn has_outrun(&self, slot: Slot, index: LogIndex) -> bool {
+        index < self.groups[slot].raft.base().position.index
+    }
+
+    /// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
+    fn entries_behind(&self, receiver: Receiver) -> Option<u64> {
+        let held = &self.groups[receiver.slot];
+        let (raft, last) = (&held.raft, held.raft.last().index);
+        let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
+        let retained = held.retained(&self.cx.config, false);
+        let behind = last.0 - matched.0;
+        (raft.term() == receiver.term && behind > retained / 2).then_some(behind)
+    }
+}

@@ -1,0 +1,218 @@
+//! Obtains a slot at the receiver and a slot at this core before the state machine is asked for a snapshot.
+//!
+//! A request waits in the receiver's queue without a local slot, so a busy receiver does not delay the transfers to
+//! other nodes. If no local slot is free when the reservation arrives, the request returns the reservation and tries
+//! the opposite order once. Every wait that holds one of the two slots is bounded, so the cores cannot deadlock.
+
+use super::{BACKOFF_MAX, Outgoing, Receiver, Wanted};
+use crate::core::group::machine::Contained;
+use crate::core::group::replica::Snapshot;
+use crate::core::host::Host;
+use crate::core::port::LinkId;
+use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::permits::Permit;
+use crate::core::snapshot::streams::EngineSource;
+use crate::group::SnapshotSource;
+use crate::wire::{SnapshotBegin, TransferId};
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Base, Instant};
+use std::sync::Arc;
+
+/// How often per `snapshot_timeout` a request is repeated. The receiver drops requests that are not.
+const RENEWALS: u32 = 4;
+/// A reservation waits for a local slot for `snapshot_timeout` divided by this number.
+const SLOT_WAIT_DIVISOR: u32 = 10;
+
+/// A transfer that has not started yet.
+pub(super) struct Request {
+    pub(super) receiver: Receiver,
+    pub(super) transfer: TransferId,
+    pub(super) link: LinkId,
+    stage: Stage,
+    /// One of this core's slots, and when the current wait with it started.
+    slot: Option<(Permit, Instant)>,
+    /// The request takes a local slot before it is sent, because it had to return a reservation.
+    slot_first: bool,
+    sent_at: Instant,
+    heard_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Unsent,
+    Queued,
+    Reserved(Instant),
+    /// The receiver's wire version has no reservations.
+    Unreserved,
+}
+
+impl Request {
+    pub(super) fn new(host: &Host, receiver: Receiver, transfer: TransferId, link: LinkId) -> Request {
+        let reserves = host.links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
+        let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, host.cx.now);
+        Request { receiver, transfer, link, stage, slot: None, slot_first: false, sent_at: now, heard_at: now }
+    }
+
+    pub(super) const fn has_slot(&self) -> bool {
+        self.slot.is_some()
+    }
+
+    /// Handles the receiver's report that it has reserved a slot, or that the request is still queued.
+    pub(super) fn handle_report(&mut self, now: Instant, reserved: bool) {
+        self.heard_at = now;
+        match (self.stage, reserved) {
+            (Stage::Queued, true) => {
+                self.stage = Stage::Reserved(now);
+                self.slot = self.slot.take().map(|(permit, _)| (permit, now));
+            }
+            // The reservation has expired.
+            (Stage::Reserved(_), false) => (self.stage, self.slot, self.slot_first) = (Stage::Queued, None, false),
+            _ => {}
+        }
+    }
+
+    /// Removes the request from the receiver's queue, or returns its reservation.
+    pub(super) fn withdraw(&self, host: &mut Host) {
+        if self.is_sent() {
+            host.send_abort(self.link, self.transfer);
+        }
+    }
+
+    const fn is_sent(&self) -> bool {
+        matches!(self.stage, Stage::Queued | Stage::Reserved(_))
+    }
+
+    /// Whether the receiver may be sent a snapshot.
+    const fn is_admitted(&self) -> bool {
+        matches!(self.stage, Stage::Reserved(_) | Stage::Unreserved)
+    }
+
+    /// Sends the request for the first time, or renews it, if either is due.
+    fn send(&mut self, host: &mut Host) {
+        let now = host.cx.now;
+        if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
+            (self.stage, self.heard_at) = (Stage::Queued, now);
+        } else if !self.is_sent() || now < self.sent_at.after(host.cx.config.snapshot_timeout / RENEWALS) {
+            return;
+        }
+        self.sent_at = now;
+        let members = Arc::clone(host.groups[self.receiver.slot].raft.configuration());
+        host.begin_transfer(self.link, &self.begin(host, Base::initial(members)));
+    }
+
+    fn begin(&self, host: &Host, base: Base) -> SnapshotBegin {
+        let Receiver { slot, to, term, .. } = self.receiver;
+        let raft = &host.groups[slot].raft;
+        SnapshotBegin { transfer: self.transfer, group: raft.group(), from: raft.replica(), to, term, base }
+    }
+}
+
+impl Snapshots {
+    /// Advances all requests, oldest first.
+    pub(super) fn advance_requests(&mut self, host: &mut Host) {
+        let mut lacks_permit = false;
+        for _ in 0..self.sending.requests.len() {
+            let Some(mut request) = self.sending.requests.pop_front() else { break };
+            if !self.check_request(host, &mut request) {
+                continue;
+            }
+            if (request.is_admitted() || request.slot_first)
+                && !request.has_slot()
+                && self.sending.free_slots(&host.cx.config) > 0
+            {
+                let permit = host.cx.config.snapshots_out.take_or_wait(&mut self.sending.ticket);
+                lacks_permit |= permit.is_none();
+                request.slot = permit.map(|permit| (permit, host.cx.now));
+            }
+            if request.is_admitted() && request.has_slot() && self.start_transfer(host, &mut request) {
+                continue;
+            }
+            request.send(host);
+            self.sending.requests.push_back(request);
+        }
+        self.sending.ticket.take_if(|_| !lacks_permit);
+    }
+
+    /// Ends the waits that have lasted too long. Returns false if the request has ended.
+    fn check_request(&mut self, host: &mut Host, request: &mut Request) -> bool {
+        let (now, timeout, receiver) = (host.cx.now, host.cx.config.snapshot_timeout, request.receiver);
+        let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
+        let needed = host.groups[receiver.slot].runs() && host.leads(receiver) && host.needs_snapshot(receiver);
+        if !needed || self.stalls.contains(host, receiver.slot) || slot_expired && request.is_admitted() {
+            request.withdraw(host);
+            self.sending.want(receiver);
+            return false;
+        }
+        if request.is_sent() && request.heard_at.after(timeout) <= now {
+            request.withdraw(host);
+            self.fail_sending(host, receiver, now, 0);
+            return false;
+        }
+        if slot_expired {
+            (request.slot, request.slot_first) = (None, false);
+        }
+        if let Stage::Reserved(since) = request.stage
+            && !request.has_slot()
+            && since.after(timeout / SLOT_WAIT_DIVISOR) <= now
+        {
+            request.withdraw(host);
+            // Late reports about the returned reservation must not match the next attempt.
+            (request.transfer, request.stage, request.slot_first) = (self.sending.next_id(), Stage::Unsent, true);
+        }
+        true
+    }
+
+    /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
+    fn start_transfer(&mut self, host: &mut Host, request: &mut Request) -> bool {
+        let (receiver, raft) = (request.receiver, &host.groups[request.receiver.slot].raft);
+        let (slot, group) = (receiver.slot, raft.group());
+        let Some(base) = raft.base_at(raft.applied()) else { return false };
+        let (base, source) = match host.snapshot_of(slot, base) {
+            Ok(Snapshot::OnCore(base, source)) => (base, source),
+            Ok(Snapshot::OfEngine(base, source)) if host.has_outrun(slot, base.position.index) => {
+                host.cx.jobs.discard(group, source);
+                return false;
+            }
+            Ok(Snapshot::OfEngine(base, source)) => {
+                let source = EngineSource::new(source, group, &host.cx.jobs);
+                (base, Contained::new(Box::new(source) as Box<dyn SnapshotSource>))
+            }
+            Ok(Snapshot::Later { begins }) => {
+                if begins {
+                    host.poll_again(slot);
+                }
+                return false;
+            }
+            Ok(Snapshot::None) => {
+                tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
+                request.withdraw(host);
+                if !planted(Bug::NoneForEver) {
+                    self.fail_sending(host, receiver, host.cx.now, BACKOFF_MAX);
+                }
+                return true;
+            }
+            Err(failed) => {
+                request.withdraw(host);
+                self.fail(host, slot, failed);
+                return true;
+            }
+        };
+        let (begin, permit) = (request.begin(host, base), request.slot.take().map(|(permit, _)| permit));
+        host.begin_transfer(request.link, &begin);
+        self.sending.outgoing.push(Outgoing::new(receiver, begin, request.link, permit, source, host.cx.now));
+        true
+    }
+}
+
+impl super::Sending {
+    /// Queues a peer for a new request.
+    pub(super) fn want(&mut self, Receiver { slot, to, node, term }: Receiver) {
+        self.wanted.insert((slot, to), Wanted { node, term });
+    }
+
+    pub(super) const fn next_id(&mut self) -> TransferId {
+        let id = TransferId(self.next);
+        self.next = self.next.wrapping_add(1);
+        id
+    }
+}

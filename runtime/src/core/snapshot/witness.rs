@@ -1,0 +1,127 @@
+//! Keeps the log of a witness for the voters with data that lag.
+//!
+//! A witness has no snapshot to give. If it is the only node left with the newest entries, a lagging voter can catch up
+//! only from the witness's log. A witness therefore compacts only up to the *floor*: the index that every voter with
+//! data has in its own log. Only the leader knows the floor, so a witness asks for it when its log is due for
+//! compaction. A full disk and an explicit `compact` override the floor.
+//!
+//! The floor affects availability only. Safety never depends on it.
+
+use crate::core::group::deadlines::Slot;
+use crate::core::host::Host;
+use crate::core::snapshot::Snapshots;
+use crate::wire::{Said, SnapshotAnswer, TransferId};
+use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Interval at which held logs are checked again, so that the log of an idle group is released too.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of logs that one sweep checks.
+const SWEPT_MAX: usize = 1024;
+
+/// The floors of the groups that this core is a witness of.
+#[derive(Default)]
+pub(super) struct Floors {
+    /// At most one entry per group, and only while its log is due for compaction.
+    known: BTreeMap<Slot, Floor>,
+    sweep_at: Instant,
+    /// The slot at which the next sweep starts.
+    hand: Slot,
+}
+
+#[derive(Default)]
+struct Floor {
+    /// The leader's last report.
+    index: LogIndex,
+    /// The leader is not asked again before this time.
+    ask_at: Instant,
+}
+
+impl Floors {
+    pub(super) fn forget(&mut self, slot: Slot) {
+        self.known.remove(&slot);
+    }
+}
+
+impl Snapshots {
+    /// The index up to which a replica may compact its log automatically. `None` means that there is no such limit.
+    pub(super) fn witness_floor(&self, host: &Host, slot: Slot) -> Option<LogIndex> {
+        let (replica, own) = (&host.groups[slot], host.cx.config.node);
+        if !replica.is_witness || host.log.wal.is_full() {
+            return None;
+        }
+        match replica.raft.leader().map(|leader| leader.node) {
+            _ if replica.raft.role() == Role::Leader => Some(self.floor_as_leader(host, slot, own, replica.kept.base)),
+            // An older leader never reports a floor, and the log must not grow for as long as that node leads.
+            Some(leader) if !host.links.supports(leader, Said::FLOOR_VERSION) => None,
+            _ => Some(self.floors.known.get(&slot).map_or(LogIndex(0), |floor| floor.index)),
+        }
+    }
+
+    /// Asks the leader for the floor, at most once per heartbeat interval.
+    pub(super) fn ask_for_floor(&mut self, host: &mut Host, slot: Slot) {
+        let (replica, floor) = (&host.groups[slot], self.floors.known.entry(slot).or_default());
+        if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != host.cx.config.node)
+            && floor.ask_at <= host.cx.now
+            && host.links.supports(leader.node, Said::FLOOR_VERSION)
+        {
+            floor.ask_at = host.cx.now.after(host.cx.config.heartbeat_interval);
+            let group = replica.raft.group();
+            let said = Said::FloorQuery { group, base: replica.kept.base };
+            host.send_snapshot_report(leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
+        }
+    }
+
+    /// Replies to a witness whose log starts after `base`.
+    pub(super) fn handle_floor_query(&self, host: &mut Host, witness: NodeId, group: GroupId, base: LogIndex) {
+        let Some(&slot) = host.groups.index.get(&group) else { return };
+        if host.groups[slot].runs() && host.groups[slot].raft.role() == Role::Leader {
+            let said = Said::Floor { group, index: self.floor_as_leader(host, slot, witness, base) };
+            host.send_snapshot_report(witness, group, &SnapshotAnswer { transfer: TransferId(0), said });
+        }
+    }
+
+    /// Handles the leader's reply.
+    pub(super) fn handle_floor(&mut self, host: &mut Host, from: NodeId, group: GroupId, index: LogIndex) {
+        let Some(&slot) = host.groups.index.get(&group) else { return };
+        let from_leader = host.groups[slot].raft.leader().is_some_and(|leader| leader.node == from);
+        if let Some(floor) = self.floors.known.get_mut(&slot).filter(|_| from_leader) {
+            floor.index = index;
+            self.check_log_length(host, slot);
+        }
+    }
+
+    fn floor_as_leader(&self, host: &Host, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
+        let replica = &host.groups[slot];
+        let raft = &replica.raft;
+        let served = raft.peers().filter(|peer| {
+            let id = peer.member.replica;
+            let has_data = peer.member.node != witness && !replica.knows_as_witness(id);
+            // A voter that lags behind the start of the witness's log gains nothing from that log until it is sent a
+            // snapshot. Zero means that this leader does not know the voter's position.
+            let out_of_reach = (LogIndex(1)..base).contains(&peer.matched) && !self.sending.serves(slot, id);
+            has_data && raft.configuration().is_voter(id) && !out_of_reach
+        });
+        // Any later snapshot of the leader includes the applied index.
+        served.map(|peer| peer.matched).fold(raft.applied().min(raft.durable()), LogIndex::min)
+    }
+
+    /// Checks the held logs again, and forgets the floors of the logs that are no longer due for compaction.
+    pub(super) fn sweep_floors(&mut self, host: &mut Host) {
+        if self.floors.known.is_empty() || host.cx.now < self.floors.sweep_at {
+            return;
+        }
+        let slots: Vec<Slot> =
+            self.floors.known.range(self.floors.hand..).map(|(slot, _)| *slot).take(SWEPT_MAX).collect();
+        self.floors.hand = slots.last().filter(|_| slots.len() == SWEPT_MAX).map_or(0, |last| last + 1);
+        self.floors.sweep_at = host.cx.now.after(SWEEP_INTERVAL);
+        for slot in slots {
+            if host.groups[slot].runs() && host.groups[slot].is_long(&host.cx.config, false) {
+                self.check_log_length(host, slot);
+            } else {
+                self.floors.forget(slot);
+            }
+        }
+    }
+}
