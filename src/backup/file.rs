@@ -1,5 +1,5 @@
-//! The file of an exported group: a head with its position, pieces behind their lengths, a length of zero, and the CRC32C of
-//! all that. Numbers are little-endian.
+//! The file format of an exported group: a header with the log position, length-prefixed chunks, a length of zero, and
+//! the CRC32C of all preceding bytes. Integers are little-endian.
 
 use super::BackupError;
 use crate::durable::sync_name;
@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-/// Begins the file, before the position of the last entry that is in it.
+/// The first bytes of the file. The position of the last included entry follows.
 const MAGIC: &[u8; 16] = b"raftyard state 1";
 const HEAD_BYTES: usize = 32;
 /// Bytes that are read and sent at a time.
@@ -19,7 +19,7 @@ pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::File { path: path.to_owned(), error }
 }
 
-/// Writes the pieces that `next` gives. Afterwards the file is whole and synced, or as it was before.
+/// Writes the chunks that `next` returns. Afterwards `path` is either complete and fsynced, or unchanged.
 pub(super) fn write(
     path: &Path,
     position: LogPosition,
@@ -40,9 +40,9 @@ pub(super) fn write(
     copy().inspect_err(|_| drop(std::fs::remove_file(&unfinished)))
 }
 
-/// A new file, which will become `path` when it is whole. Another export to that may be under way, also from another node.
+/// Creates the temporary file for `path`. Its name is unique, because other exports may write to the same path.
 fn begin_file(path: &Path) -> io::Result<(PathBuf, File)> {
-    // Nothing can be added to such a path, so every attempt would find that it exists.
+    // A path without a file name cannot take an extension, so the loop would never end.
     path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
     let mut number = 1;
     loop {
@@ -63,7 +63,7 @@ fn end_file(out: &mut Summed<BufWriter<File>>, unfinished: &Path, path: &Path) -
     sync_name(path)
 }
 
-/// Checks a file from its beginning to its end, and returns its position and its checksum.
+/// Verifies a whole file, and returns its position and its checksum.
 pub(super) fn check(path: &Path) -> Result<(LogPosition, u32), BackupError> {
     let mut pieces = Pieces::open(path)?;
     while pieces.next()?.is_some() {}
@@ -75,7 +75,7 @@ pub(super) struct Pieces<'a> {
     path: &'a Path,
     file: Summed<BufReader<File>>,
     pub(super) position: LogPosition,
-    /// Of the whole file, once its end was read.
+    /// The checksum of the whole file, once its end has been read.
     pub(super) checksum: u32,
 }
 
@@ -94,7 +94,7 @@ impl Pieces<'_> {
         Ok(pieces)
     }
 
-    /// The next piece; `None` at the end, if all were whole.
+    /// Returns the next chunk, or `None` at the end of a file whose checksum matches.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         let len = u32::from_le_bytes(self.take()?) as usize;
         if len > PIECE_BYTES {
@@ -127,7 +127,7 @@ impl Pieces<'_> {
     }
 }
 
-/// A file, and the checksum of what went through.
+/// A file, and the checksum of the bytes that were read or written so far.
 struct Summed<F> {
     inner: F,
     sum: u32,

@@ -1,4 +1,4 @@
-//! Many groups in one directory, a file for each.
+//! Exports and imports many groups through a directory that has one file per group.
 
 use super::file::failed;
 use super::{BackupError, export, import, on_a_thread, when_free};
@@ -7,17 +7,17 @@ use crate::{GroupConfig, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The answer to [`Node::export_groups`] and [`Node::import_groups`].
+/// The result of [`Node::export_groups`] and [`Node::import_groups`].
 pub type BackupGroups = Pending<Result<(), BackupGroupsError>>;
 
-/// Why not all groups were written to a directory, or created from one.
+/// The reason why some or all groups were not exported or imported.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupGroupsError {
-    /// None was begun.
+    /// No group was attempted, for example because the directory is not accessible.
     #[error(transparent)]
     NotBegun(#[from] BackupError),
-    /// These failed. All others are done.
+    /// These groups failed. All other groups succeeded.
     #[error("{} of the groups failed{}", .0.len(), first(.0))]
     Failed(Vec<(GroupId, BackupError)>),
 }
@@ -27,9 +27,14 @@ fn first(failed: &[(GroupId, BackupError)]) -> String {
 }
 
 impl Node {
-    /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it is missing: group 7 to
-    /// `group-7.state`. One after the other, so each file is consistent in itself and they are of different moments. Files of
-    /// other groups stay, so each node can add those that it leads.
+    /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it does not exist.
+    ///
+    /// Group 7 is written to `group-7.state`. The groups are exported one after another, so each file is consistent,
+    /// but the files are not from the same point in time. The files of other groups are left in place, so each node can
+    /// add the groups that it leads.
+    ///
+    /// # Errors
+    /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
@@ -39,8 +44,13 @@ impl Node {
         })
     }
 
-    /// [Imports](Node::import_group) groups from a directory that [`export_groups`](Node::export_groups) wrote, one after the
-    /// other. [`exported_groups`] tells which it has. The members need not be those of before.
+    /// [Imports](Node::import_group) groups, one after another, from a directory that
+    /// [`export_groups`](Node::export_groups) wrote.
+    ///
+    /// [`exported_groups`] lists the groups in the directory. The members may differ from those of the exported groups.
+    ///
+    /// # Errors
+    /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.
     pub fn import_groups(&self, configs: Vec<GroupConfig>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (node, cores, directory) = (self.id(), Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
@@ -51,10 +61,10 @@ impl Node {
     }
 }
 
-/// The groups that [`Node::export_groups`] has written to a directory, by rising id. Other files are passed over.
+/// Lists the groups that [`Node::export_groups`] has written to a directory, in ascending order. Other files are ignored.
 ///
 /// # Errors
-/// The directory can't be read.
+/// Fails if the directory cannot be read.
 pub fn exported_groups(directory: impl AsRef<Path>) -> Result<Vec<GroupId>, BackupError> {
     let (directory, mut groups) = (directory.as_ref(), Vec::new());
     for entry in directory.read_dir().map_err(failed(directory))? {

@@ -1,4 +1,4 @@
-//! Groups in files: one is written from a running group, and new groups begin with what it holds.
+//! Exports a running group to a file, and creates new groups from such files.
 
 mod file;
 mod many;
@@ -21,39 +21,39 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a group waits for a core that is busy, and how long between two attempts.
+/// How long an export or import retries while its core is busy, and the pause between two attempts.
 const BUSY_MAX: Duration = Duration::from_secs(30);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
-/// How long an export that failed reads on, to end its snapshot.
+/// How long a failed export keeps reading in order to release its snapshot.
 const DISCARD_MAX: Duration = Duration::from_secs(1);
 
-/// The answer to [`GroupHandle::export`]: the last entry that is in the file.
+/// The result of [`GroupHandle::export`]: the position of the last entry that the file includes.
 pub type Export = Pending<Result<LogPosition, BackupError>>;
 
-/// The answer to [`Node::import_group`].
+/// The result of [`Node::import_group`].
 pub type Import = Pending<Result<(), BackupError>>;
 
-/// Why a group was not written to a file, or not created from one.
+/// The reason why an export or an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The file can't be written or read.
+    /// The file cannot be written or read.
     #[error("{}: {error}", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The file is no exported group, or was damaged.
-    #[error("{}: this is no exported group, or the file is damaged", path.display())]
+    /// The file is not an exported group, or is corrupt.
+    #[error("{}: the file is not an exported group, or it is corrupt", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
     },
-    /// The group can't be created on this node.
+    /// The group cannot be created on this node.
     #[error(transparent)]
     Create(#[from] CreateGroupError),
-    /// The snapshot was not read from the group, or not given to it.
+    /// The replica could not provide the snapshot, or could not install it.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
 }
@@ -68,10 +68,24 @@ impl Unheard for SnapshotError {
 }
 
 impl GroupHandle {
-    /// Writes the present state of this node's replica to a file: a snapshot of its state machine, and up to where it has
-    /// applied the log. The group serves meanwhile. The file is complete, and synced, or not there. Any replica with data will do; the
-    /// leader's has everything that was acknowledged before. A process that is killed meanwhile leaves a file that ends in
-    /// `.part`.
+    /// Writes a snapshot of this node's replica to a file, and returns the position of the last entry that it includes.
+    ///
+    /// The group keeps serving requests, and may move between cores. Any replica with data can be exported. A follower
+    /// exports the entries that it has applied. A replica that leads throughout the call first applies every write that
+    /// was acknowledged before the call, even if it has only just been elected.
+    ///
+    /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
+    /// during the export, a file that ends in `.part` remains. The export shares the limit of
+    /// [`Node::limit_snapshots`] with the snapshots that the node sends.
+    ///
+    /// # Errors
+    /// - [`BackupError::File`] if the file cannot be written.
+    /// - [`SnapshotError::None`] if the state machine returns no snapshot, or the replica is a witness.
+    /// - [`SnapshotError::Busy`] if the group's core already runs [`snapshots_max`](crate::NodeConfig::snapshots_max)
+    ///   exports.
+    /// - [`SnapshotError::Interrupted`] if the state machine makes no progress for
+    ///   [`snapshot_timeout`](crate::NodeConfig::snapshot_timeout).
+    /// - [`SnapshotError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
     pub fn export(&self, path: impl Into<PathBuf>) -> Export {
         let (id, cores, path) = (self.id(), Arc::clone(self.cores()), path.into());
         on_a_thread(move || export(id, &cores, &path))
@@ -79,12 +93,15 @@ impl GroupHandle {
 }
 
 impl Node {
-    /// Creates this node's replica of a group that begins with what an [exported](GroupHandle::export) file holds: a copy
-    /// of that group, or its successor after all of its nodes were lost. Call it on the nodes of all members, with the same
-    /// configuration and the same file. The group elects a leader when a majority has it. If it is cut short, call it again;
-    /// [`SnapshotError::HasState`] then means that the group has gone on from it.
-    /// Not for a member whose node has lost its disk since: the others refill that. The preferred leader in `config` has no
-    /// head start here.
+    /// Creates this node's replica of a new group whose initial state is an [exported](GroupHandle::export) file.
+    ///
+    /// Use this to copy a group, or to restore a group after all of its nodes were lost. Call it on the node of every
+    /// member, with the same configuration and the same file. The group elects a leader once a majority has imported
+    /// the file. The preferred leader in `config` has no advantage in that first election.
+    ///
+    /// If the import is interrupted, call it again. [`SnapshotError::HasState`] then means that the group has already
+    /// advanced past the imported state. Do not import the file again on a member that has lost its disk since: the
+    /// other members re-replicate the group to it.
     ///
     /// The members and the file's checksum become the identity of the new group. A replica that was imported from another
     /// file, or that is left over from an earlier group with this id, never exchanges data with the others. It is stopped,
@@ -95,9 +112,13 @@ impl Node {
         self.begin_import(config, path.into(), None)
     }
 
-    /// Like [`import_group`](Node::import_group), but only from the file with this [checksum](export_checksum). Take that once,
-    /// where the file was made, and send it to all members with `config`. Another file is refused before anything is created,
-    /// with a [`BackupError::File`] of the kind [`InvalidData`](io::ErrorKind::InvalidData).
+    /// Like [`import_group`](Node::import_group), but accepts only the file with this [checksum](export_checksum).
+    ///
+    /// Compute the checksum once, on the host that wrote the file, and send it to all members together with `config`.
+    ///
+    /// # Errors
+    /// Any other file is rejected before the replica is created, with a [`BackupError::File`] of the kind
+    /// [`InvalidData`](io::ErrorKind::InvalidData).
     pub fn import_group_checked(&self, config: GroupConfig, path: impl Into<PathBuf>, checksum: u32) -> Import {
         self.begin_import(config, path.into(), Some(checksum))
     }
@@ -108,34 +129,38 @@ impl Node {
     }
 }
 
-/// The CRC32C of an exported file, for [`Node::import_group_checked`]. It finds mix-ups, not forgeries. Blocks while it reads
-/// the whole file.
+/// Returns the CRC32C of an exported file, for [`Node::import_group_checked`].
+///
+/// The checksum detects a wrong or corrupt file, but not deliberate tampering. This function blocks while it reads the
+/// whole file.
 ///
 /// # Errors
-/// The file can't be read, or is damaged.
+/// Fails if the file cannot be read or is corrupt.
 pub fn export_checksum(path: impl AsRef<Path>) -> Result<u32, BackupError> {
     Ok(file::check(path.as_ref())?.1)
 }
 
-/// Writes data that no group has yet to a file, for [`Node::import_group`]: that is how a database that exists becomes a
-/// group. `source` gives it as a snapshot of the group's state machine would. Blocks until the file is complete and synced.
+/// Writes existing data to a file that [`Node::import_group`] accepts, in order to turn a database into a group.
+///
+/// `source` must return the data in the snapshot format of the group's state machine. This function blocks until the
+/// file is complete and fsynced.
 ///
 /// # Errors
-/// The source can't be read, or the file can't be written.
+/// Fails if the source cannot be read or the file cannot be written.
 pub fn export_state(source: &mut dyn SnapshotSource, path: impl AsRef<Path>) -> Result<(), BackupError> {
     let path = path.as_ref();
-    // The group's log begins after this position, so every later member needs the state as a snapshot.
+    // The group's log starts after this position, so every later member needs the state as a snapshot.
     let position = LogPosition { index: LogIndex(1), term: Term(1) };
     file::write(path, position, || source.next(file::PIECE_BYTES).map_err(file::failed(path)))
 }
 
-/// Runs this where it may block.
+/// Runs blocking work on a new thread.
 fn on_a_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Pending<Result<T, E>> {
     let (reply, answer) = oneshot::channel();
     let thread = std::thread::Builder::new().name("raftyard-backup".to_owned());
-    // If the system has no thread left, the reply is dropped, and the caller is told so.
+    // If no thread can be spawned, the reply is dropped and the caller gets `Interrupted`.
     let _ = thread.spawn(move || drop(reply.send(work())));
     Pending::sent(answer, || Err(BackupError::from(SnapshotError::Interrupted).into()))
 }
@@ -159,7 +184,7 @@ fn export_once(group: GroupId, cores: &Cores, path: &Path, start: u64) -> Result
         None => Ok(next(number)?.piece),
     });
     if let Err(BackupError::File { .. }) = written {
-        // The core keeps the snapshot and its place until it is read to its end, or for `snapshot_timeout`.
+        // The core keeps the snapshot and its slot until it is read to its end, or for `snapshot_timeout`.
         let began = Instant::now();
         while began.elapsed() < DISCARD_MAX && next(number).is_ok_and(|exported| exported.piece.is_some()) {}
     }
@@ -179,7 +204,7 @@ fn import(
         Some(preferred) => configuration.preferring(preferred),
         None => configuration,
     };
-    // Nothing is begun with a file that is no good.
+    // Check the whole file before anything is created.
     let (position, checksum) = file::check(path)?;
     let identity = GroupIdentity::imported(&configuration, position, checksum);
     check_same(path, checksum, expected.unwrap_or(checksum))?;
@@ -191,7 +216,7 @@ fn import(
     };
     let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
-        // A second attempt goes on with the replica of the first.
+        // A second attempt continues with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,
         Err(CreateGroupError::Machine { error: RestoreError::OtherHistory, .. }) => {
             return Err(SnapshotError::HasState.into());
@@ -199,7 +224,7 @@ fn import(
         Err(error) => return Err(error.into()),
     };
     match when_free(|| read(group, cores, configuration.clone(), path, checksum)) {
-        // The other members were sooner, and their leader has sent the state.
+        // The other members finished first, and their leader has already sent the state.
         Err(BackupError::Snapshot(SnapshotError::HasState)) if is_new => Ok(()),
         result => result,
     }
@@ -213,12 +238,12 @@ fn check_same(path: &Path, found: u32, expected: u32) -> Result<(), BackupError>
     Err(file::failed(path)(io::Error::new(io::ErrorKind::InvalidData, problem)))
 }
 
-/// Tries again while the core has as many snapshots under way as it may.
+/// Retries while the core has no free snapshot slot.
 fn when_free<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
     retry(attempt, |error| matches!(error, BackupError::Snapshot(SnapshotError::Busy)))
 }
 
-/// Asks a group's core, and waits for room in its mailbox: one refusal must not cost all that was copied.
+/// Sends a request to a group's core. Retries if the mailbox is full, so that one rejection does not fail the whole copy.
 fn request<T>(
     cores: &Cores,
     group: GroupId,

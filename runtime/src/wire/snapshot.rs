@@ -1,5 +1,5 @@
-//! The frames of a snapshot transfer. Encoded by hand, like the handshake: they are few, and small beside the chunks
-//! that they carry.
+//! The frames of a snapshot transfer. They are encoded manually, like the handshake, because they are few and small
+//! compared with the chunks that they carry.
 
 use super::frame::FrameError;
 use raftyard_raft::{Base, Body, Configuration, GroupId, LogIndex, LogPosition, Message, ReplicaId, Term};
@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u64);
 
-/// Begins a snapshot transfer.
+/// Starts or resumes a snapshot transfer, or [requests](SnapshotBegin::is_request) a slot for it.
 #[derive(Clone, Debug)]
 pub struct SnapshotBegin {
     /// The transfer.
@@ -58,13 +58,13 @@ pub struct SnapshotAnswer {
 /// The state of a transfer at the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// The receiver has taken this many bytes, so more may be sent.
+    /// The receiver acknowledges this many bytes, which advances the sender's window.
     Taken(u64),
-    /// The protocol has taken the snapshot or doesn't need it. It sends its own answer.
+    /// The receiver has installed the snapshot or does not need it. The Raft protocol sends a separate reply.
     Done,
-    /// The receiver is busy with other transfers. The sender retries later.
+    /// The receiver cannot accept the snapshot now. The sender retries later.
     Busy,
-    /// The receiver can't take the snapshot, or what arrived is damaged.
+    /// The receiver rejects the snapshot, or the received data is corrupt.
     Failed,
     /// The request for a slot waits in the receiver's queue. Since wire version 7.
     Queued,
@@ -108,7 +108,7 @@ impl SnapshotBegin {
         Message { group: self.group, from: self.from, to: self.to, term: self.term, body }
     }
 
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let position = self.base.position;
         for value in [self.transfer.0, self.group.0, self.from.0, self.to.0, self.term.0] {
@@ -120,34 +120,34 @@ impl SnapshotBegin {
         self.base.configuration.encode(out);
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few bytes, or no members.
+    /// Fails if the body is truncated or its configuration is invalid.
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotBegin, FrameError> {
         let transfer = TransferId(take(&mut bytes)?);
         let (group, from) = (GroupId(take(&mut bytes)?), ReplicaId(take(&mut bytes)?));
         let (to, term) = (ReplicaId(take(&mut bytes)?), Term(take(&mut bytes)?));
         let position = LogPosition { index: LogIndex(take(&mut bytes)?), term: Term(take(&mut bytes)?) };
         let configuration_index = LogIndex(take(&mut bytes)?);
-        let configuration = Configuration::decode(bytes)
-            .map_err(|_| FrameError::Body("the configuration of a snapshot can't be read"))?;
+        let configuration =
+            Configuration::decode(bytes).map_err(|_| FrameError::Body("the configuration of a snapshot is invalid"))?;
         let base = Base { position, configuration: Arc::new(configuration), configuration_index };
         Ok(SnapshotBegin { transfer, group, from, to, term, base })
     }
 }
 
 impl SnapshotChunk {
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.transfer.0.to_le_bytes());
         out.extend_from_slice(&self.offset.to_le_bytes());
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes.
+    /// Fails if the body has the wrong length.
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotChunk, FrameError> {
         let chunk = SnapshotChunk { transfer: TransferId(take(&mut bytes)?), offset: take(&mut bytes)? };
         end(bytes).map(|()| chunk)
@@ -155,34 +155,35 @@ impl SnapshotChunk {
 }
 
 impl SnapshotEnd {
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.transfer.0.to_le_bytes());
         out.extend_from_slice(&self.bytes.to_le_bytes());
         out.extend_from_slice(&u64::from(self.checksum).to_le_bytes());
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes, or a checksum above 32 bits.
+    /// Fails if the body has the wrong length or the checksum exceeds 32 bits.
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotEnd, FrameError> {
         let (transfer, len) = (TransferId(take(&mut bytes)?), take(&mut bytes)?);
-        let checksum = u32::try_from(take(&mut bytes)?).map_err(|_| FrameError::Body("a checksum is too long"))?;
+        let checksum = u32::try_from(take(&mut bytes)?)
+            .map_err(|_| FrameError::Body("the checksum of a snapshot exceeds 32 bits"))?;
         end(bytes).map(|()| SnapshotEnd { transfer, bytes: len, checksum })
     }
 }
 
 impl TransferId {
-    /// Appends the bytes of a frame that aborts the transfer.
+    /// Appends the body of a frame that aborts the transfer to `out`.
     pub fn write(self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0.to_le_bytes());
     }
 
-    /// Reads the bytes of such a frame.
+    /// Decodes the body of a frame that aborts a transfer.
     ///
     /// # Errors
-    /// Too few or too many bytes.
+    /// Fails if the body has the wrong length.
     pub fn read(mut bytes: &[u8]) -> Result<TransferId, FrameError> {
         let transfer = TransferId(take(&mut bytes)?);
         end(bytes).map(|()| transfer)
@@ -190,7 +191,7 @@ impl TransferId {
 }
 
 impl SnapshotAnswer {
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let (code, value, group) = match self.said {
             Said::Taken(bytes) => (1, bytes, None),
@@ -207,10 +208,10 @@ impl SnapshotAnswer {
         }
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes, or an unknown answer.
+    /// Fails if the body has the wrong length or the report code is unknown.
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotAnswer, FrameError> {
         let (transfer, code, value) = (TransferId(take(&mut bytes)?), take(&mut bytes)?, take(&mut bytes)?);
         let said = match code {
@@ -222,20 +223,20 @@ impl SnapshotAnswer {
             6 => Said::Reserved,
             7 => Said::FloorQuery { group: GroupId(take(&mut bytes)?), base: LogIndex(value) },
             8 => Said::Floor { group: GroupId(take(&mut bytes)?), index: LogIndex(value) },
-            _ => return Err(FrameError::Body("an unknown report on a snapshot transfer")),
+            _ => return Err(FrameError::Body("unknown snapshot report code")),
         };
         end(bytes).map(|()| SnapshotAnswer { transfer, said })
     }
 }
 
 fn take(bytes: &mut &[u8]) -> Result<u64, FrameError> {
-    let (head, tail) = bytes.split_first_chunk::<8>().ok_or(FrameError::Body("a snapshot's frame is too short"))?;
+    let (head, tail) = bytes.split_first_chunk::<8>().ok_or(FrameError::Body("a snapshot frame is too short"))?;
     *bytes = tail;
     Ok(u64::from_le_bytes(*head))
 }
 
 fn end(bytes: &[u8]) -> Result<(), FrameError> {
-    if bytes.is_empty() { Ok(()) } else { Err(FrameError::Body("a snapshot's frame is too long")) }
+    if bytes.is_empty() { Ok(()) } else { Err(FrameError::Body("a snapshot frame is too long")) }
 }
 
 #[cfg(test)]

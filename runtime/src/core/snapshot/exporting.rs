@@ -1,9 +1,9 @@
-//! Snapshots that a program reads from a group, or gives to a new one: for backups and copies.
+//! Exports and imports: snapshots that a program reads from a group, or supplies as the initial state of a new group.
 //!
-//! A new group may begin with a state instead of an empty one. Each member is a replica that has joined, knows nobody, and can't be
-//! elected; it takes the state as it would take a leader's snapshot, with the same order of what is durable when. Until then it
-//! votes for others only, and those who have the state win. So the group begins with it however many of its nodes end amid
-//! that, and a member that was given none gets it from the leader.
+//! Each member of an imported group starts as a replica that has joined, knows no members, and cannot be elected. It
+//! installs the state like a leader's snapshot, with the same order of writes. Until then it can only vote for other
+//! replicas, so only a replica with the state can win an election. The group therefore starts with that state even if
+//! nodes crash during the import. A member that imported nothing receives the state from the leader.
 
 use super::budget::Share;
 use super::sending::INSTALL_TIMEOUTS;
@@ -23,7 +23,7 @@ use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTick
 use raftyard_storage::wal::BatchSeq;
 use std::collections::BTreeMap;
 
-/// What is imported comes over no connection.
+/// The placeholder connection of imports.
 const NO_LINK: LinkId = LinkId::accepted(u64::MAX >> 1);
 
 type ExportReply = Reply<Result<Exported, SnapshotError>>;
@@ -101,7 +101,7 @@ impl Export {
     }
 }
 
-/// Somebody gives a group its first state, and waits for an answer.
+/// A step of an import whose caller waits for the reply.
 pub(in crate::core) struct Import {
     reply: Reply<Result<bool, SnapshotError>>,
     /// How many bytes have to be taken for it.
@@ -250,7 +250,7 @@ impl Snapshots {
         }
     }
 
-    /// Somebody gives a new group its first state, step by step.
+    /// Handles one step of an import.
     pub(in crate::core) fn handle_import(
         &mut self,
         host: &mut Host,

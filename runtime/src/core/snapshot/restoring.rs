@@ -36,16 +36,16 @@ pub(in crate::core) enum ChunkOutcome {
 /// After so many failed reads the group stays stopped: some five seconds.
 const REFUSALS_MAX: u32 = 50;
 
-/// Why a replica's state machine can't be opened.
+/// The reason why a replica's state machine cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MachineError {
-    /// The machine is in memory, and does not take the snapshot that the log has.
-    #[error("the log keeps a snapshot of the state machine, and this one takes none")]
+    /// The log holds a snapshot of an in-memory state machine, but the state machine does not implement `restore`.
+    #[error("the log holds a snapshot, but the state machine does not restore snapshots")]
     TakesNone,
-    /// This version can't read the snapshot.
+    /// This version cannot decode the snapshot.
     #[error("the log's snapshot of the state machine can't be read by this version")]
     Unreadable,
-    /// The machine failed.
+    /// The state machine returned an error or panicked.
     #[error("its state machine can't be restored: {0}")]
     Machine(String),
 }
@@ -204,7 +204,7 @@ impl Snapshots {
                 return ChunkOutcome::Taken;
             }
             Err(FetchError::Io(error)) => {
-                tracing::error!(%group, %error, "the group's snapshot can't be read from the log now");
+                tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
                 host.groups[slot].life = Life::Failed(error.to_string());
                 return ChunkOutcome::Refused(slot);
             }

@@ -38,16 +38,16 @@ use std::time::Duration;
 
 /// How many of the largest chunks may be sent ahead of the peer's acknowledgements.
 pub(super) const WINDOW_CHUNKS: u64 = 4;
-/// A peer that was sent everything, and says nothing, may take so many times `snapshot_timeout` to install it.
+/// A silent peer that has all chunks may take this many times `snapshot_timeout` to install the snapshot.
 pub(super) const INSTALL_TIMEOUTS: u32 = 10;
-/// A peer that installs a snapshot says so as often in each `snapshot_timeout`, and is believed for as long as one that
-/// says nothing.
+/// How often per `snapshot_timeout` a peer reports that it is still installing a snapshot. These reports extend the
+/// transfer by at most `INSTALL_TIMEOUTS` timeouts.
 pub(super) const REMINDERS: u32 = 4;
 const REMINDERS_MAX: u32 = REMINDERS * INSTALL_TIMEOUTS;
 /// Peers that need a snapshot and are checked in one turn.
 const CHECKED_MAX: usize = 16;
-/// The back-off after a failed transfer. Each further failure doubles it, up to 2 to these powers: where a peer took
-/// none, and where it was only busy with others.
+/// The pause after a failed transfer. Consecutive failures double it, at most `BACKOFF_MAX` times, or
+/// `BUSY_BACKOFF_MAX` times if the peer was only busy.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: u32 = 6;
 const BUSY_BACKOFF_MAX: u32 = 3;
@@ -78,7 +78,7 @@ impl Receiver {
 struct Outgoing {
     receiver: Receiver,
     begin: SnapshotBegin,
-    /// `None`: it broke, or did not stand yet.
+    /// `None` while the connection is down.
     link: Option<LinkId>,
     /// Held until the peer installs the snapshot. Also without a connection: the transfer would time out while it waits for
     /// another permit, and begin anew.
@@ -87,7 +87,7 @@ struct Outgoing {
     share: Share,
     /// Bytes that were read from the machine and are not sent yet.
     rest: Bytes,
-    /// Chunks that were sent, and that the peer has not said to have, and the offset of the first.
+    /// The chunks that the peer has not acknowledged, and the offset of the first of them.
     unacked: VecDeque<Bytes>,
     unacked_at: u64,
     sent: u64,
@@ -131,7 +131,7 @@ impl Outgoing {
         }
     }
 
-    /// The peer has so many bytes.
+    /// Drops the chunks that the peer has acknowledged.
     fn trim(&mut self) {
         while let Some(chunk) = self.unacked.front()
             && self.unacked_at + chunk.len() as u64 <= self.taken
@@ -151,8 +151,8 @@ impl Outgoing {
     }
 }
 
-/// When to notify the protocol that a peer may have no snapshot. This changes nothing if the peer has gone on by
-/// itself.
+/// When to notify the protocol that a peer may have no snapshot. This has no effect if the peer has
+/// caught up.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) struct Due {
     receiver: Receiver,

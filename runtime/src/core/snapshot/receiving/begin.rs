@@ -35,7 +35,7 @@ impl Snapshots {
             return;
         }
         if let Some(place) = resumed {
-            // Its connection broke. What the sender was told may have been lost with it.
+            // The transfer resumes on a new connection. The last acknowledgement may have been lost.
             let incoming = &mut self.receiving.incoming[place];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
             let taken = incoming.told;
@@ -55,14 +55,14 @@ impl Snapshots {
         sender: Sender,
         begin: &SnapshotBegin,
     ) -> Result<Incoming, Said> {
-        // What is imported has no leader; its term is that of its last entry.
+        // An import has no leader. Its term is the term of its last entry.
         let imported = sender.node == host.cx.config.node;
         let reserved = self.receiving.reservations.redeem(sender.node, begin);
         let slot = self.check_begin(host, now, sender, begin, imported)?;
         let permit = self.take_slot(host, slot, sender, reserved)?;
         let (in_memory, sink) = self.open_sink(host, slot)?;
         if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
-            // The log takes one snapshot a group at a time, and the received one goes further.
+            // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(place);
             host.end_saving(saving, crate::mail::CompactError::Overtaken);
         }
@@ -109,7 +109,7 @@ impl Snapshots {
         let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
         let newest = terms.max().max(Some(host.groups[slot].raft.term()));
         if !imported && self.receiving.has_from(slot, host.cx.config.node) {
-            // The other members were sooner with theirs. Their leader will find that this one needs no snapshot.
+            // The other members finished their imports first. After its own import, this replica needs no snapshot.
             return Err(Said::Busy);
         }
         let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
@@ -125,7 +125,7 @@ impl Snapshots {
             return Err(Said::Failed);
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
-            // The replica needs no snapshot, and its own answer tells the leader.
+            // The replica needs no snapshot, and its Raft reply informs the leader.
             host.notify_protocol(now, sender, slot, begin);
             return Err(Said::Done);
         }
@@ -193,7 +193,7 @@ impl Snapshots {
             }
         };
         let Some(sink) = sink else {
-            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, and its state machine takes none");
+            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, but its state machine does not restore snapshots");
             return Err(Said::Failed);
         };
         Ok((in_memory, sink))

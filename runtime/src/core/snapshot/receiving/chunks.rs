@@ -25,7 +25,7 @@ impl Snapshots {
         }
         let bytes_max = WINDOW_CHUNKS * CHUNK_BYTES_MAX as u64;
         let ahead = incoming.received - incoming.taken().unwrap_or(incoming.received);
-        // What is imported comes in pieces of any size, and the next one when this is taken.
+        // An import has no window: it sends a piece of any size and waits until that piece is acknowledged.
         let in_window = ahead < bytes_max || incoming.sender.node == host.cx.config.node;
         let fits = (1..=CHUNK_BYTES_MAX).contains(&data.len()) && in_window;
         if chunk.offset > incoming.received || incoming.complete || !fits {
@@ -42,7 +42,7 @@ impl Snapshots {
         incoming.checksum = crc32c::crc32c_append(incoming.checksum, data);
         incoming.progress_at = now;
         if let Some(log) = &mut incoming.log {
-            // The sender's log may take larger ones than this.
+            // The sender's chunks may be larger than this log accepts.
             log.waiting.extend(data.chunks(host.chunk_bytes_max()).map(Bytes::copy_from_slice));
         }
     }
@@ -100,14 +100,14 @@ impl Snapshots {
         self.grant_reservations(host);
     }
 
-    /// Tells the senders what was taken since they were last told.
+    /// Acknowledges the bytes that have been written, as far as the rate limit allows.
     fn answer_taken(&mut self, host: &mut Host) {
         let shares = self.receiving.incoming.iter_mut().map(|incoming| &mut incoming.share);
         self.receiving.budget.distribute(&host.cx, shares);
         let mut place = 0;
         while let Some(incoming) = self.receiving.incoming.get_mut(place) {
             if incoming.sink.is_refused() {
-                tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, and its engine takes none");
+                tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine does not restore snapshots");
                 self.fail_receiving(host, place);
                 continue;
             }

@@ -1,4 +1,4 @@
-//! Puts a complete snapshot in the place of a state machine and its log.
+//! Replaces a state machine and its log with a complete snapshot.
 
 use super::{Incoming, Installing, note_installed, reminder_interval};
 use crate::core::group::deadlines::Slot;
@@ -70,7 +70,7 @@ impl Snapshots {
         } else {
             host.log.wal.abandon_snapshot(begin.group);
             if sender.node == host.cx.config.node {
-                tracing::warn!(group = %begin.group, "nothing was imported: the replica has a log by now, or lost one");
+                tracing::warn!(group = %begin.group, "the import was rejected because the replica already has a log, or has lost its log");
                 return self.send_final_answer(host, sender, begin, Said::Failed);
             }
         }
@@ -103,7 +103,7 @@ impl Snapshots {
         }
     }
 
-    /// Tells the senders of snapshots that are being installed that this goes on.
+    /// Notifies the senders that their snapshots are still being installed.
     pub(super) fn remind_senders(&mut self, host: &mut Host, now: Instant) {
         let interval = reminder_interval(&host.cx.config);
         for installing in &mut self.receiving.installing {
