@@ -6,6 +6,9 @@ struct Backups;
 #[doc = include_str!("../docs/library/change-capture.md")]
 struct ChangeCapture;
 
+#[doc = include_str!("../docs/library/consistency.md")]
+struct Consistency;
+
 #[cfg(feature = "executor")]
 #[doc = include_str!("../docs/library/cores.md")]
 struct Cores;
