@@ -163,6 +163,7 @@ impl EngineSink for SnapshotWriter {
         file.rewind()?;
         let mut snapshot = BufReader::new(file);
         // One transaction replaces the data and the position, so a crash leaves either the old state or the new state.
+        // redb allows one writer at a time, so the node's other partitions wait until this transaction commits.
         let replace = |write: &WriteTransaction| {
             Partition::clear(write, id)?;
             let mut pairs = write.open_table(PAIRS)?;
