@@ -1,5 +1,12 @@
 //! Two cores that hear each other, and the groups that their heartbeats speak for.
 
+mod agreements;
+mod pacing;
+mod pair;
+mod releases;
+mod sessions;
+mod stalls;
+
 use crate::core::log::durable::Waiting;
 use crate::core::port::{CoreId, LinkId};
 use crate::core::testing::TestHost;

@@ -1,3 +1,6 @@
+mod destination;
+mod source;
+
 use super::*;
 use crate::core::testing::{TestHost, is_awaited};
 use crate::mail::{NotProposed, ProposeError};
@@ -38,6 +41,15 @@ fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
     let kept = lifecycle.route_mail(host, Mail::Propose { group: GROUP, data: Bytes::new(), reply });
     host.deliver();
     kept.is_none().then_some(answer)
+}
+
+/// Delivers the answers to callers, and returns the messages to the other core since the last call.
+fn messages(host: &mut TestHost) -> Vec<MoveMessage> {
+    let body = |output| match output {
+        Output::ToCore { mail: Mail::Core(message), .. } => Some(message.body),
+        _ => None,
+    };
+    host.deliver().into_iter().filter_map(body).collect()
 }
 
 #[test]

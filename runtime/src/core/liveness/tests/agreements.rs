@@ -1,0 +1,152 @@
+//! Which coalescing requests a follower accepts, and which agreements a leader counts.
+
+use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
+use crate::core::group::life::{Life, MoveStep};
+use crate::core::group::machine::{Contained, Machine, OpenedMachine};
+use crate::core::port::CoreId;
+use crate::wire::CoalescedGroup;
+use raftyard_raft::{Body, GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
+use std::time::Duration;
+
+#[test]
+fn valid_request_is_accepted_and_counts_as_a_heartbeat() {
+    let mut pair = Pair::released();
+    pair.tick();
+    let request = pair.request();
+    assert!(pair.follower_agrees_to(request));
+    assert_eq!(pair.promise(), pair.fresh_promise());
+}
+
+#[test]
+fn request_for_another_term_or_replica_is_neither_accepted_nor_a_heartbeat() {
+    for (term, replica) in [(0, 2), (2, 2), (1, 7)] {
+        let mut pair = Pair::released();
+        let promise = pair.promise();
+        pair.tick();
+        let request = CoalescedGroup { term: Term(term), replica: ReplicaId(replica), ..pair.request() };
+        assert!(!pair.follower_agrees_to(request), "{request:?}");
+        assert_eq!(pair.promise(), promise, "{request:?}");
+    }
+}
+
+#[test]
+fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() {
+    let mut pair = Pair::released();
+    pair.follower.connect(3);
+    heartbeat(&mut pair.follower);
+    let promise = pair.promise();
+    pair.tick();
+    let (place, request) = (session(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.receive_request(place, &request);
+    assert!(!pair.follower.accept_request(place, &request));
+    assert_eq!(pair.promise(), promise);
+}
+
+#[test]
+fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
+    let mut pair = Pair::released();
+    let promise = pair.promise();
+    pair.follower.groups[0].life = Life::Moving(MoveStep::Copying);
+    pair.tick();
+    let request = pair.request();
+    assert!(!pair.follower_agrees_to(request));
+    assert_eq!(pair.promise(), promise);
+}
+
+#[test]
+fn follower_that_lacks_committed_entries_does_not_agree() {
+    let mut pair = Pair::released();
+    let request = pair.request();
+    assert!(!pair.follower_agrees_to(CoalescedGroup { last: request.last.next(), ..request }));
+}
+
+#[test]
+fn follower_that_is_restricted_after_data_loss_does_not_agree() {
+    let mut pair = Pair::released();
+    let follower = &mut pair.follower;
+    let (_, recovered) = follower.log.wal.record_loss(GroupId(1), ReplicaId(2), LogIndex(1));
+    follower.write();
+    let machine = Machine::OnCore(Contained::new(follower.cx.machines.open(GroupId(1))));
+    let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
+    let reopened = follower.restored(recovered, opened, Duration::ZERO, follower.cx.now).expect("the replica opens");
+    follower.groups.exchange(0, reopened);
+    let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&[], &[]) };
+    follower.hear(0, LEADER.0, 1, append);
+    follower.settle(0);
+    assert_eq!(follower.groups[0].raft.leader().map(|leader| leader.node), Some(LEADER));
+
+    let request = CoalescedGroup { last: LogIndex(0), ..pair.request() };
+    assert!(!pair.follower_agrees_to(request));
+}
+
+#[test]
+fn request_that_was_overtaken_by_its_release_is_rejected() {
+    let mut pair = Pair::coalesced();
+    let late = pair.request();
+    let without_release = heartbeat(&mut pair.leader);
+    pair.leader.leave_core(0, FOLLOWER);
+    pair.exchange_heartbeats();
+    // A late heartbeat must not make the follower forget the release.
+    receive(&mut pair.follower, LEADER, without_release);
+    assert!(!pair.follower_agrees_to(late));
+}
+
+/// Otherwise a release that is older than the newest request would end the agreement to that request.
+#[test]
+fn request_that_is_older_than_the_current_agreement_is_rejected() {
+    let mut pair = Pair::released();
+    let (older, newer) = (pair.request(), pair.request());
+    assert!(pair.follower_agrees_to(newer));
+    assert!(!pair.follower_agrees_to(older));
+}
+
+#[test]
+fn request_from_a_core_that_the_leader_has_left_is_rejected() {
+    let mut pair = Pair::released();
+    let request = pair.request();
+    pair.follower.links.set_cores(LEADER, 2);
+    pair.follower.links.learn_core_of(LEADER, 2, GroupId(1), CoreId(1));
+    assert!(!pair.follower_agrees_to(request));
+}
+
+/// Returns a pair whose leader has sent a request, and the agreement that would answer it.
+fn requested() -> (Pair, CoalescedGroup) {
+    let mut pair = Pair::released();
+    pair.leader.request_coalescing(0);
+    let place = session(&pair.leader, FOLLOWER);
+    let request = pair.leader.heartbeats.sessions[place].requests_to_send.pop().expect("the follower is caught up");
+    (pair, request)
+}
+
+fn deliver_agreement(pair: &mut Pair, from: NodeId, agreement: CoalescedGroup) {
+    let (now, place) = (pair.leader.cx.now, session(&pair.leader, from));
+    pair.leader.handle_coalesced(now, place, &agreement);
+}
+
+#[test]
+fn agreement_counts_only_for_the_term_of_the_request() {
+    for (term, counts) in [(0, false), (1, true), (2, false)] {
+        let (mut pair, agreement) = requested();
+        deliver_agreement(&mut pair, FOLLOWER, CoalescedGroup { term: Term(term), ..agreement });
+        assert_eq!(pair.heartbeats_confirm_read(), counts, "term {term}");
+    }
+}
+
+#[test]
+fn node_cannot_agree_for_a_replica_on_another_node() {
+    let (mut pair, agreement) = requested();
+    pair.leader.connect(3);
+    heartbeat(&mut pair.leader);
+    deliver_agreement(&mut pair, NodeId(3), agreement);
+    assert!(!pair.heartbeats_confirm_read());
+}
+
+#[test]
+fn heartbeat_that_was_sent_before_the_agreement_arrived_confirms_no_read() {
+    let (mut pair, agreement) = requested();
+    assert!(!pair.confirms_read_after(|pair| {
+        let reply = pair.heartbeat_and_reply();
+        deliver_agreement(pair, FOLLOWER, agreement);
+        receive(&mut pair.leader, FOLLOWER, reply);
+    }));
+}

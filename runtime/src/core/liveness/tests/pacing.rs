@@ -1,0 +1,51 @@
+//! When a leader sends individual heartbeats and coalescing requests, and when it saves them.
+
+use super::pair::{FOLLOWER, LEADER, Pair, heartbeat};
+use crate::wire::FrameKind;
+use bytes::Bytes;
+
+fn propose(pair: &mut Pair) {
+    pair.leader.update(0, |held, _| held.raft.propose(Bytes::from_static(b"x"))).expect("the replica leads");
+    pair.leader.turn();
+}
+
+#[test]
+fn leader_of_an_uncoalesced_group_sends_a_heartbeat_in_the_next_interval_if_an_append_is_lost() {
+    let mut pair = Pair::coalesced();
+    pair.leader.leave_core(0, FOLLOWER);
+    propose(&mut pair);
+    let lost = pair.leader.sent();
+    assert!(lost.iter().any(|frame| frame.kind == FrameKind::Messages));
+    pair.run(1);
+    assert_eq!(pair.leader.groups[0].raft.round(), pair.leader.cx.now);
+}
+
+/// If another write follows within the interval, its append carries the commit index and no request is needed.
+#[test]
+fn coalesced_group_sends_its_commit_index_only_after_an_idle_interval() {
+    let mut pair = Pair::coalesced();
+    propose(&mut pair);
+    pair.leader.bring_to(&mut pair.follower);
+    pair.follower.turn();
+    pair.follower.bring_to(&mut pair.leader);
+    let half_interval = pair.leader.cx.config.heartbeat_interval / 2;
+    let requests = [(); 2].map(|()| {
+        pair.leader.pass(half_interval);
+        heartbeat(&mut pair.leader);
+        pair.leader.turn();
+        pair.leader.sent().iter().filter(|frame| frame.kind == FrameKind::CoalesceRequest).count()
+    });
+    assert_eq!(requests, [0, 1]);
+}
+
+#[test]
+fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
+    let (mut leader, mut follower) = super::at_rest(3);
+    leader.end_sessions_with(FOLLOWER);
+    follower.end_sessions_with(LEADER);
+    leader.groups[1].raft.propose(Bytes::new()).expect("the replica leads");
+    leader.beat_with(&mut follower);
+    leader.beat_with(&mut follower);
+    let counters = leader.cx.counters;
+    assert_eq!((counters.sessions_ended, counters.buckets_narrowed), (1, 1));
+}
