@@ -8,6 +8,7 @@ use raftyard_runtime::apply::ApplyStatus;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::{GroupConfig, GroupStatus, Joining, LogEntry};
+use raftyard_runtime::identity::HistoryPin;
 use raftyard_runtime::mail::{
     Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
     ForceError, GroupLocation, Mail, MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadAnswer, ReadError,
@@ -163,7 +164,8 @@ impl GroupHandle {
             Bound::Excluded(after) => after.previous(),
             Bound::Unbounded => LogIndex(u64::MAX),
         };
-        self.ask_for_entries(first, last, bytes_max, false)
+        let mail = |reply| Mail::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
+        ask(self.cores.mailbox_of(self.group), mail)
     }
 
     /// The index of the first entry that this node's log has, or will have: all before it are compacted. Reads nothing from
@@ -180,18 +182,19 @@ impl GroupHandle {
     /// Every committed entry from `first` on, as it is applied on this node: for change capture. On any member; the order
     /// and the indexes are the same on all. The log is not kept for those who follow it: who falls behind what this node
     /// retains is told that it was compacted, and needs a snapshot or a query of the state machine to begin anew.
+    ///
+    /// A position is valid only in one history of the group. After the group has been restored from a backup, the reader
+    /// fails with [`EntriesError::Compacted`] if it has read from the earlier history, or if `first` is beyond the entry
+    /// that is committed next. A new reader cannot detect an old position that the restored log has already reached, so
+    /// discard stored positions when you restore a group.
     #[must_use]
     pub fn follow(&self, first: LogIndex) -> CommittedEntries {
         CommittedEntries::new(self.clone(), first)
     }
 
     /// The entries from `first` on, as soon as there is one.
-    pub(crate) fn next_entries(&self, first: LogIndex, bytes_max: usize) -> Entries {
-        self.ask_for_entries(first, LogIndex(u64::MAX), bytes_max, true)
-    }
-
-    fn ask_for_entries(&self, first: LogIndex, last: LogIndex, bytes_max: usize, wait: bool) -> Entries {
-        let mail = |reply| Mail::Entries { group: self.group, first, last, bytes_max, wait, reply };
+    pub(crate) fn next_entries(&self, first: LogIndex, bytes_max: usize, pin: HistoryPin) -> Entries {
+        let mail = |reply| Mail::Follow { group: self.group, first, bytes_max, pin, reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 

@@ -3,6 +3,7 @@
 use crate::group::{Entries, GroupHandle};
 use raftyard_raft::LogIndex;
 use raftyard_runtime::group::LogEntry;
+use raftyard_runtime::identity::HistoryPin;
 use raftyard_runtime::mail::EntriesError;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
@@ -20,11 +21,12 @@ pub struct CommittedEntries {
     read: VecDeque<LogEntry>,
     /// The request under way, if any.
     request: Option<Entries>,
+    pin: HistoryPin,
 }
 
 impl CommittedEntries {
     pub(crate) fn new(group: GroupHandle, first: LogIndex) -> CommittedEntries {
-        CommittedEntries { group, next: first, read: VecDeque::new(), request: None }
+        CommittedEntries { group, next: first, read: VecDeque::new(), request: None, pin: HistoryPin::default() }
     }
 
     /// The index of the entry that comes next. Store it to go on from there after a restart, on any node.
@@ -40,9 +42,9 @@ impl CommittedEntries {
     /// The entry can't be read on this node. Another call tries again.
     pub async fn next(&mut self) -> Result<LogEntry, EntriesError> {
         while self.read.is_empty() {
-            let CommittedEntries { group, next, request, .. } = self;
+            let CommittedEntries { group, next, request, pin, .. } = self;
             let answer = poll_fn(|context| {
-                let request = request.get_or_insert_with(|| group.next_entries(*next, BYTES_MAX));
+                let request = request.get_or_insert_with(|| group.next_entries(*next, BYTES_MAX, pin.clone()));
                 Pin::new(request).poll(context)
             });
             let answer = answer.await;
@@ -58,7 +60,8 @@ impl CommittedEntries {
     /// The same as for `next`.
     pub fn wait(&mut self) -> Result<LogEntry, EntriesError> {
         while self.read.is_empty() {
-            let request = self.request.take().unwrap_or_else(|| self.group.next_entries(self.next, BYTES_MAX));
+            let request =
+                self.request.take().unwrap_or_else(|| self.group.next_entries(self.next, BYTES_MAX, self.pin.clone()));
             self.read.extend(request.wait()?);
         }
         Ok(self.take())

@@ -271,6 +271,10 @@ impl Node {
     /// members: change the members first. A replica that did not receive the change that removed it learns of it from
     /// the other members, within a few election time-outs after its last contact with the leader. The answer comes when
     /// the removal is durable.
+    ///
+    /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
+    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). The replica has stopped, and the removal completes when
+    /// the engine responds. If the node stops before that, repeat the removal after the restart.
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, false)
     }
@@ -392,7 +396,8 @@ impl Node {
 
     /// Stops the node: accepts no more proposals, completes those under way, and waits until all cores have ended.
     /// Proposals that can't be completed in time are answered with `Unknown`. An engine on an apply thread completes the
-    /// call that it is in, however long that takes; one that still awaits on its core after ten seconds is unwound.
+    /// call that it is in, however long that takes; one that still awaits on its core after ten seconds is unwound. To
+    /// bound the wait, use [`begin_shutdown`](Node::begin_shutdown) with [`Pending::wait_timeout`].
     ///
     /// # Errors
     /// A core was lost, before or during the shutdown. The others were shut down.

@@ -33,6 +33,9 @@ pub struct NodeOptions {
     /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up. Choose
     /// a value above the longest [`Engine`](crate::Engine) call that you consider normal. Default: `None`, which means 3
     /// seconds, or [`NodeConfig::election_timeout_max`] if that is longer.
+    ///
+    /// Creating, restarting and removing a group wait for an engine call for this long or for twice
+    /// [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
     /// Receives timestamps along the way of proposals. None by default.
     pub trace: Option<Trace>,

@@ -11,7 +11,7 @@ use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// A state machine whose calls may block and may fail: a storage engine, or a partition of one. It is a
 /// [`StateMachine`] that runs on [`ApplyThreads`] instead of its group's core. Calls to one engine come one at a time and
@@ -20,10 +20,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// An error or a panic stops the group on this node, with that reason ([`GroupStatus::failure`]); its other replicas
 /// continue.
 ///
+/// A call that hangs does not stop the group. The replica counts as [stalled](crate::apply::ApplyState::Stalled), health
+/// reports it, and a stalled leader transfers its leadership to a replica that keeps up.
+///
 /// [`GroupStatus::failure`]: crate::group::GroupStatus::failure
 pub trait Engine: Send {
     /// What the engine holds durably: see [`StateMachine::durable`]. `None`: it is kept in memory. It is asked after every
-    /// run of commands, so it should know the answer.
+    /// run of commands, so it should know the answer. An engine that syncs later is asked again while its log is due for
+    /// compaction or the disk is full, and when a compaction is requested.
     ///
     /// # Errors
     /// Its storage can't be read.
@@ -167,6 +171,8 @@ pub struct ApplyThreads {
     threads: Threads,
     /// Cores that may give them jobs.
     users: AtomicUsize,
+    /// The number of completed jobs that opened or destroyed an engine.
+    lifecycle_jobs: AtomicU64,
     /// How many cores run, if the engines are on them.
     #[cfg(feature = "executor")]
     cores: Option<Arc<AtomicUsize>>,
@@ -211,6 +217,7 @@ impl ApplyThreads {
             engines: Arc::new(engines),
             threads: Threads::new(threads),
             users: AtomicUsize::new(0),
+            lifecycle_jobs: AtomicU64::new(0),
             #[cfg(feature = "executor")]
             cores: None,
         }
@@ -248,6 +255,14 @@ impl ApplyThreads {
     pub(crate) fn begin_use(&self) -> ThreadsInUse<'_> {
         self.users.fetch_add(1, Ordering::AcqRel);
         ThreadsInUse(self)
+    }
+
+    pub(crate) fn note_lifecycle_job(&self) {
+        self.lifecycle_jobs.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn lifecycle_jobs(&self) -> u64 {
+        self.lifecycle_jobs.load(Ordering::Relaxed)
     }
 
     pub(crate) fn engines(&self) -> &Arc<dyn EngineFactory> {

@@ -2,6 +2,8 @@
 
 use raftyard_raft::{Configuration, LogPosition};
 use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Identifies one history of a group: its initial members and its initial state.
@@ -74,6 +76,38 @@ impl GroupIdentity {
 impl fmt::Display for GroupIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
+    }
+}
+
+/// Remembers the history in which a caller follows a group's log. Pass clones of one pin with all of the caller's
+/// [`Mail::Follow`](crate::mail::Mail::Follow) requests.
+#[derive(Clone, Debug, Default)]
+pub struct HistoryPin(Arc<AtomicU64>);
+
+impl HistoryPin {
+    /// The lowest bit is not part of an identity, so it can mark a pin that was used.
+    const USED: u64 = 1;
+    /// No used pin has this value.
+    const REJECTED: u64 = 2;
+
+    /// Whether the caller may read from a replica with this identity. If so, the pin remembers the identity. An unknown
+    /// identity may become known later, but an imported replica has had its identity from the start.
+    pub(crate) fn admits(&self, identity: GroupIdentity, imported: bool) -> bool {
+        let stored = self.0.load(Ordering::Relaxed);
+        let pinned = GroupIdentity::from_bits(stored);
+        let differs = pinned.conflicts_with(identity) || (imported && stored == HistoryPin::USED);
+        if stored == HistoryPin::REJECTED || differs {
+            return false;
+        }
+        if !pinned.is_known() {
+            self.0.store(identity.0 | HistoryPin::USED, Ordering::Relaxed);
+        }
+        true
+    }
+
+    /// Notes that the caller's position belongs to another history.
+    pub(crate) fn reject_all(&self) {
+        self.0.store(HistoryPin::REJECTED, Ordering::Relaxed);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::core::jobs::Done;
 use crate::core::port::CoreId;
 use crate::group::{CoreStatus, GroupConfig, GroupStatus, Joining, LogEntry};
 use crate::health::CoreHealth;
-use crate::identity::GroupIdentity;
+use crate::identity::{GroupIdentity, HistoryPin};
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_storage::starts::Lineage;
@@ -172,6 +172,19 @@ pub enum Mail {
         bytes_max: usize,
         /// Whether to wait for the first entry if it is not committed here yet.
         wait: bool,
+        /// Receives the answer.
+        reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
+    },
+    /// Wait for the applied entries from `first` on, provided that this position belongs to the replica's history.
+    Follow {
+        /// The group.
+        group: GroupId,
+        /// The first entry.
+        first: LogIndex,
+        /// The approximate maximum size of the entries. At least one entry is returned.
+        bytes_max: usize,
+        /// The history that the caller has followed so far.
+        pin: HistoryPin,
         /// Receives the answer.
         reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
     },
@@ -413,7 +426,7 @@ pub enum Answer {
     RemoveGroup(Reply<Result<(), RemoveError>>, Result<(), RemoveError>),
     /// To [`Mail::Read`] and [`Mail::ReadStale`].
     Read(Reply<Result<ReadAnswer, ReadError>>, Result<ReadAnswer, ReadError>),
-    /// To [`Mail::Entries`].
+    /// To [`Mail::Entries`] and [`Mail::Follow`].
     Entries(Reply<Result<Vec<LogEntry>, EntriesError>>, Result<Vec<LogEntry>, EntriesError>),
     /// To [`Mail::FirstIndex`].
     FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),

@@ -454,7 +454,8 @@ pub enum Limit {
 /// Why entries of a group's log were not read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntriesError {
-    /// This node's log was compacted beyond the first entry that was asked for.
+    /// This node's log was compacted beyond the first entry that was asked for. A caller that follows the log also gets this
+    /// error if the group was restored from a backup and the caller's position belongs to the earlier history.
     #[error("the log was compacted; it begins with entry {first}")]
     Compacted {
         /// The first entry that the log has, or will have.
@@ -516,8 +517,11 @@ pub enum CreateGroupError {
         /// The group.
         group: GroupId,
     },
-    /// The core's mailbox is full, or too many groups are being created on this core. Try again later.
-    #[error("overloaded: the core's mailbox (mailbox_max) or its queue of creations is full; try again later")]
+    /// The core's mailbox is full, too many groups are being created on this core, or the group's engine did not open in
+    /// time. The group was not created. Try again later.
+    #[error(
+        "overloaded: the core's mailbox (mailbox_max) or its queue of creations is full, or the engine did not open in time; try again later"
+    )]
     Overloaded,
     /// The disk of the core's log is full.
     #[error("the disk of this core's write-ahead log is full; free some space, then try again")]
@@ -582,7 +586,8 @@ pub enum RestartError {
     /// Another restart of the group is under way.
     #[error("the group is being restarted already")]
     InProgress,
-    /// The state machine can't be opened, or can't be restored from what the disk holds.
+    /// The state machine can't be opened, or can't be restored from what the disk holds. If an engine merely did not open in
+    /// time, the restart continues in the background.
     #[error("the group can't be opened again on this node; see its status")]
     NotOpened,
     /// The group can't process requests.

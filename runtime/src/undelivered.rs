@@ -15,6 +15,7 @@ impl Mail {
             | Mail::Read { group, .. }
             | Mail::ReadStale { group, .. }
             | Mail::Entries { group, .. }
+            | Mail::Follow { group, .. }
             | Mail::FirstIndex { group, .. }
             | Mail::LastPosition { group, .. }
             | Mail::TransferLeadership { group, .. }
@@ -71,7 +72,7 @@ impl Mail {
             Mail::Read { reply, .. } | Mail::ReadStale { reply, .. } => {
                 Answer::Read(reply, Err(ReadError::Unavailable(why)))
             }
-            Mail::Entries { reply, .. } => Answer::Entries(reply, Err(why.into())),
+            Mail::Entries { reply, .. } | Mail::Follow { reply, .. } => Answer::Entries(reply, Err(why.into())),
             Mail::FirstIndex { reply, .. } => Answer::FirstIndex(reply, Err(why)),
             Mail::LastPosition { reply, .. } => Answer::LastPosition(reply, Err(why)),
             Mail::TransferLeadership { reply, .. } => Answer::Transfer(reply, Err(why.into())),

@@ -8,6 +8,8 @@ use super::group::machine::{Contained, Machine, MachineFailed, contain};
 use super::group::replica::Snapshot;
 use super::host::Host;
 use super::jobs::{Lane, Outcome};
+use super::lifecycle::engine_waits::JobProgress;
+use super::lifecycle::opening::OpeningId;
 use raftyard_raft::{Base, GroupId, Instant};
 use std::sync::Arc;
 
@@ -101,17 +103,20 @@ impl Host {
     }
 
     /// Has an engine delete what it has stored. If it failed, another one is opened for that.
-    pub(super) fn destroy_engine(&mut self, slot: Slot) {
-        let held = &self.groups[slot];
-        let Some(engine) = &held.engine else { return };
-        let (cell, group, machines) = (engine.cell.clone(), held.raft.group(), Arc::clone(&self.cx.machines));
+    pub(super) fn destroy_engine(&self, id: OpeningId, slot: Slot, cell: EngineCell, progress: JobProgress) {
+        let (group, machines) = (self.groups[slot].raft.group(), Arc::clone(&self.cx.machines));
         self.cx.jobs.give(Lane::of(group), move || {
-            let opened =
-                if cell.open().is_some() { Ok(()) } else { Machine::open(&*machines, group, cell.clone()).map(drop) };
-            let engine = cell.open().take();
-            let result =
-                opened.and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::release(engine).destroy())));
-            Outcome::Destroyed { slot, result }
+            progress.track(&*machines, || {
+                let opened = if cell.open().is_some() {
+                    Ok(())
+                } else {
+                    Machine::open(&*machines, group, cell.clone()).map(drop)
+                };
+                let engine = cell.open().take();
+                let result = opened
+                    .and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::release(engine).destroy())));
+                Outcome::Destroyed { id, slot, result }
+            })
         });
     }
 

@@ -21,7 +21,7 @@ use crate::wire::{
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Instant, Member, Message, NodeId, Sender};
+use raftyard_raft::{Body, Instant, LogIndex, Member, Message, NodeId, Sender};
 use std::time::Duration;
 
 impl Core {
@@ -57,6 +57,10 @@ impl Core {
             }
             Mail::Entries { group, first, last, bytes_max, wait, reply } => {
                 self.host.handle_entries(Query { group, first, last, bytes_max, wait, reply });
+            }
+            Mail::Follow { group, first, bytes_max, pin, reply } => {
+                let query = Query { group, first, last: LogIndex(u64::MAX), bytes_max, wait: true, reply };
+                self.following.handle_follow(&mut self.host, query, pin);
             }
             Mail::FirstIndex { group, reply } => self.host.handle_first_index(group, reply),
             Mail::LastPosition { group, reply } => self.host.handle_last_position(group, reply),
@@ -163,12 +167,12 @@ impl Core {
                 }
             }
             Outcome::Opened { id, group, result } => self.take_opened(id, *group, result),
-            Outcome::Destroyed { slot, result } => {
+            Outcome::Destroyed { id, slot, result } => {
                 if let Err(MachineFailed { reason, .. }) = result {
                     let group = self.host.groups[slot].raft.group();
                     tracing::warn!(%group, %reason, "the removed group's engine may have left data behind");
                 }
-                self.lifecycle.engine_destroyed(slot);
+                self.lifecycle.engine_destroyed(id, slot);
             }
             Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host, progress),
             Outcome::Stirred => {}

@@ -83,7 +83,7 @@ pub(super) enum Outcome {
     /// An engine was opened, or could not be.
     Opened { id: OpeningId, group: Box<RecoveredGroup>, result: Result<OpenedMachine, String> },
     /// The engine of a removed group deleted what it had, or failed to.
-    Destroyed { slot: Slot, result: Result<(), MachineFailed> },
+    Destroyed { id: OpeningId, slot: Slot, result: Result<(), MachineFailed> },
     /// An engine has worked on its checksum.
     Checksum(Progress),
     /// Something that the next turn looks at by itself.

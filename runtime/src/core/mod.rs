@@ -63,6 +63,7 @@ use leadership::Leadership;
 use lifecycle::Lifecycle;
 use liveness::heartbeats::Heartbeats;
 use log::Log;
+use log::following::Following;
 use port::{Input, Output};
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Wal, WalError};
@@ -120,6 +121,7 @@ pub struct Core {
     queries: StatusQueries,
     deferred: DeferredRequests,
     durability: DurabilityChecks,
+    following: Following,
     shutdowns: Vec<Reply<()>>,
     responses: Responses,
 }
@@ -155,6 +157,7 @@ impl Core {
             queries: StatusQueries::default(),
             deferred: DeferredRequests::default(),
             durability: DurabilityChecks::default(),
+            following: Following::default(),
             shutdowns: Vec::new(),
             responses: Responses::default(),
             host: Host {
@@ -323,6 +326,7 @@ impl Core {
             self.lifecycle.expire_refills(&mut self.host, now);
             self.lifecycle.expire_moves(&mut self.host, now);
             self.conflicts.expire(&self.host);
+            self.lifecycle.expire_engine_waits(&mut self.host);
             self.admission.handle_heartbeat(now);
             self.host.drop_forgotten_snapshots(now);
             self.host.meet_wanted();

@@ -35,6 +35,11 @@ impl Core {
         if !self.deferred.is_empty() {
             self.resume_deferred();
         }
+        if !self.following.is_empty() {
+            for mail in self.following.advance(&mut self.host) {
+                self.handle_mail(self.host.cx.now, mail);
+            }
+        }
         self.host.answer_apply_statuses();
         self.admission.serve_backlog(&mut self.host);
         self.host.note_progress();

@@ -2,6 +2,7 @@
 //! call as well as a lack of apply threads.
 
 use crate::house::House;
+use crate::rig::{Rig, config};
 use bytes::Bytes;
 use raftyard_raft::{
     Base, Configuration, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Term,
@@ -15,7 +16,8 @@ use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{Commands, GroupConfig, GroupOptions, Joining, Responses, StateMachineFactory};
 use raftyard_runtime::health::{CoreHealth, GroupProblem};
 use raftyard_runtime::mail::{
-    Mail, MoveError, NotProposed, Only, ProposeError, ReadMode, Reply, TransferError, Unknown,
+    CreateGroupError, Mail, MoveError, NotProposed, Only, ProposeError, ReadMode, RemoveError, Reply, RestartError,
+    TransferError, Unavailable, Unknown,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -601,4 +603,72 @@ fn a_full_disk_is_freed_after_a_late_sync_without_another_request() {
     cluster.storage.synced.store(u64::MAX, Ordering::Relaxed);
     cluster.run(2000);
     assert!(cluster.write(ONE));
+}
+
+/// The time for which a rig's core waits for an engine to open or to delete its data, and a few heartbeats.
+const ENGINE_WAIT: Duration = Duration::from_millis(3300);
+
+fn group_on_node_1(group: u64) -> GroupConfig {
+    let configuration = Configuration::new(vec![member(1)]).expect("one member");
+    GroupConfig { group: GroupId(group), configuration, preferred_leader: None }
+}
+
+#[test]
+fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
+    let mut rig = Rig::with_engines(config());
+    rig.machines_lock();
+    rig.hold_jobs = true;
+    let failed = rig.create_groups(vec![group_on_node_1(1)]);
+    rig.pass(ENGINE_WAIT);
+    assert_eq!(failed.try_recv().expect("answered").expect("it runs")[0].error, CreateGroupError::Overloaded);
+    let created = rig.create_groups(vec![group_on_node_1(1)]);
+    rig.settle();
+    rig.hold_jobs = false;
+    rig.settle();
+    assert_eq!((created.try_recv(), rig.open_machines()), (Ok(Ok(Vec::new())), 1));
+}
+
+#[test]
+fn creations_in_a_long_queue_do_not_fail_while_engines_keep_opening() {
+    let mut rig = Rig::with_engines(config());
+    rig.hold_jobs = true;
+    let created = rig.create_groups((1..=4).map(group_on_node_1).collect());
+    for _ in 0..4 {
+        rig.pass(ENGINE_WAIT / 2);
+        rig.finish_job();
+    }
+    rig.settle();
+    assert_eq!(created.try_recv(), Ok(Ok(Vec::new())));
+}
+
+#[test]
+fn a_removal_stops_waiting_for_a_hung_engine_and_completes_later() {
+    let mut rig = Rig::with_engines(config());
+    rig.create_group(1, 1).expect("a new group");
+    rig.hold_jobs = true;
+    let removed = rig.remove_anyway(1);
+    rig.pass(ENGINE_WAIT);
+    assert_eq!(removed.try_recv(), Ok(Err(RemoveError::Unavailable(Unavailable::GroupFailed))));
+    rig.hold_jobs = false;
+    rig.settle();
+    rig.restart();
+    assert!(rig.status(1).is_none());
+}
+
+#[test]
+fn a_restart_stops_waiting_for_a_hung_engine_and_completes_later() {
+    let mut rig = Rig::with_engines(config());
+    rig.create_group(1, 1).expect("a new group");
+    let _failed = rig.propose(1, b"panic once");
+    rig.settle();
+    rig.hold_jobs = true;
+    for _ in 0..2 {
+        let restarted = rig.begin_restart(1);
+        rig.pass(ENGINE_WAIT);
+        assert_eq!(restarted.try_recv(), Ok(Err(RestartError::NotOpened)));
+    }
+    rig.opened();
+    rig.hold_jobs = false;
+    rig.settle();
+    assert_eq!((rig.status(1).expect("it is there").failure, rig.opened().len()), (None, 1));
 }

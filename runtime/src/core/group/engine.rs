@@ -18,7 +18,7 @@ use bytes::Bytes;
 use raftyard_raft::{Base, Entry, Instant, LogIndex, NodeId, Term};
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
 /// How often an engine may be given something before it has answered: once more than it works on, so that it never waits
@@ -33,6 +33,11 @@ impl EngineCell {
     /// For jobs of the group's lane, and while a core opens.
     pub(in crate::core) fn open(&self) -> MutexGuard<'_, Option<Contained<dyn Engine>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a job is calling the engine at this moment. Never blocks.
+    pub(in crate::core) fn is_in_use(&self) -> bool {
+        matches!(self.0.try_lock(), Err(TryLockError::WouldBlock))
     }
 
     /// Whether nobody else has it.

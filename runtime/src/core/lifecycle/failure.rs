@@ -95,6 +95,13 @@ impl Lifecycle {
         self.failures.restarting.insert(slot, None);
     }
 
+    /// Fails the caller of a restart that takes too long. The restart itself continues.
+    pub(super) fn release_restart_caller(&mut self, host: &mut Host, slot: Slot) {
+        if let Some(reply) = self.failures.restarting.get_mut(&slot).and_then(Option::take) {
+            host.cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
+        }
+    }
+
     /// A restart ended: answers its caller.
     pub(in crate::core) fn finish_restart(&mut self, host: &mut Host, slot: Slot, result: Result<(), RestartError>) {
         match result {

@@ -3,6 +3,7 @@
 pub(super) mod arrival;
 pub(super) mod creation;
 pub(super) mod departure;
+pub(super) mod engine_waits;
 pub(super) mod failure;
 pub(super) mod former_members;
 pub(super) mod opening;

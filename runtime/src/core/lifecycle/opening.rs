@@ -2,6 +2,7 @@
 //! state machine of this core is opened at once.
 
 use super::creation::Wanted;
+use super::engine_waits::EngineWaits;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::engine::EngineCell;
 use crate::core::group::life::Life;
@@ -17,9 +18,11 @@ use raftyard_storage::wal::RecoveredGroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Names one engine that is being opened.
+/// Names one engine that is being opened or destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) struct OpeningId(u64);
+
+type RemoveReply = Reply<Result<(), RemoveError>>;
 
 /// What the group needs the engine for.
 pub(in crate::core) enum Purpose {
@@ -36,14 +39,20 @@ pub(in crate::core) enum Purpose {
 pub(super) struct Openings {
     number: u64,
     under_way: BTreeMap<OpeningId, (GroupId, Purpose)>,
-    /// The callers who wait for the removal of these replicas.
-    destroying: BTreeMap<Slot, Reply<Result<(), RemoveError>>>,
+    /// The replicas that are being removed, and the callers that are still waiting for that.
+    destroying: BTreeMap<OpeningId, (Slot, Option<RemoveReply>)>,
+    waits: EngineWaits,
 }
 
 impl Openings {
-    /// Whether engines delete what they have.
+    /// Whether a caller waits for an engine to delete its data.
     pub(super) fn destroys(&self) -> bool {
-        !self.destroying.is_empty()
+        self.destroying.values().any(|(_, reply)| reply.is_some())
+    }
+
+    const fn next_id(&mut self) -> OpeningId {
+        self.number += 1;
+        OpeningId(self.number)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -65,21 +74,24 @@ impl Lifecycle {
             // Nobody else may create it meanwhile.
             self.creating.insert(group.group);
         }
-        self.openings.number += 1;
-        let id = OpeningId(self.openings.number);
+        let id = self.openings.next_id();
+        let progress = self.openings.waits.begin(id, cell.clone(), host.cx.now);
         self.openings.under_way.insert(id, (group.group, purpose));
         let (machines, group) = (Arc::clone(&host.cx.machines), Box::new(group));
         host.cx.jobs.give(Lane::of(group.group), move || {
-            let machine = Machine::open(&*machines, group.group, cell).map_err(|failed| failed.reason);
-            let opened = machine.and_then(|machine| {
-                open_machine_with(machine, &group, snapshot.as_deref()).map_err(|error| error.to_string())
-            });
-            Outcome::Opened { id, group, result: opened }
+            progress.track(&*machines, || {
+                let machine = Machine::open(&*machines, group.group, cell).map_err(|failed| failed.reason);
+                let opened = machine.and_then(|machine| {
+                    open_machine_with(machine, &group, snapshot.as_deref()).map_err(|error| error.to_string())
+                });
+                Outcome::Opened { id, group, result: opened }
+            })
         });
     }
 
     /// What an engine was opened for; `None` if nobody needs it any more.
     pub(in crate::core) fn end_opening(&mut self, id: OpeningId) -> Option<Purpose> {
+        self.openings.waits.end(id);
         let (group, purpose) = self.openings.under_way.remove(&id)?;
         if let Purpose::Create(..) | Purpose::Replace(None, _) = purpose {
             self.end_creation(group);
@@ -113,30 +125,64 @@ impl Lifecycle {
     }
 
     /// Has the engine of a removed group delete what it has stored. The removal is recorded after that.
-    pub(in crate::core) fn destroy_engine(
-        &mut self,
-        host: &mut Host,
-        slot: Slot,
-        reply: Reply<Result<(), RemoveError>>,
-    ) {
-        self.openings.destroying.insert(slot, reply);
-        host.destroy_engine(slot);
+    pub(in crate::core) fn destroy_engine(&mut self, host: &mut Host, slot: Slot, reply: RemoveReply) {
+        let cell = host.groups[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
+        let id = self.openings.next_id();
+        self.openings.destroying.insert(id, (slot, Some(reply)));
+        host.destroy_engine(id, slot, cell.clone(), self.openings.waits.begin(id, cell, host.cx.now));
     }
 
-    pub(in crate::core) fn engine_destroyed(&mut self, slot: Slot) {
-        if let Some(reply) = self.openings.destroying.remove(&slot) {
-            self.enqueue_removal(slot, reply);
+    pub(in crate::core) fn engine_destroyed(&mut self, id: OpeningId, slot: Slot) {
+        self.openings.waits.end(id);
+        if let Some((_, reply)) = self.openings.destroying.remove(&id) {
+            self.enqueue_removal(slot, reply.unwrap_or_else(|| oneshot::channel().0));
+        }
+    }
+
+    /// Fails the requests that have waited too long for an engine. A creation is abandoned. A restart or a removal continues
+    /// when the engine responds.
+    pub(in crate::core) fn expire_engine_waits(&mut self, host: &mut Host) {
+        for id in self.openings.waits.expired(host) {
+            if let Some((slot, reply)) = self.openings.destroying.get_mut(&id) {
+                let group = host.groups[*slot].raft.group();
+                tracing::warn!(%group, "the engine has not deleted its data yet; the removal continues when it responds");
+                let error = RemoveError::Unavailable(Unavailable::GroupFailed);
+                host.cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
+                self.openings.waits.end(id);
+            }
+            let Some((group, purpose)) = self.openings.under_way.get(&id) else { continue };
+            let group = *group;
+            tracing::warn!(%group, "the engine has not opened in time; it hangs, or all apply threads are busy");
+            match *purpose {
+                Purpose::Reopen(slot) | Purpose::Replace(Some(slot), _) => {
+                    if host.groups.index.get(&group) == Some(&slot) {
+                        self.release_restart_caller(host, slot);
+                    }
+                }
+                Purpose::Create(..) | Purpose::Replace(None, _) => self.abandon_opening(host, id, group),
+            }
+        }
+    }
+
+    fn abandon_opening(&mut self, host: &mut Host, id: OpeningId, group: GroupId) {
+        // The engine must be closed before a repeated request opens another one on the same files.
+        if let Some(cell) = self.openings.waits.end(id) {
+            host.close(group, cell);
+        }
+        if let Some(Purpose::Create(_, requester)) = self.end_opening(id) {
+            self.answer_creation(host, requester, group, Err(CreateGroupError::Overloaded));
         }
     }
 
     /// The log failed: what was to follow can't be recorded any more.
     pub(in crate::core) fn fail_openings(&mut self, host: &mut Host) {
+        self.openings.waits = EngineWaits::default();
         for (group, purpose) in std::mem::take(&mut self.openings.under_way).into_values() {
             if let Purpose::Create(_, requester) = purpose {
                 self.answer_creation(host, requester, group, Err(CreateGroupError::WalFailed));
             }
         }
-        for reply in std::mem::take(&mut self.openings.destroying).into_values() {
+        for reply in std::mem::take(&mut self.openings.destroying).into_values().filter_map(|(_, reply)| reply) {
             host.cx.answer(Answer::RemoveGroup(reply, Err(Unavailable::WalFailed.into())));
         }
     }

@@ -2,6 +2,7 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
+pub(super) mod following;
 mod meter;
 pub(super) mod readers;
 
