@@ -34,6 +34,9 @@ pub struct NodeOptions {
     /// a value above the longest [`Engine`](crate::Engine) call that you consider normal. Default: `None`, which means 3
     /// seconds, or [`NodeConfig::election_timeout_max`] if that is longer.
     ///
+    /// A leader whose engine was slow in its last `snapshot` or `on_leader_change` call gets up to five times as long for the
+    /// next such call, because any other leader would have to repeat it.
+    ///
     /// Creating, restarting and removing a group wait for an engine call for this long or for twice
     /// [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,

@@ -1,10 +1,10 @@
 //! Leadership, health and events while an engine is stalled or far behind.
 
-use crate::counter::{Counter, add, exported, members};
+use crate::counter::{Counter, add, count_on, exported, members};
 use crate::waiting::eventually;
 use raftyard::health::GroupProblem;
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyState, ApplyThreads, Commands, Engine, EntriesError, GroupConfig, GroupId, LogIndex, NodeId};
+use raftyard::{ApplyState, ApplyThreads, Commands, Engine, EntriesError, GroupConfig, GroupId, NodeId};
 use raftyard::{NodeOptions, Responses};
 use std::io;
 use std::sync::{Arc, RwLock};
@@ -66,7 +66,9 @@ fn a_follower_of_the_log_fails_instead_of_skipping_entries_after_a_restore() {
     let nodes = [1, 2, 3].map(|node| cluster.open(NodeId(node), |_| Counter::default()));
     nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));
     add(&nodes, 40);
-    let mut live = nodes[0].group(GROUP).follow(LogIndex(40));
+    assert_eq!(count_on(&nodes[0]), 40);
+    let last = nodes[0].group(GROUP).last_position().wait().expect("it runs").index;
+    let mut live = nodes[0].group(GROUP).follow(last);
     live.wait().expect("it is committed");
     nodes.iter().for_each(|node| node.remove_group_anyway(GROUP).wait().expect("it is there"));
     nodes.iter().for_each(|node| node.import_group(members([11, 12, 13]), &file).wait().expect("it is gone"));

@@ -139,16 +139,19 @@ impl Cluster {
     fn run(&mut self, millis: u64) {
         for _ in 0..millis {
             self.pass(Duration::from_millis(1));
-            let now = self.now.0 / 1_000_000;
-            let mut served = BTreeSet::new();
-            for (place, job) in std::mem::take(&mut self.jobs) {
-                let is_due =
-                    self.slow.get(&place.0).is_none_or(|pace| now.is_multiple_of(*pace) && served.insert(place.0));
-                if is_due && !self.hung.contains(&place.0) {
-                    self.input(place, Input::Mail(Mail::Done(job.run())));
-                } else {
-                    self.jobs.push((place, job));
-                }
+            self.run_jobs();
+        }
+    }
+
+    fn run_jobs(&mut self) {
+        let now = self.now.0 / 1_000_000;
+        let mut served = BTreeSet::new();
+        for (place, job) in std::mem::take(&mut self.jobs) {
+            let is_due = self.slow.get(&place.0).is_none_or(|pace| now.is_multiple_of(*pace) && served.insert(place.0));
+            if is_due && !self.hung.contains(&place.0) {
+                self.input(place, Input::Mail(Mail::Done(job.run())));
+            } else {
+                self.jobs.push((place, job));
             }
         }
     }
@@ -282,6 +285,24 @@ fn the_leadership_stays_if_all_engines_stall_and_moves_to_the_first_that_recover
     cluster.hung.remove(&THREE);
     cluster.run(ELECTION_MS);
     assert!(cluster.write(THREE));
+}
+
+#[test]
+fn the_leadership_settles_although_every_engine_is_slow_to_take_over() {
+    let mut cluster = Cluster::new(2);
+    let (mut leader, mut busy_until, mut last_change) = (None, BTreeMap::new(), 0);
+    cluster.hang(&[ONE]);
+    for now in 0..10 * STALL_MS {
+        cluster.pass(Duration::from_millis(1));
+        if let Some((node, term)) = cluster.leader(GROUP).filter(|current| Some(*current) != leader) {
+            (leader, last_change) = (Some((node, term)), now);
+            busy_until.insert(node, now + 3 * STALL_MS / 2);
+        }
+        cluster.hung = busy_until.iter().filter(|(_, until)| now < **until).map(|(node, _)| *node).collect();
+        cluster.run_jobs();
+    }
+    assert!(last_change < 8 * STALL_MS, "the last change was at {last_change} ms");
+    assert!(cluster.write(ONE));
 }
 
 #[test]

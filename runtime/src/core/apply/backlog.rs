@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// The stall timeout divided by this number is the time after which a replica counts as lagging.
 pub(super) const LAG_DIVISOR: u32 = 4;
+/// Maximum number of stall timeouts by which a handover is postponed for a call that is known to be slow.
+const GRACE_MAX: u32 = 4;
 
 /// The work that was outstanding for a state machine at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +45,7 @@ struct Round {
     began: Instant,
     /// The age of the round when it was last seen incomplete. The time up to the next sample is not the engine's fault.
     waited: Duration,
-    /// Additional time before a leader hands over, because the round includes a snapshot that is known to be slow.
+    /// Additional time before a leader hands over, because the round includes a call that is known to be slow.
     grace: Duration,
 }
 
@@ -80,10 +82,10 @@ impl Backlog {
         if let Some(round) = &mut self.round {
             if !round.mark.is_reached(replica) {
                 round.waited = now.since(round.began);
-                // Without the grace, each leader in turn would hand over before its slow snapshot is ready, and the
-                // follower that needs the snapshot would never get one.
-                let expected = replica.engine.as_ref().map_or(Duration::ZERO, |engine| engine.expected_snapshot_time());
-                round.grace = round.grace.max(expected.saturating_mul(2));
+                // Without the grace, each leader in turn would hand over before its slow `snapshot` or
+                // `on_leader_change` call has returned, and the group would never get the result.
+                let expected = replica.engine.as_ref().map_or(Duration::ZERO, |engine| engine.expected_leader_work());
+                round.grace = round.grace.max(expected.saturating_mul(2)).min(stall_timeout.saturating_mul(GRACE_MAX));
                 self.state = self.state.max(state_after(round.waited));
                 return;
             }

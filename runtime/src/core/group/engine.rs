@@ -15,7 +15,7 @@ use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
 use crate::mail::{Answer, ReadAnswer, ReadError, Unavailable};
 use bytes::Bytes;
-use raftyard_raft::{Base, Entry, Instant, LogIndex, NodeId, Term};
+use raftyard_raft::{Base, Entry, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -94,6 +94,10 @@ pub(in crate::core) struct HostedEngine {
     snapshot: EngineSnapshot,
     /// How long it took to produce its last snapshot.
     snapshot_took: Duration,
+    /// The number of the outstanding job that tells the engine that its replica leads, and when that job was given.
+    takeover: Option<(u64, Instant)>,
+    /// How long the last such job took.
+    takeover_took: Duration,
     /// Whether to ask it what it holds durably, though there is nothing to apply.
     asks: bool,
 }
@@ -168,6 +172,8 @@ impl HostedEngine {
             awaited: 0,
             snapshot: EngineSnapshot::Unwanted,
             snapshot_took: Duration::ZERO,
+            takeover: None,
+            takeover_took: Duration::ZERO,
             asks: false,
         }
     }
@@ -185,9 +191,11 @@ impl HostedEngine {
         self.completed + u64::from(self.busy)
     }
 
-    /// While the engine produces a snapshot, the time that its previous snapshot took. Otherwise zero.
-    pub(in crate::core) const fn expected_snapshot_time(&self) -> Duration {
-        if matches!(self.snapshot, EngineSnapshot::Begun(..)) { self.snapshot_took } else { Duration::ZERO }
+    /// The expected duration of the outstanding work that any other leader would have to repeat: producing a snapshot, and
+    /// learning that it leads. The estimate is the time that the same work took last time.
+    pub(in crate::core) fn expected_leader_work(&self) -> Duration {
+        let snapshot = matches!(self.snapshot, EngineSnapshot::Begun(..)).then_some(self.snapshot_took);
+        snapshot.into_iter().chain(self.takeover.map(|_| self.takeover_took)).sum()
     }
 
     /// Gives the engine no new work until [`resume`](Self::resume). Returns how long that has been the case.
@@ -315,6 +323,9 @@ impl Replica {
             return;
         }
         engine.leader = self.notified_leader;
+        if leader.is_some() && raft.role() == Role::Leader {
+            engine.takeover = Some((engine.jobs_given() + 1, now));
+        }
         let (lane, applied) = (Lane::of(raft.group()), raft.applied());
         if !entries.is_empty() && (makes_snapshot || !queries.is_empty()) {
             // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
@@ -365,6 +376,9 @@ impl Replica {
         let engine = self.engine.as_mut()?;
         engine.busy -= 1;
         engine.completed += 1;
+        if let Some((_, given)) = engine.takeover.take_if(|(job, _)| *job == engine.completed) {
+            engine.takeover_took = now.since(given);
+        }
         (engine.applied, engine.durable) = (applied, durable);
         for response in read {
             let (_, reply) = engine.reads.pop_front().expect("it answers what it was asked");
