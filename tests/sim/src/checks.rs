@@ -25,6 +25,8 @@ pub(crate) struct Checks {
     /// Operations answered as never to be applied.
     refused: BTreeSet<u64>,
     memory: Memory,
+    /// Groups that a drill gives more than one history on purpose.
+    forked: BTreeSet<GroupId>,
 }
 
 /// A committed entry that nobody has seen: terms begin at one.
@@ -43,6 +45,9 @@ impl Checks {
     /// Looks at a replica after a step.
     pub(crate) fn observe(&mut self, node: usize, raft: &Raft) -> Result<(), String> {
         let group = raft.group();
+        if self.forked.contains(&group) {
+            return Ok(());
+        }
         let place = || format!("node {} group {group}", node + 1);
         if raft.role() == Role::Leader {
             let leader = *self.leaders.entry((group, raft.term())).or_insert(raft.replica());
@@ -174,6 +179,12 @@ impl Checks {
         self.acknowledged.retain(|_, (of, _)| *of != group);
     }
 
+    /// Stops checking the replicas of a group against each other.
+    pub(crate) fn allow_forks(&mut self, group: GroupId) {
+        self.forked.insert(group);
+        self.compared.retain(|(_, of), _| *of != group);
+    }
+
     /// A replica failed; it comes back knowing less.
     pub(crate) fn failed(&mut self, node: usize, group: GroupId) {
         self.compared.remove(&(node, group));
@@ -189,6 +200,11 @@ impl Checks {
             None => Ok(()),
             Some(before) => Err(format!("operation {operation} was acknowledged twice: {before:?}")),
         }
+    }
+
+    /// Requires that an operation is applied in the end, without comparing it with the entry at its index.
+    pub(crate) fn expect_applied(&mut self, group: GroupId, operation: u64, index: LogIndex) {
+        self.acknowledged.insert(operation, (group, index));
     }
 
     /// Somebody read these entries from a node's log, from `first` on.

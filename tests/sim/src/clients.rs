@@ -1,11 +1,10 @@
 //! Clients: each asks one thing after the other, of whoever it takes for the leader, and remembers what it was told.
 
 use crate::linear::{History, Op, OpId};
-use crate::machine::{command, operation};
+use crate::machine::{command, fingerprint, operation, query};
 use crate::node::PROPOSAL_TIMEOUT;
 use crate::rng::Rng;
 use crate::world::{Event, World};
-use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::mail::{Applied, Mail, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};
 use std::collections::BTreeMap;
@@ -104,8 +103,18 @@ impl Clients {
 
     /// Somebody who still waits, in words.
     pub(crate) fn waiting(&self) -> Option<String> {
-        let waits = |asked: &Asked| format!("{:?} of group {} at node {}", asked.waits, asked.group, asked.node + 1);
-        self.asked.iter().flatten().next().map(waits)
+        self.asked.iter().flatten().next().map(Asked::describe)
+    }
+
+    /// Describes a request that waits at `node`.
+    pub(crate) fn waiting_at(&self, node: usize) -> Option<String> {
+        self.asked.iter().flatten().find(|asked| asked.node == node).map(Asked::describe)
+    }
+}
+
+impl Asked {
+    fn describe(&self) -> String {
+        format!("{:?} of group {} at node {}", self.waits, self.group, self.node + 1)
     }
 }
 
@@ -152,7 +161,7 @@ impl World {
             let anybody = self.rng.below(self.nodes.len() as u64) as usize;
             let node = if mode == ReadMode::Follower { anybody } else { node };
             let (reply, receiver) = oneshot::channel();
-            let query = Bytes::copy_from_slice(&key.to_le_bytes());
+            let query = query(key);
             let id = self.clients.history.begin(now, client as u64, register, Op::Read(None));
             self.tell(|_| format!("client {client} reads {register} at node {} by {mode:?}", node + 1));
             self.mail(node, Mail::Read { group, mode, query, reply });
@@ -234,6 +243,7 @@ impl World {
                         return Err(format!("operation {operation} got the answer of another"));
                     }
                     self.checks.acknowledged(group, *operation, applied.index)?;
+                    self.shape.ledger.lock().record_acknowledgement(group, self.now, applied.term, applied.index);
                     self.clients.history.written(now, id);
                 }
                 Ok(Err(ProposeError::NotProposed(why))) => {
@@ -263,6 +273,7 @@ impl World {
                         ReadMode::Lease => "read by lease",
                         ReadMode::Follower => "read on a follower",
                     });
+                    self.shape.ledger.lock().check_state(group, answer.index, fingerprint(&answer.response))?;
                     let value = operation(&answer.response);
                     self.tell(|_| format!("client {client} found {value}, applied {}", answer.index));
                     self.clients.history.read(now, id, (value != 0).then_some(value));

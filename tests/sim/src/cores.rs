@@ -96,6 +96,10 @@ impl NodeCores {
         self.mailboxes.core_of(group)
     }
 
+    pub(crate) fn close_mailbox(&self, core: usize) {
+        self.mailboxes.mailbox(id(core)).close();
+    }
+
     /// Whoever waits in a mailbox is told that the node is gone.
     pub(crate) fn close(&self) {
         (0..self.cores.len()).for_each(|core| self.mailboxes.mailbox(id(core)).close());

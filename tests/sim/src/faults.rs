@@ -285,7 +285,7 @@ impl World {
         self.after(pause, Event::Restart { node, life });
     }
 
-    fn reset_any(&mut self) {
+    pub(crate) fn reset_any(&mut self) {
         let open = self.net.open();
         if let Some(connection) = self.rng.pick(&open) {
             self.hits.hit("connection reset");
@@ -370,6 +370,9 @@ impl World {
             self.tell(|_| format!("node {}: the machine of group {group} panicked", node + 1));
             // It comes back knowing less.
             self.checks.failed(node, group);
+            if self.shape.scripted {
+                continue;
+            }
             let life = self.nodes[node].life;
             let pause = self.rng.micros(10_000, 900_000);
             let alone = self.rng.chance(70);
@@ -394,6 +397,7 @@ impl World {
     /// Nothing goes wrong any more.
     pub(crate) fn end_storm(&mut self) -> Result<(), String> {
         self.tell(|_| "the storm is over".to_owned());
+        self.stop_callers();
         self.stormy = false;
         self.net.wild_until = self.now;
         self.net.raving_until = self.now;

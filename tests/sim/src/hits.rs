@@ -3,7 +3,7 @@
 use raftyard_runtime::core::Counters;
 use std::collections::BTreeMap;
 
-/// Every fault, command and outcome that a campaign must have seen. Sessions join when the mechanism does.
+/// Every fault, command and outcome that a campaign must have seen.
 pub const CLASSES: &[&str] = &[
     // Network.
     "frame lost",
@@ -129,6 +129,43 @@ pub const CLASSES: &[&str] = &[
     "read on a follower",
     "read failed",
     "client impatient",
+    // Callers and optional features.
+    "stale read",
+    "stale read of an old state",
+    "group exported",
+    "export failed",
+    "compacted on request",
+    "compaction refused",
+    "conditional change",
+    "outdated change rejected",
+    "session command",
+    "session command repeated",
+    "client session expired",
+    "orderly shutdown",
+    "killed during a shutdown",
+    "machine destroyed",
+    "machine synced late",
+    "turn budget exhausted",
+    "node upgraded",
+    // Drills.
+    "membership forced",
+    "force refused",
+    "data disk lost beside witness",
+    "witness repaired a replica",
+    "higher priority elected",
+    "rolling upgrade",
+    "health: node down",
+    "health: node cut off",
+    "health: majority down",
+    "health: replica failed",
+    "health: disk stalled",
+    "health: log failed",
+    "proposal limit held",
+    "read limit held",
+    "command size limit held",
+    "log retention held",
+    "backup restored",
+    "removal interrupted",
 ];
 
 /// Counters by class.

@@ -6,16 +6,20 @@
 //! has the same hash. `raftyard-sim sim --seeds A..B` runs many.
 
 mod aftershock;
+mod callers;
 mod changes;
 mod checks;
 mod clients;
 mod copies;
 mod cores;
+mod drills;
 mod faults;
+mod features;
 mod hits;
 mod jobs;
 mod late_snapshots;
 mod late_votes;
+mod ledger;
 pub mod linear;
 mod lone;
 mod machine;
@@ -32,6 +36,7 @@ mod rng;
 mod rot;
 mod schedule;
 mod starting;
+mod state;
 mod tell;
 mod threads;
 mod traffic;
@@ -39,4 +44,4 @@ mod turnover;
 mod world;
 
 pub use hits::{CLASSES, Hits};
-pub use schedule::{Report, Violation, run};
+pub use schedule::{Report, Violation, run, run_drill};

@@ -124,7 +124,7 @@ impl World {
         let Lone { node, group, .. } = self.lone.groups[place];
         let (reply, receiver) = oneshot::channel();
         self.tell(|_| format!("node {}: group {group} is removed", node + 1));
-        self.checks.leaves(node, group);
+        self.expect_removal(node, group);
         self.mail(node, Mail::RemoveGroup { group, anyway: true, reply });
         self.lone.groups[place].asked = Some((self.now, Waits::Remove(receiver)));
     }
@@ -149,6 +149,7 @@ impl World {
                     Err(oneshot::TryRecvError::Empty) => None,
                     Ok(Ok(())) => {
                         self.hits.hit("group of one replica removed");
+                        self.check_destroyed(node, group)?;
                         self.checks.removed(node, group, had);
                         self.lone.groups[place].removed = true;
                         Some(false)

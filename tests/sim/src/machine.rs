@@ -1,99 +1,129 @@
-//! The state machine of the simulated groups: keys and values, and a memory of everything it was fed. Some have a disk of their
-//! own, some give their picture in tiny pieces, have none just now, or panic at their end; and each locks its files.
+//! The state machine of the simulated groups: a key-value store that remembers every operation that it applied.
 //!
-//! A command is an operation's number, a key, and padding; the number is the value. A query is a key.
+//! Depending on the seed, state machines have their own disk, sync it late, estimate their cost, return snapshots in tiny
+//! pieces, have no snapshot for a while, or panic. A command consists of an operation number, a key and padding; the number is
+//! also the value. A query is a key, and its response is the value and the fingerprint of the whole state.
 
+use crate::ledger::{Fingerprint, Ledger};
 use crate::lone::FIRST_GROUP;
+use crate::state::{State, Store};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
 use raftyard_runtime::engine::{Engine, EngineSink};
 use raftyard_runtime::group::{Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_runtime::session::Sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
-/// What a machine says when it was told to panic.
+/// The panic message of a state machine that the simulator told to panic.
 pub(crate) const TOLD_TO_PANIC: &str = "the machine was told to panic";
+/// The estimated cost of each command and each query of a costly state machine.
+const COST: Duration = Duration::from_millis(6);
+/// The estimated cost after which a core postpones further work to its next turn.
+const TURN_COST_MAX: Duration = Duration::from_millis(10);
+/// Begins the context of a conditional change of members. The expected configuration index follows.
+const CONDITIONAL: &[u8] = b"expects ";
 
-/// What kind of machines the groups of a world have.
+/// The behaviour of all state machines in a world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Kind {
-    /// Those of replicated groups keep what they hold on a disk of their own.
+    /// State machines of replicated groups have their own disk.
     pub(crate) durable: bool,
-    /// These remember who the members were, too.
+    /// They also store the members there.
     pub(crate) knows_members: bool,
-    /// Bytes of each piece of a picture.
+    /// Their writes become durable only with [`Inside::sync`].
+    pub(crate) syncs_late: bool,
+    /// `destroy` deletes their data. Otherwise the operator deletes it once the removal is durable.
+    pub(crate) deletes: bool,
+    /// They have a cost estimator.
+    pub(crate) costly: bool,
+    /// Size of each piece of a snapshot.
     pub(crate) piece_bytes: usize,
-    /// They are engines, which threads beside the cores serve.
+    /// Padding at the end of each snapshot.
+    pub(crate) ballast_bytes: usize,
+    /// They are engines, which run outside the cores.
     pub(crate) engines: bool,
 }
 
-/// What a machine has on its own disk.
+/// The content of a state machine's own disk.
 #[derive(Clone, Debug)]
 struct Kept {
     base: Base,
-    applied: Vec<u64>,
-    values: BTreeMap<u64, u64>,
+    state: State,
 }
 
-/// What the simulator sees and steers of a node's machines.
+/// The part of a node's state machines that the simulator observes and controls.
 #[derive(Debug, Default)]
 pub(crate) struct Inside {
     kind: Kind,
-    /// What outlives the node's process.
+    ledger: Ledger,
+    /// Data that survives the node's process.
     kept: BTreeMap<GroupId, Kept>,
-    /// How many machines of each group there are.
+    /// Data that is written but not synced.
+    unsynced: BTreeMap<GroupId, Kept>,
+    /// The number of open state machines of each group.
     open: BTreeMap<GroupId, u32>,
-    /// A promise to machines that was broken.
+    /// The estimated cost of the commands applied in the current turn.
+    turn_cost: Duration,
+    /// A guarantee to state machines that the runtime violated.
     pub(crate) broken: Option<String>,
-    /// So many times a machine that is asked for its picture has none.
+    /// This many of the next requests for a snapshot return none.
     pub(crate) pictureless: u32,
-    /// Groups whose next machine to go panics then.
+    /// Groups whose state machine panics when it is next dropped.
     pub(crate) grudging: BTreeSet<GroupId>,
-    /// What machines did of this, by class, since it was looked at last.
+    /// Fault classes that were hit since the world last collected them.
     pub(crate) done: Vec<&'static str>,
-    /// The operations that each group's machine applied, in order.
+    /// The operations that each group's state machine applied, in order.
     pub(crate) applied: BTreeMap<GroupId, Vec<u64>>,
-    /// Groups whose machine panics at its next command.
+    /// Groups whose state machine panics at its next command.
     pub(crate) armed: BTreeSet<GroupId>,
-    /// Groups whose machine panicked.
+    /// Groups whose state machine panicked.
     pub(crate) panicked: BTreeSet<GroupId>,
+    /// Groups that the node was asked to remove.
+    pub(crate) removing: BTreeSet<GroupId>,
+    /// Groups whose state machine was destroyed.
+    pub(crate) destroyed: BTreeSet<GroupId>,
 }
 
-/// The machines of one node in one of its lives.
+/// The state machines of one incarnation of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Machines(Arc<Mutex<Inside>>);
 
 pub(crate) struct Machine {
     group: GroupId,
-    values: BTreeMap<u64, u64>,
-    /// The last command it has applied.
+    store: Store,
+    sessions: Sessions,
+    /// The position of the last applied command.
     position: LogPosition,
-    /// Who the members are, as it was told, and since when.
+    /// The members, and the index of their entry.
     members: (Configuration, LogIndex),
     machines: Machines,
 }
 
 impl Machines {
     pub(crate) fn look(&self) -> MutexGuard<'_, Inside> {
-        self.0.lock().expect("nobody panics while it is held")
+        self.0.lock().expect("no thread panics while it holds the lock")
     }
 
-    /// Those of the node's next life.
-    pub(crate) fn next_life(&self, kind: Kind) -> Machines {
+    /// The state machines of the node's next incarnation.
+    pub(crate) fn next_life(&self, kind: Kind, ledger: Ledger) -> Machines {
         let kept = std::mem::take(&mut self.look().kept);
-        Machines(Arc::new(Mutex::new(Inside { kind, kept, ..Inside::default() })))
+        Machines(Arc::new(Mutex::new(Inside { kind, ledger, kept, ..Inside::default() })))
     }
 
-    /// A copy of what they have on their disk.
+    /// A copy of their disk.
     pub(crate) fn copy(&self) -> Machines {
         let kept = self.look().kept.clone();
         Machines(Arc::new(Mutex::new(Inside { kept, ..Inside::default() })))
     }
 
-    /// Somebody deletes what the machine of a group has on its disk.
+    /// Deletes a group's data from their disk.
     pub(crate) fn delete(&self, group: GroupId) {
-        self.look().kept.remove(&group);
+        let mut inside = self.look();
+        inside.kept.remove(&group);
+        inside.unsynced.remove(&group);
     }
 
     pub(crate) fn open(&self, group: GroupId) -> Machine {
@@ -101,62 +131,98 @@ impl Machines {
         if inside.open.get(&group).is_some_and(|open| *open > 0) {
             inside.broken = Some(format!("a machine of group {group} is opened while there is another"));
         }
-        // One without a disk is fed from the beginning.
-        let kept = inside.kept.get(&group).cloned();
-        let (base, applied, values) = match kept {
-            Some(Kept { base, applied, values }) => (Some(base), applied, values),
-            None => (None, Vec::new(), BTreeMap::new()),
-        };
-        inside.applied.insert(group, applied);
+        // Without a disk, the state machine starts empty and the log is replayed.
+        let (base, state) = inside.kept.get(&group).cloned().map(|kept| (kept.base, kept.state)).unzip();
         drop(inside);
-        self.machine(group, values, base.as_ref())
+        self.machine(group, state.unwrap_or_default(), base.as_ref())
     }
 
-    fn machine(&self, group: GroupId, values: BTreeMap<u64, u64>, base: Option<&Base>) -> Machine {
-        *self.look().open.entry(group).or_default() += 1;
+    fn machine(&self, group: GroupId, state: State, base: Option<&Base>) -> Machine {
+        let State { applied, store, sessions } = state;
+        let mut inside = self.look();
+        *inside.open.entry(group).or_default() += 1;
+        inside.applied.insert(group, applied);
+        inside.unsynced.remove(&group);
         let position = base.map(|base| base.position).unwrap_or_default();
         let members = base.map_or((Configuration::joining(), LogIndex(0)), |base| {
             (Configuration::clone(&base.configuration), base.configuration_index)
         });
-        Machine { group, values, position, members, machines: self.clone() }
+        Machine { group, store, sessions, position, members, machines: self.clone() }
     }
 }
 
 impl Inside {
-    /// All of them behave from now on.
+    /// Cancels all pending faults.
     pub(crate) fn calm(&mut self) {
         self.armed.clear();
         self.grudging.clear();
         self.pictureless = 0;
     }
 
-    /// Whether the machine of a group has a disk of its own. Those of a single node's groups have none: nobody could delete
-    /// what they leave behind in time.
+    /// Makes everything durable that was written. The runtime is not notified.
+    pub(crate) fn sync(&mut self) {
+        if !self.unsynced.is_empty() {
+            self.done.push("machine synced late");
+        }
+        self.kept.append(&mut self.unsynced);
+    }
+
+    /// Whether a group has data on the state machines' disk.
+    pub(crate) fn has_data(&self, group: GroupId) -> bool {
+        self.kept.contains_key(&group)
+    }
+
+    /// Whether any state machine is open.
+    pub(crate) fn any_open(&self) -> bool {
+        self.open.values().any(|open| *open > 0)
+    }
+
+    /// Checks that the turn that has just ended stayed within its budget. The command that exhausts the budget may exceed it.
+    pub(crate) fn end_turn(&mut self) {
+        let cost = std::mem::take(&mut self.turn_cost);
+        if cost >= TURN_COST_MAX + COST {
+            self.broken = Some(format!("one turn applied commands with an estimated cost of {cost:?}"));
+        } else if cost >= TURN_COST_MAX {
+            self.done.push("turn budget exhausted");
+        }
+    }
+
+    /// Whether the state machine of a group has its own disk. Those of single-replica groups have none, because the operator
+    /// could not delete their data before the group is created again.
     fn keeps(&self, group: GroupId) -> bool {
         self.kind.durable && group.0 < FIRST_GROUP
     }
 
-    fn keep(&mut self, group: GroupId, mut base: Base, values: &BTreeMap<u64, u64>) {
+    fn stored(&self, mut base: Base, state: State) -> Kept {
         if !self.kind.knows_members {
             (base.configuration, base.configuration_index) = (Arc::new(Configuration::joining()), LogIndex(0));
         }
-        let applied = self.applied.get(&group).cloned().unwrap_or_default();
-        self.kept.insert(group, Kept { base, applied, values: values.clone() });
+        Kept { base, state }
+    }
+
+    fn report(&mut self, checked: Result<(), String>) {
+        self.broken = self.broken.take().or(checked.err());
     }
 }
 
 impl Machine {
-    /// Writes what it holds to its own disk, if it has one.
-    fn keep(&self) {
+    fn state(&self, inside: &Inside) -> State {
+        let applied = inside.applied.get(&self.group).cloned().unwrap_or_default();
+        State { applied, store: self.store.clone(), sessions: self.sessions.clone() }
+    }
+
+    /// Writes the state to the state machine's own disk, if it has one. One that syncs at once skips most writes.
+    fn write(&self, index: LogIndex) {
         let mut inside = self.machines.look();
-        if inside.keeps(self.group) {
+        if inside.keeps(self.group) && (inside.kind.syncs_late || index.0.is_multiple_of(3)) {
             let (configuration, configuration_index) = (Arc::new(self.members.0.clone()), self.members.1);
-            inside.keep(self.group, Base { position: self.position, configuration, configuration_index }, &self.values);
+            let base = Base { position: self.position, configuration, configuration_index };
+            let kept = inside.stored(base, self.state(&inside));
+            let disk = if inside.kind.syncs_late { &mut inside.unsynced } else { &mut inside.kept };
+            disk.insert(self.group, kept);
         }
     }
-}
 
-impl Machine {
     fn picture(&self) -> Option<Picture> {
         let mut inside = self.machines.look();
         if inside.pictureless > 0 {
@@ -164,11 +230,8 @@ impl Machine {
             inside.done.push("machine had no snapshot");
             return None;
         }
-        let applied = inside.applied.get(&self.group).map(|applied| &applied[..]).unwrap_or_default();
-        let applied = applied.iter().map(|operation| (0, *operation));
-        let words = applied.chain(self.values.iter().map(|(key, value)| (key + 1, *value)));
-        let bytes: Vec<u8> = words.flat_map(|(key, value)| [key.to_le_bytes(), value.to_le_bytes()].concat()).collect();
-        Some(Picture { bytes: bytes.into(), piece_bytes: inside.kind.piece_bytes })
+        let bytes = self.state(&inside).encode(inside.kind.ballast_bytes).into();
+        Some(Picture { bytes, piece_bytes: inside.kind.piece_bytes })
     }
 
     fn staging(&self) -> Staging {
@@ -189,6 +252,10 @@ impl Engine for Machine {
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) -> io::Result<()> {
         StateMachine::apply_membership(self, index, configuration, context);
         Ok(())
+    }
+
+    fn destroy(self: Box<Self>) -> io::Result<()> {
+        StateMachine::destroy(self)
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
@@ -227,34 +294,58 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
+        let group = self.group;
         for command in commands {
-            let operation = operation(command.data);
-            let armed = {
-                let mut inside = self.machines.look();
-                let armed = inside.armed.remove(&self.group);
-                if armed {
-                    inside.panicked.insert(self.group);
-                } else {
-                    inside.applied.entry(self.group).or_default().push(operation);
-                }
-                armed
-            };
-            assert!(!armed, "{TOLD_TO_PANIC}");
-            self.values.insert(number(command.data, 8), operation);
+            let mut inside = self.machines.look();
+            if inside.armed.remove(&group) {
+                inside.panicked.insert(group);
+                drop(inside);
+                panic!("{TOLD_TO_PANIC}");
+            }
+            responses.push(self.sessions.apply(command, |command| {
+                inside.applied.entry(group).or_default().push(operation(command.data));
+                self.store.set(number(command.data, 8), operation(command.data));
+                command.data.slice(..8)
+            }));
             self.position = LogPosition { index: command.index, term: command.term };
-            responses.push(command.data.slice(..8));
+            if inside.kind.costly {
+                inside.turn_cost += COST;
+            }
+            // A single-replica group starts a new history each time it is created.
+            if group.0 < FIRST_GROUP {
+                let checked = inside.ledger.lock().record_command(group, command.index, self.store.fingerprint());
+                inside.report(checked);
+            }
         }
-        // It writes its own disk now and then.
-        if self.position.index.0.is_multiple_of(3) {
-            self.keep();
-        }
+        self.write(self.position.index);
     }
 
-    fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, _: &Bytes) {
+    fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
+        self.machines.look().kind.costly.then_some(|_| COST)
+    }
+
+    fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         self.members = (configuration.clone(), index);
-        if index.0.is_multiple_of(3) {
-            self.keep();
+        self.write(index);
+        let expected = context.strip_prefix(CONDITIONAL).map(|index| LogIndex(number(index, 0)));
+        let mut inside = self.machines.look();
+        let checked = inside.ledger.lock().record_configuration(self.group, index, configuration, expected);
+        inside.report(checked);
+    }
+
+    fn destroy(self: Box<Self>) -> io::Result<()> {
+        let mut inside = self.machines.look();
+        if !inside.removing.contains(&self.group) {
+            inside.broken = Some(format!("the machine of group {} is destroyed without a removal", self.group));
         }
+        inside.destroyed.insert(self.group);
+        inside.done.push("machine destroyed");
+        let deletes = inside.kind.deletes;
+        drop(inside);
+        if deletes {
+            self.machines.delete(self.group);
+        }
+        Ok(())
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
@@ -266,12 +357,11 @@ impl StateMachine for Machine {
     }
 
     fn read(&mut self, query: &Bytes) -> Bytes {
-        let value = self.values.get(&number(query, 0)).copied().unwrap_or_default();
-        Bytes::copy_from_slice(&value.to_le_bytes())
+        [self.store.get(number(query, 0)).to_le_bytes(), self.store.fingerprint().0.to_le_bytes()].concat().into()
     }
 }
 
-/// A snapshot: pairs of numbers, zero and an operation that was applied, or a key plus one and its value.
+/// A snapshot that is being read.
 struct Picture {
     bytes: Bytes,
     piece_bytes: usize,
@@ -279,12 +369,13 @@ struct Picture {
 
 impl SnapshotSource for Picture {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        // Small pieces, so that a window of them closes.
+        // The pieces are small, so that the sender's window fills up.
         let len = self.bytes.len().min(bytes_max).min(self.piece_bytes);
         Ok((len > 0).then(|| self.bytes.split_to(len)))
     }
 }
 
+/// A snapshot that is being received.
 struct Staging {
     group: GroupId,
     machines: Machines,
@@ -294,24 +385,16 @@ struct Staging {
 impl Staging {
     fn made(self, base: &Base) -> io::Result<Machine> {
         let Staging { group, machines, bytes } = self;
-        if !bytes.len().is_multiple_of(16) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a snapshot that is not whole"));
-        }
-        let (mut applied, mut values) = (Vec::new(), BTreeMap::new());
-        for pair in bytes.chunks(16) {
-            match number(pair, 0) {
-                0 => applied.push(number(pair, 8)),
-                key => drop(values.insert(key - 1, number(pair, 8))),
-            }
-        }
+        let state = State::decode(&bytes);
+        let state = state.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the snapshot is incomplete"))?;
         let mut inside = machines.look();
-        inside.applied.insert(group, applied);
         if inside.keeps(group) {
-            inside.keep(group, base.clone(), &values);
+            let kept = inside.stored(base.clone(), state.clone());
+            inside.kept.insert(group, kept);
             inside.done.push("snapshot on a machine's own disk");
         }
         drop(inside);
-        Ok(machines.machine(group, values, Some(base)))
+        Ok(machines.machine(group, state, Some(base)))
     }
 }
 
@@ -344,11 +427,26 @@ pub(crate) fn command(operation: u64, key: u64, padding: usize) -> Bytes {
     data.into()
 }
 
-/// The operation of a command, or the value in an answer.
+/// The query for the value of `key`.
+pub(crate) fn query(key: u64) -> Bytes {
+    Bytes::copy_from_slice(&key.to_le_bytes())
+}
+
+/// The context of a change of members that is conditional on the configuration at `expected`.
+pub(crate) fn conditional_context(expected: LogIndex) -> Bytes {
+    [CONDITIONAL, &expected.0.to_le_bytes()].concat().into()
+}
+
+/// The operation of a command, or the value in a response.
 pub(crate) fn operation(data: &[u8]) -> u64 {
     number(data, 0)
 }
 
+/// The fingerprint in the response to a query.
+pub(crate) fn fingerprint(response: &[u8]) -> Fingerprint {
+    Fingerprint(number(response, 8))
+}
+
 fn number(data: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(data[at..at + 8].try_into().expect("clients send whole numbers"))
+    u64::from_le_bytes(data[at..at + 8].try_into().expect("the slice has eight bytes"))
 }

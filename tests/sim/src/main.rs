@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use raftyard_sim::{CLASSES, Hits, Violation, run};
+use raftyard_sim::{CLASSES, Hits, Report, Violation, run, run_drill};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -35,6 +35,9 @@ enum Command {
         /// Go on after a violation, and tell in the end what every seed found.
         #[arg(long)]
         all: bool,
+        /// Run only the drills of these numbers, without storms.
+        #[arg(long)]
+        drills: bool,
     },
     /// Plant one bug after the other and see each found.
     ///
@@ -55,11 +58,21 @@ enum Command {
         /// The last so many lines.
         #[arg(long, default_value_t = 400)]
         lines: usize,
+        /// Run only the drill of this number, without a storm.
+        #[arg(long)]
+        drills: bool,
         /// With the planted bug of this number.
         #[cfg(raftyard_planted)]
         #[arg(long)]
         plant: Option<u32>,
     },
+}
+
+/// Runs the schedule of one seed.
+type Runner = fn(u64, bool) -> Result<Report, Violation>;
+
+fn runner(drills: bool) -> Runner {
+    if drills { run_drill } else { run }
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -71,18 +84,18 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
-        Command::Sim { seeds, minutes, threads, lines, all } => {
+        Command::Sim { seeds, minutes, threads, lines, all, drills } => {
             let threads = threads.map_or_else(cpus, usize::from);
-            simulate(&seeds, minutes, threads, if all { None } else { Some(lines) })
+            simulate(drills, &seeds, minutes, threads, if all { None } else { Some(lines) })
         }
         Command::Bugs { seeds, only } => bugs(&seeds, &only),
         #[cfg(not(raftyard_planted))]
-        Command::Trace { seed, lines } => trace(seed, lines),
+        Command::Trace { seed, lines, drills } => trace(drills, seed, lines),
         #[cfg(raftyard_planted)]
-        Command::Trace { seed, lines, plant } => {
+        Command::Trace { seed, lines, drills, plant } => {
             use raftyard_raft::planted;
             planted::plant(planted::BUGS.iter().copied().find(|bug| Some(*bug as u32) == plant));
-            trace(seed, lines)
+            trace(drills, seed, lines)
         }
     }
 }
@@ -116,7 +129,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             continue;
         }
         plant(Some(bug));
-        let campaign = campaign(seeds, None, cpus(), false, &ProgressBar::hidden());
+        let campaign = campaign(run, seeds, None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.what.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
@@ -145,7 +158,14 @@ struct Campaign {
 
 /// Runs the schedules of `seeds` in order, on several threads, until the time is over, or, unless `all` are wanted, one breaks
 /// a promise.
-fn campaign(seeds: &Range<u64>, end: Option<Instant>, threads: usize, all: bool, bar: &ProgressBar) -> Campaign {
+fn campaign(
+    run: Runner,
+    seeds: &Range<u64>,
+    end: Option<Instant>,
+    threads: usize,
+    all: bool,
+    bar: &ProgressBar,
+) -> Campaign {
     let go_on = all;
     let next = AtomicU64::new(seeds.start);
     let stop = AtomicBool::new(false);
@@ -183,13 +203,13 @@ fn campaign(seeds: &Range<u64>, end: Option<Instant>, threads: usize, all: bool,
 }
 
 /// With `lines` it stops at the first violation, and tells so many lines of what came before it.
-fn simulate(seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
+fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
     let began = Instant::now();
     let end = minutes.map(|minutes| began + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
     let bar = ProgressBar::new(seeds.end - seeds.start);
     let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} to go";
     bar.set_style(ProgressStyle::with_template(style).expect("a valid template"));
-    let Campaign { done, hits, found } = campaign(seeds, end, threads, lines.is_none(), &bar);
+    let Campaign { done, hits, found } = campaign(runner(drills), seeds, end, threads, lines.is_none(), &bar);
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", began.elapsed().as_secs_f64());
     for classes in CLASSES.chunks(3) {
@@ -198,7 +218,7 @@ fn simulate(seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Opt
     }
     if let (Some(violation), Some(lines)) = (found.first(), lines) {
         println!();
-        return trace(violation.seed, lines);
+        return trace(drills, violation.seed, lines);
     }
     if !found.is_empty() {
         found.iter().for_each(|violation| println!("{violation}"));
@@ -206,7 +226,7 @@ fn simulate(seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Opt
         return ExitCode::from(1);
     }
     let missing = hits.missing();
-    if !missing.is_empty() {
+    if !missing.is_empty() && !drills {
         println!("never hit: {}", missing.join(", "));
         // Few schedules can't hit everything.
         return if done >= 1_000 { ExitCode::from(3) } else { ExitCode::SUCCESS };
@@ -215,8 +235,8 @@ fn simulate(seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Opt
     ExitCode::SUCCESS
 }
 
-fn trace(seed: u64, lines: usize) -> ExitCode {
-    match run(seed, true) {
+fn trace(drills: bool, seed: u64, lines: usize) -> ExitCode {
+    match runner(drills)(seed, true) {
         Ok(report) => {
             let skipped = report.told.len().saturating_sub(lines);
             report.told[skipped..].iter().for_each(|line| println!("{line}"));
@@ -229,7 +249,8 @@ fn trace(seed: u64, lines: usize) -> ExitCode {
                 println!("{line}");
             }
             println!("{violation}");
-            println!("again: cargo run -p raftyard-sim --release -- trace --seed {seed} --lines {lines}");
+            let flag = if drills { " --drills" } else { "" };
+            println!("again: cargo run -p raftyard-sim --release -- trace{flag} --seed {seed} --lines {lines}");
             ExitCode::from(1)
         }
     }

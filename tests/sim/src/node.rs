@@ -3,6 +3,7 @@
 use crate::copies::{Copy, MetBy};
 use crate::cores::NodeCores;
 use crate::jobs::Jobs;
+use crate::ledger::Ledger;
 use crate::lone::FIRST_GROUP;
 use crate::machine::{Kind, Machines, TOLD_TO_PANIC};
 use crate::rng::Rng;
@@ -62,12 +63,20 @@ pub(crate) struct Shape {
     pub(crate) names: Option<Arc<AtomicU64>>,
     /// This node is a witness of every other group.
     pub(crate) witness: Option<NodeId>,
+    /// The election priority of each node's replicas. Nodes beyond the end have none.
+    pub(crate) priorities: Vec<u8>,
+    /// The nodes that run the previous release at first.
+    pub(crate) old_nodes: Vec<usize>,
+    pub(crate) reads_max: usize,
+    /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
+    pub(crate) scripted: bool,
+    pub(crate) ledger: Ledger,
 }
 
 /// Most cores of a node.
 pub(crate) const CORES_MAX: u64 = 4;
 /// How far a clock may run from true time, in millionths.
-const DRIFT_MAX_PPM: u32 = 50_000;
+pub(crate) const DRIFT_MAX_PPM: u32 = 50_000;
 
 impl Shape {
     /// What a seed decides about a cluster before it starts.
@@ -105,11 +114,16 @@ impl Shape {
                 durable: rng.chance(30),
                 knows_members: rng.chance(50),
                 piece_bytes: if rng.chance(20) { 24 } else { 512 },
-                engines: false,
+                ..Kind::default()
             },
             log_bytes_max: rng.chance(20).then(|| (24 << 10) + rng.below(64 << 10) as usize),
             names: None,
             witness: None,
+            priorities: Vec::new(),
+            old_nodes: Vec::new(),
+            reads_max: CoreConfig::default().reads_max,
+            scripted: false,
+            ledger: Ledger::default(),
         };
         shape.machines.engines = rng.chance(40);
         shape.names = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
@@ -156,6 +170,7 @@ impl Shape {
         let (retain_bytes, retain_entries) = self.retained.unwrap_or((defaults.retain_bytes, defaults.retain_entries));
         CoreConfig {
             proposals_max: self.proposals_max,
+            reads_max: self.reads_max,
             turn_share: self.turn_share,
             retain_bytes,
             retain_entries,
@@ -276,6 +291,10 @@ pub(crate) struct SimNode {
     pub(crate) put_back: bool,
     /// The disk may have had no room for the number of this start, so that nobody has met it by that.
     pub(crate) uncounted: bool,
+    /// It runs the previous release.
+    pub(crate) old: bool,
+    /// Bytes of snapshot chunks that it has sent.
+    pub(crate) snapshot_bytes_sent: u64,
     clock: Clock,
     names: Option<Arc<AtomicU64>>,
 }
@@ -313,6 +332,8 @@ impl SimNode {
             copy: None,
             put_back: false,
             uncounted: false,
+            old: shape.old_nodes.contains(&(id.0 as usize - 1)),
+            snapshot_bytes_sent: 0,
             clock: Clock {
                 origin: Instant(0),
                 at_origin: 1 + rng.below(10_000_000_000),

@@ -3,16 +3,16 @@
 //! It knows everything, as no operator does, and uses that for one thing: never to ask for what nobody could survive, a
 //! majority that rests on a lost disk.
 
+use crate::callers::conditional_changes::ChangeReceiver;
 use crate::node::SimNode;
 use crate::world::{Event, World};
-use bytes::Bytes;
 use raftyard_raft::{
     Base, Configuration, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Term,
 };
 use raftyard_runtime::group::{GroupConfig, Joining, LogEntry};
 use raftyard_runtime::mail::{
-    CampaignError, ChangeError, Changed, CreateGroupError, EntriesError, ImportStep, Mail, RemoveError, RestartError,
-    SnapshotError, TransferError,
+    CampaignError, CreateGroupError, EntriesError, ImportStep, Mail, RemoveError, RestartError, SnapshotError,
+    TransferError,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ enum Waits {
     Change {
         joint: bool,
         leaves: bool,
-        receiver: oneshot::Receiver<Result<Changed, ChangeError>>,
+        receiver: ChangeReceiver,
     },
     Transfer(oneshot::Receiver<Result<(), TransferError>>),
     Campaign(oneshot::Receiver<Result<(), CampaignError>>),
@@ -232,6 +232,9 @@ impl World {
                     self.tell(|_| format!("members changed at node {node}, index {}", changed.index));
                     self.hits.hit("members changed");
                     self.lose_change_soon(asked.node, changed.index);
+                    if matches!(receiver, ChangeReceiver::Conditional(_)) {
+                        self.hits.hit("conditional change");
+                    }
                     if *joint {
                         self.hits.hit("joint change");
                     }
@@ -360,12 +363,29 @@ impl World {
         if let Some(node) = self.rng.pick(&left) {
             let (reply, receiver) = oneshot::channel();
             self.tell(|_| format!("node {} is told to remove its replica of group {group}", node + 1));
-            self.checks.leaves(node, group);
+            self.expect_removal(node, group);
             self.ask(node, Mail::RemoveGroup { group, anyway: false, reply }, Waits::Remove { group, receiver });
         }
     }
 
+    /// Notes that a node is about to be asked to remove its replica of a group.
+    pub(crate) fn expect_removal(&mut self, node: usize, group: GroupId) {
+        self.checks.leaves(node, group);
+        self.nodes[node].machines.look().removing.insert(group);
+    }
+
+    /// Checks that a node that has just confirmed the removal of a replica has destroyed its state machine.
+    pub(crate) fn check_destroyed(&mut self, node: usize, group: GroupId) -> Result<(), String> {
+        let SimNode { id, machines, rotten, lost, .. } = &self.nodes[node];
+        // A witness has no state machine, and a replica that its disk lost may have none.
+        if machines.look().destroyed.remove(&group) || self.shape.is_witness(*id, group) || *rotten || *lost {
+            return Ok(());
+        }
+        Err(format!("node {id} group {group}: the replica was removed, but its state machine was not destroyed"))
+    }
+
     fn removed(&mut self, node: usize, group: GroupId) {
+        self.operator.broken = self.check_destroyed(node, group).err().or(self.operator.broken.take());
         self.hits.hit("group removed");
         if let Some(known) = self.operator.groups.get_mut(&group)
             && let Some(replica) = known.hosts.remove(&node)
@@ -487,6 +507,7 @@ impl World {
     fn propose_change(&mut self, group: GroupId, changes: Vec<MemberChange>) {
         let Some((node, raft)) = self.leader(group) else { return };
         let (leader, before) = (raft.replica(), raft.configuration().clone());
+        let expected = Some(raft.configuration_index()).filter(|index| *index <= raft.commit());
         if before.is_joint() && self.rng.chance(90) {
             return;
         }
@@ -496,9 +517,9 @@ impl World {
         }
         let joint = after.as_ref().is_some_and(Configuration::is_joint);
         let leaves = after.as_ref().is_some_and(|after| !after.keeps_vote(leader));
-        let (reply, receiver) = oneshot::channel();
+        let expected = expected.filter(|_| self.callers.conditional_changes && self.callers.rng.chance(50));
         self.tell(|_| format!("group {group}: node {} is asked for {changes:?}", node + 1));
-        let mail = Mail::ChangeMembership { group, changes, context: Bytes::from_static(b"operator"), reply };
+        let (mail, receiver) = ChangeReceiver::request(group, changes, expected);
         self.ask(node, mail, Waits::Change { joint, leaves, receiver });
     }
 

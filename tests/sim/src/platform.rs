@@ -23,7 +23,7 @@ impl Shape {
 
 impl SimNode {
     /// Its disk has so many bytes left, or as many as it wants.
-    fn leave_room(&mut self, bytes: Option<u64>) {
+    pub(crate) fn leave_room(&mut self, bytes: Option<u64>) {
         self.full = bytes.is_some();
         let capacity = bytes.map_or(u64::MAX, |bytes| self.disk.used() + bytes);
         self.disk.set_capacity(capacity);

@@ -6,7 +6,19 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(crate) struct Rng(u64);
 
+/// The parts of a schedule that have their own random stream.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stream {
+    Features = 1,
+    Drill = 2,
+}
+
 impl Rng {
+    /// A generator that is independent of `Rng::new(seed)`.
+    pub(crate) fn stream(seed: u64, stream: Stream) -> Rng {
+        Rng::new(Rng::new(seed).next() ^ stream as u64)
+    }
+
     pub(crate) fn new(seed: u64) -> Rng {
         Rng(seed ^ 0x5851_f42d_4c95_7f2d)
     }

@@ -1,5 +1,6 @@
 //! One schedule, from the first start to the verdict.
 
+use crate::drills::{self, Drill};
 use crate::faults::{AFTERMATH, CALM, PEACE, STORM};
 use crate::hits::Hits;
 use crate::node::{catch_panics, last_panic};
@@ -8,6 +9,9 @@ use raftyard_raft::{GroupId, Instant, LogIndex, Raft, ReplicaId, Term};
 use raftyard_runtime::core::preferred_leaders;
 use std::fmt;
 use std::time::Duration;
+
+/// One in so many seeds runs a drill after its storm.
+const SEEDS_PER_DRILL: u64 = 2;
 
 /// A schedule in which every promise was kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,10 +47,37 @@ impl fmt::Display for Violation {
 /// The first promise that was broken, or a panic.
 pub fn run(seed: u64, listen: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
-    let lived = catch_panics(|| {
-        // Kept outside, so that what it told outlives a panic.
-        world.insert(World::new(seed, listen)?).live()
-    });
+    // The world is kept outside the closure, so that its trace survives a panic.
+    let lived = catch_panics(|| world.insert(World::new(seed, listen)?).live());
+    let mut report = conclude(seed, world, lived)?;
+    if seed.is_multiple_of(SEEDS_PER_DRILL) {
+        let drill = run_drill(seed / SEEDS_PER_DRILL, listen).map_err(|violation| Violation { seed, ..violation })?;
+        report.trace ^= drill.trace;
+        report.hits.add(&drill.hits);
+        report.told.extend(drill.told);
+    }
+    Ok(report)
+}
+
+/// Runs one drill without a storm. Drill `n` is the one that follows the storm of seed `2 * n`.
+///
+/// # Errors
+/// The first guarantee that was violated, or a panic.
+pub fn run_drill(number: u64, listen: bool) -> Result<Report, Violation> {
+    let scenario = drills::scenario(number);
+    let mut drill: Option<Drill> = None;
+    let lived = catch_panics(|| (scenario.run)(drill.insert(Drill::new(scenario, number, listen)?)));
+    conclude(number, drill.map(|drill| drill.world), lived).map_err(|violation| {
+        let what = format!("drill {number} ({}): {}", scenario.name, violation.what);
+        Violation { what, ..violation }
+    })
+}
+
+fn conclude(
+    seed: u64,
+    world: Option<World>,
+    lived: std::thread::Result<Result<(), String>>,
+) -> Result<Report, Violation> {
     let what = match lived {
         Ok(Ok(())) => {
             let world = world.expect("it lived");
@@ -67,6 +98,7 @@ impl World {
             let pause = self.rng.micros(1_000, 300_000);
             self.after(pause, Event::Client { client });
         }
+        self.start_callers();
         self.after(Duration::from_millis(300), Event::Fault);
         self.after(Duration::from_millis(400), Event::Operator);
         if self.turns_over {
@@ -114,7 +146,7 @@ impl World {
 
     /// Nobody waits, and of every group all members have and know all that their leader has.
     fn came_right(&self) -> Result<(), String> {
-        if let Some(waiting) = self.clients.waiting() {
+        if let Some(waiting) = self.clients.waiting().or_else(|| self.callers.waiting()) {
             return Err(format!("{waiting} has no answer"));
         }
         if self.operator.waits() {

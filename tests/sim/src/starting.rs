@@ -2,6 +2,7 @@
 //! cores and other limits than before.
 
 use crate::cores::NodeCores;
+use crate::features::OLD_WIRE_VERSION;
 use crate::node::{CLUSTER, CORES_MAX, Shape, SimNode};
 use crate::rng::Rng;
 use crate::world::{Event, TICK, World};
@@ -126,7 +127,7 @@ impl SimNode {
         rng: &mut Rng,
     ) -> Result<Started, StartError> {
         self.life += 1;
-        self.machines = self.machines.next_life(shape.machines);
+        self.machines = self.machines.next_life(shape.machines, shape.ledger.clone());
         self.counted = Default::default();
         self.ailing.clear();
         self.turn_due = false;
@@ -187,6 +188,7 @@ impl SimNode {
             let options = move |group| {
                 let mut options = GroupOptions::default();
                 options.witness = witnesses.is_witness(node, group);
+                options.election_priority = witnesses.priorities.get(node.0 as usize - 1).copied().unwrap_or_default();
                 options
             };
             let factory: Arc<dyn StateMachineFactory> = if shape.machines.engines {
@@ -198,8 +200,11 @@ impl SimNode {
             let config = shape.core(&self.options, core, self.id, (self.store, boot, &starts));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next());
-            let opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
-            if let Some((group, reason)) = opened_core.failures().next() {
+            let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
+            if self.old {
+                opened_core.limit_wire_version(OLD_WIRE_VERSION);
+            }
+            if let Some((group, reason)) = opened_core.failures().next().filter(|_| !shape.scripted) {
                 return Err(StartError::Core(format!("group {group} failed: {reason}")));
             }
             opened.push((core, opened_core));
@@ -235,6 +240,9 @@ impl World {
     pub(crate) fn start(&mut self, node: usize) -> Result<(), String> {
         let before = self.nodes[node].options;
         self.choose_options(node);
+        if self.nodes[node].old && self.nodes[node].life > 0 && !self.shape.scripted && self.callers.rng.chance(30) {
+            self.upgrade(node);
+        }
         let ends_at = self.end_of_start(node);
         let started = self.nodes[node].start(&self.shape, self.now, ends_at, &mut self.rng);
         match started {
@@ -256,6 +264,13 @@ impl World {
         let pause = self.rng.micros(1_000, 400_000);
         self.after(pause, Event::Restart { node, life });
         Ok(())
+    }
+
+    /// Installs the current release on a node. It takes effect with the next start.
+    pub(crate) fn upgrade(&mut self, node: usize) {
+        self.hits.hit("node upgraded");
+        self.tell(|_| format!("node {} is upgraded", node + 1));
+        self.nodes[node].old = false;
     }
 
     /// Somebody changes the node's configuration before it starts.

@@ -74,6 +74,7 @@ impl World {
                 self.hits.hit("turn by an old clock");
             }
             cores.cores[core].end_turn();
+            self.nodes[node].machines.look().end_turn();
             self.turn_soon(node);
         }
     }

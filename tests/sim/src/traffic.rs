@@ -1,5 +1,6 @@
 //! How bytes get from node to node: dialled, sent, kept back, delivered, cut.
 
+use crate::features::OLD_FRAME_KIND_MAX;
 use crate::net::{End, Fate, frames, kind};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
@@ -24,8 +25,15 @@ impl World {
         }
     }
 
-    pub(crate) fn send(&mut self, node: usize, core: usize, life: u64, link: LinkId, buffer: Vec<u8>) {
-        let Some((connection, side)) = self.net.find(node, core, life, link) else { return };
+    pub(crate) fn send(
+        &mut self,
+        node: usize,
+        core: usize,
+        life: u64,
+        link: LinkId,
+        buffer: Vec<u8>,
+    ) -> Result<(), String> {
+        let Some((connection, side)) = self.net.find(node, core, life, link) else { return Ok(()) };
         let wild = self.now < self.net.wild_until;
         for frame in frames(&buffer) {
             if kind(frame) == FrameKind::Welcome as u8 {
@@ -36,6 +44,15 @@ impl World {
                 self.nodes[caller].met_by.entry(node).or_insert(now);
             }
             let to = self.net.connections[connection].ends[1 - side].node;
+            if self.nodes[to].old && kind(frame) > OLD_FRAME_KIND_MAX {
+                let (from, to, kind) = (node + 1, to + 1, kind(frame));
+                return Err(format!(
+                    "node {from} sent a frame of kind {kind} to node {to}, whose release can't parse it"
+                ));
+            }
+            if kind(frame) == FrameKind::SnapshotChunk as u8 {
+                self.nodes[node].snapshot_bytes_sent += frame.len() as u64;
+            }
             self.tell_messages(node, to, frame);
             self.turnover.note_frame(node, to, frame);
             self.watch(node, to, frame);
@@ -53,6 +70,7 @@ impl World {
         }
         let delay = self.rng.micros(5, 300);
         self.after(delay, Event::Sent { connection, side, buffer });
+        Ok(())
     }
 
     /// A frame goes on its way, cut anywhere.

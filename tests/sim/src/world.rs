@@ -1,5 +1,6 @@
 //! The simulated world: one queue of events, and nodes whose inputs and outputs it moves.
 
+use crate::callers::Callers;
 use crate::checks::Checks;
 use crate::clients::Clients;
 use crate::cores::{of_core, on_disk};
@@ -12,7 +13,7 @@ use crate::node::{Shape, SimNode};
 use crate::operator::Operator;
 use crate::overtaken::Overtaking;
 use crate::returns::Watched;
-use crate::rng::Rng;
+use crate::rng::{Rng, Stream};
 use crate::turnover::Turnover;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
 use raftyard_runtime::core::jobs::Lane;
@@ -78,6 +79,10 @@ pub(crate) enum Event {
     },
     Client {
         client: usize,
+    },
+    /// A caller makes its next request.
+    Caller {
+        caller: usize,
     },
     /// A client has waited long enough.
     Impatience {
@@ -166,6 +171,7 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) checks: Checks,
     pub(crate) clients: Clients,
+    pub(crate) callers: Callers,
     pub(crate) operator: Operator,
     pub(crate) hits: Hits,
     pub(crate) moves: Moves,
@@ -192,14 +198,28 @@ pub(crate) const TICK: Duration = Duration::from_millis(10);
 const UNCOMMITTED_SLACK_BYTES: usize = 16 << 10;
 
 impl World {
+    /// The world of a seed's storm.
     pub(crate) fn new(seed: u64, listen: bool) -> Result<World, String> {
-        let mut rng = Rng::new(seed);
-        let shape = Shape::of(&mut rng);
+        let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, Stream::Features));
+        let mut shape = Shape::of(&mut rng);
+        shape.choose_features(&mut features);
+        let callers = Callers::choose(&shape, features);
+        let mut world = World::with_shape(shape, rng, listen)?;
+        world.turns_over = seed % 3 == 2 && world.shape.nodes > 1;
+        world.callers = callers;
+        Ok(world)
+    }
+
+    /// Starts the nodes and the groups of `shape`.
+    pub(crate) fn with_shape(shape: Shape, mut rng: Rng, listen: bool) -> Result<World, String> {
         let nodes = (1..=shape.all() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
         let mut world = World {
             clients: Clients::new(shape.clients, &mut rng),
             operator: Operator::default(),
-            turns_over: seed % 3 == 2 && shape.nodes > 1,
+            callers: Callers::none(),
+            turns_over: false,
+            stormy: !shape.scripted,
+            aftershock: !shape.scripted,
             turnover: Turnover::default(),
             shape,
             now: Instant(1),
@@ -214,8 +234,6 @@ impl World {
             lone: LoneGroups::default(),
             trace: 0xcbf2_9ce4_8422_2325,
             told: listen.then(VecDeque::new),
-            stormy: true,
-            aftershock: true,
             watched: None,
             overtaking: None,
             roles: Vec::new(),
@@ -302,6 +320,7 @@ impl World {
                 }
             }
             Event::Client { client } => self.client(client)?,
+            Event::Caller { caller } => self.run_caller(caller),
             Event::Impatience { client, turn } => self.grow_impatient(client, turn),
             Event::Ambush { ambush } => self.ambush(ambush),
             Event::CutOff { node } => self.cut_off(node),
@@ -344,6 +363,7 @@ impl World {
             Event::Io { node, .. } => Some(*node),
             Event::LateFrame { .. }
             | Event::Client { .. }
+            | Event::Caller { .. }
             | Event::Impatience { .. }
             | Event::Ambush { .. }
             | Event::CutOff { .. }
@@ -404,7 +424,7 @@ impl World {
 
     fn turn(&mut self, node: usize) -> Result<(), String> {
         let local = self.nodes[node].local(self.now);
-        let SimNode { id, core, turn_due, counted, standing, .. } = &mut self.nodes[node];
+        let SimNode { id, core, turn_due, counted, standing, machines, .. } = &mut self.nodes[node];
         *turn_due = false;
         let Some(core) = core else { return Ok(()) };
         let count = core.cores.len();
@@ -415,6 +435,9 @@ impl World {
         for place in (0..count).filter(acts) {
             core.receive(place, local);
             core.cores[place].end_turn();
+            if self.shape.machines.costly {
+                machines.look().end_turn();
+            }
         }
         if let Some(group) = core.twice() {
             return Err(format!("node {}: two of its cores have a replica of group {group}", node + 1));
@@ -464,7 +487,7 @@ impl World {
         self.look_after_panics(node);
         self.look_at_machines(node)?;
         self.look_at_limits(node)?;
-        Ok(())
+        self.collect_callers()
     }
 
     fn carry_out(&mut self, node: usize, core: usize, output: Output) -> Result<(), String> {
@@ -479,7 +502,7 @@ impl World {
             Output::Dial { link, node: to, core: place } => {
                 self.dial(End { node, core, life, link }, to.0 as usize - 1, usize::from(place.0));
             }
-            Output::Send { link, buffer } => self.send(node, core, life, link, buffer),
+            Output::Send { link, buffer } => self.send(node, core, life, link, buffer)?,
             Output::Close(link) => {
                 if let Some((connection, side)) = self.net.find(node, core, life, link) {
                     self.tell(|_| format!("node {} closes connection {connection} ({link})", node + 1));
@@ -514,8 +537,10 @@ impl World {
                 self.tell(|_| format!("node {}: its log failed: {failure}", node + 1));
                 self.hits.hit("log latched");
                 // Somebody sees to it after a while.
-                let pause = self.rng.micros(50_000, 900_000);
-                self.after(pause, Event::Service { node, life });
+                if !self.shape.scripted {
+                    let pause = self.rng.micros(50_000, 900_000);
+                    self.after(pause, Event::Service { node, life });
+                }
             }
             Output::Notice(Notice::Outdated { met, .. }) => {
                 self.tell(|_| format!("node {}: its disk is older than its start {met}", node + 1));
@@ -589,6 +614,7 @@ fn discriminant_of(event: &Event) -> u64 {
         Event::Sent { connection, side, .. } => 7 << 8 | (connection * 2 + side) as u64,
         Event::Down { connection, side } => 8 << 8 | (connection * 2 + side) as u64,
         Event::Client { client } => 9 << 8 | *client as u64,
+        Event::Caller { caller } => 29 << 8 | *caller as u64,
         Event::Impatience { client, .. } => 14 << 8 | *client as u64,
         Event::Ambush { ambush } => 15 << 8 | ambush.leader as u64,
         Event::CutOff { node } => 16 << 8 | *node as u64,

@@ -1,0 +1,84 @@
+//! Exports. The pieces must add up to exactly the group's state at the position that the export reports.
+
+use super::{Caller, Polled, any_replica, poll};
+use crate::rng::Rng;
+use crate::state::State;
+use crate::world::World;
+use raftyard_raft::{GroupId, LogIndex, LogPosition};
+use raftyard_runtime::mail::{Exported, Mail, SnapshotError};
+use std::time::Duration;
+
+/// Runs one export at a time, and abandons some of them halfway.
+#[derive(Default)]
+pub(super) struct Exporter(Option<Export>);
+
+struct Export {
+    group: GroupId,
+    node: usize,
+    /// The export must include this index.
+    required: LogIndex,
+    /// The position that the first piece reported.
+    position: Option<LogPosition>,
+    bytes: Vec<u8>,
+    receiver: oneshot::Receiver<Result<Exported, SnapshotError>>,
+}
+
+impl Caller for Exporter {
+    fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {
+        if (self.0.is_none() || rng.chance(20))
+            && let Some((group, node)) = any_replica(world, rng)
+        {
+            world.tell(|_| format!("node {}: group {group} is exported", node + 1));
+            let receiver = request(world, node, group, 0);
+            self.0 = Some(Export { group, node, required: LogIndex(0), position: None, bytes: Vec::new(), receiver });
+        }
+        rng.micros(50_000, 800_000)
+    }
+
+    fn collect(&mut self, world: &mut World) -> Result<(), String> {
+        let Some(export) = &mut self.0 else { return Ok(()) };
+        let Exported { number, position, piece } = match poll(&export.receiver) {
+            Polled::Pending => return Ok(()),
+            Polled::Ready(Ok(exported)) => exported,
+            Polled::Ready(Err(_)) | Polled::Dropped => {
+                world.hits.hit("export failed");
+                self.0 = None;
+                return Ok(());
+            }
+        };
+        let (group, node) = (export.group, export.node);
+        let context =
+            |what: String| format!("node {} group {group}: the export at {}: {what}", node + 1, position.index);
+        if *export.position.get_or_insert(position) != position {
+            return Err(context(format!("its first piece was at {:?}", export.position)));
+        }
+        if let Some(piece) = piece {
+            export.bytes.extend_from_slice(&piece);
+            export.receiver = request(world, node, group, number);
+            return Ok(());
+        }
+        if position.index < export.required {
+            return Err(context(format!("its leader had acknowledged {} before", export.required)));
+        }
+        let state = State::decode(&export.bytes).ok_or_else(|| context("it is incomplete".to_owned()))?;
+        world.shape.ledger.lock().check_state(group, position.index, state.store.fingerprint()).map_err(context)?;
+        world.hits.hit("group exported");
+        self.0 = None;
+        Ok(())
+    }
+
+    fn waiting(&self) -> Option<String> {
+        self.0.as_ref().map(|export| format!("an export of group {} at node {}", export.group, export.node + 1))
+    }
+}
+
+fn request(
+    world: &mut World,
+    node: usize,
+    group: GroupId,
+    number: u64,
+) -> oneshot::Receiver<Result<Exported, SnapshotError>> {
+    let (reply, receiver) = oneshot::channel();
+    world.mail(node, Mail::Export { group, number, reply });
+    receiver
+}

@@ -1,0 +1,92 @@
+//! Backups: a group is exported, and the file becomes the initial state of another group.
+
+use super::drill::{PATIENCE, configuration};
+use super::{Drill, GROUP, NODES, Scenario, ensure};
+use crate::state::State;
+use bytes::Bytes;
+use raftyard_raft::{Base, Configuration, GroupId, LogPosition};
+use raftyard_runtime::group::Joining;
+use raftyard_runtime::mail::{ImportStep, Mail, SnapshotError};
+use std::sync::Arc;
+
+/// The members import a backup in random order, and some of them crash in between. All must end up with its data.
+pub(super) const ROUND_TRIP: Scenario = Scenario { name: "backup round trip", prepare: |_, _| {}, run: round_trip };
+
+/// The content of an export file.
+pub(super) struct Backup {
+    pub(super) position: LogPosition,
+    pub(super) bytes: Bytes,
+}
+
+fn round_trip(drill: &mut Drill) -> Result<(), String> {
+    const COPY: GroupId = GroupId(2);
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    let source = drill.settle(GROUP, &NODES)?;
+    let backup = Backup::export(drill, source, GROUP)?;
+    let saved = backup.operations()?;
+    drill.world.checks.converged(GROUP, std::slice::from_ref(&saved))?;
+
+    // The copy's history does not start with an empty state.
+    drill.allow_forks(COPY);
+    let (members, first) = (configuration(&NODES, 1), drill.rng.below(3) as usize);
+    for node in NODES.map(|node| (node + first) % NODES.len()) {
+        drill.disturb(COPY);
+        // A member that is late may have received the state from the leader of the others.
+        let imported = backup.import(drill, node, COPY, &members)?;
+        ensure(matches!(imported, Ok(()) | Err(SnapshotError::HasState)), || format!("import failed: {imported:?}"))?;
+    }
+    drill.write_under_faults(COPY)?;
+    drill.check_equal(COPY, &NODES)?;
+    ensure(drill.applied(0, COPY).starts_with(&saved), || "the copy lacks the data of the backup".to_owned())?;
+    drill.world.hits.hit("backup restored");
+    Ok(())
+}
+
+impl Backup {
+    pub(super) fn export(drill: &mut Drill, node: usize, group: GroupId) -> Result<Backup, String> {
+        drill.retry("an export is complete", PATIENCE, |drill| {
+            let (mut number, mut bytes) = (0, Vec::new());
+            while let Some(Ok(exported)) = drill.call(node, |reply| Mail::Export { group, number, reply })? {
+                let Some(piece) = exported.piece else {
+                    return Ok(Some(Backup { position: exported.position, bytes: bytes.into() }));
+                };
+                bytes.extend_from_slice(&piece);
+                number = exported.number;
+            }
+            Ok(None)
+        })
+    }
+
+    /// The operations that the backup contains.
+    pub(super) fn operations(&self) -> Result<Vec<u64>, String> {
+        State::decode(&self.bytes).map(|state| state.applied).ok_or_else(|| "the export is incomplete".to_owned())
+    }
+
+    /// Takes the steps of `Node::import_group`, and starts over if the node crashes or is busy.
+    pub(super) fn import(
+        &self,
+        drill: &mut Drill,
+        node: usize,
+        group: GroupId,
+        members: &Configuration,
+    ) -> Result<Result<(), SnapshotError>, String> {
+        let member = members.member_on(super::drill::node_id(node)).expect("the node is a member");
+        let joining = Joining { group, replica: member.replica };
+        drill.create_with(node, |reply| Mail::JoinGroup { joining, reply })?;
+        let configuration = Arc::new(members.clone());
+        let base = Base { position: self.position, configuration, configuration_index: self.position.index };
+        drill.retry("an import ends", PATIENCE, |drill| {
+            let number = drill.rng.next();
+            for step in [ImportStep::Begin(base.clone()), ImportStep::Piece(self.bytes.clone()), ImportStep::End] {
+                match drill.call(node, |reply| Mail::Import { group, number, step, reply })? {
+                    Some(Ok(true)) => return Ok(Some(Ok(()))),
+                    Some(Ok(false)) => {}
+                    Some(Err(SnapshotError::Busy | SnapshotError::Interrupted)) | None => break,
+                    Some(Err(error)) => return Ok(Some(Err(error))),
+                }
+            }
+            Ok(None)
+        })
+    }
+}

@@ -1,0 +1,96 @@
+//! The configured limits on queues, commands and logs.
+
+use super::drill::Proposal;
+use super::{Drill, GROUP, NODES, Scenario, ensure};
+use crate::machine::query;
+use crate::node::Shape;
+use crate::rng::Rng;
+use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadError, ReadMode, Unavailable};
+use std::time::Duration;
+
+/// A leader that is cut off receives more requests than it may queue. It must reject the excess at once.
+pub(super) const QUEUES: Scenario = Scenario { name: "queue limits", prepare: prepare_queues, run: queues };
+
+/// Logs must be compacted to their retention limit, even while a member is down.
+pub(super) const RETENTION: Scenario = Scenario { name: "log retention", prepare: prepare_retention, run: retention };
+
+/// The requests of each kind in the flood. Together they fit into the mailbox.
+const FLOOD: usize = 24;
+
+fn prepare_queues(shape: &mut Shape, rng: &mut Rng) {
+    shape.proposals_max = 2 + rng.below(12) as usize;
+    shape.reads_max = 1 + rng.below(12) as usize;
+}
+
+fn queues(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    let leader = drill.settle(GROUP, &NODES)?;
+    check_command_size(drill, leader)?;
+
+    drill.isolate(leader);
+    let read = |reply| Mail::Read { group: GROUP, mode: ReadMode::Index, query: query(0), reply };
+    let reads: Vec<_> = (0..FLOOD).map(|_| drill.send(leader, read)).collect();
+    let proposals: Vec<Proposal> = (0..FLOOD).map(|_| drill.propose(leader, GROUP, 0)).collect();
+    drill.pass(Duration::from_millis(20))?;
+    let (proposals_max, reads_max) = (drill.world.shape.proposals_max, drill.world.shape.reads_max);
+    let answers: Vec<_> = reads.iter().filter_map(|read| read.try_recv().ok()).collect();
+    let waiting = FLOOD - answers.len();
+    ensure(waiting <= reads_max, || format!("{waiting} reads wait, but reads_max is {reads_max}"))?;
+    if answers.iter().any(|answer| matches!(answer, Err(ReadError::Unavailable(Unavailable::Overloaded(_))))) {
+        drill.world.hits.hit("read limit held");
+    }
+    let waiting = proposals.iter().filter(|proposal| proposal.is_pending()).count();
+    ensure(waiting <= proposals_max, || format!("{waiting} proposals wait, but proposals_max is {proposals_max}"))?;
+
+    drill.world.mend();
+    for proposal in &proposals {
+        if let Some(Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))) = drill.outcome(proposal)? {
+            drill.world.hits.hit("proposal limit held");
+        }
+    }
+    drill.write(GROUP, 1)?;
+    drill.check_converged(GROUP, &NODES)
+}
+
+/// A command of exactly `entry_bytes_max` is not too large, and one with another byte is.
+fn check_command_size(drill: &mut Drill, leader: usize) -> Result<(), String> {
+    let padding_max = drill.world.shape.options.entry_bytes_max - 16;
+    for (padding, is_too_large) in [(padding_max, false), (padding_max + 1, true)] {
+        let proposal = drill.propose(leader, GROUP, padding);
+        let result = drill.outcome(&proposal)?;
+        let is_rejected = matches!(result, Some(Err(ProposeError::NotProposed(NotProposed::TooLarge { .. }))));
+        ensure(is_rejected == is_too_large, || format!("a command of {} bytes got {result:?}", padding + 16))?;
+    }
+    drill.world.hits.hit("command size limit held");
+    Ok(())
+}
+
+fn prepare_retention(shape: &mut Shape, rng: &mut Rng) {
+    shape.retained = Some((1 << 20, 2 + rng.below(6)));
+    // The log of a state machine in memory may also grow to the size of its snapshot.
+    shape.machines.durable = true;
+    shape.machines.syncs_late = true;
+}
+
+fn retention(drill: &mut Drill) -> Result<(), String> {
+    let (_, retained) = drill.world.shape.retained.expect("the scenario sets it");
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    drill.settle(GROUP, &NODES)?;
+    let absent = drill.rng.below(3) as usize;
+    drill.kill(absent);
+    drill.write(GROUP, 3 * retained + 4)?;
+    let present = super::others(absent);
+    drill.settle(GROUP, &present)?;
+    present.iter().for_each(|node| drill.world.nodes[*node].machines.look().sync());
+    drill.write(GROUP, 2)?;
+    drill.wait_until("the logs are compacted to twice retain_entries", |drill| {
+        let mut replicas = drill.world.replicas(GROUP);
+        replicas.all(|(_, raft)| raft.applied().0 - raft.base().position.index.0 <= 2 * retained)
+    })?;
+    drill.world.hits.hit("log retention held");
+    drill.revive(absent)?;
+    drill.write_under_faults(GROUP)?;
+    drill.check_converged(GROUP, &NODES)
+}

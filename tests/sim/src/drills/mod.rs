@@ -1,0 +1,64 @@
+//! Drills: scripted scenarios with random parameters, each in a small world of its own.
+//!
+//! A storm can only assert what holds under any combination of faults. A drill creates one specific situation, such as the
+//! permanent loss of a majority, and so it can assert a deadline, a limit or a particular health report. Random transient
+//! faults still strike between its steps, and the checks that follow every turn of a storm apply here too.
+
+mod backups;
+mod drill;
+mod forcing;
+mod limits;
+mod outages;
+mod priorities;
+mod removals;
+mod upgrades;
+mod witnesses;
+
+pub(crate) use drill::Drill;
+
+use crate::node::Shape;
+use crate::rng::Rng;
+use raftyard_raft::GroupId;
+
+/// The group of a drill.
+const GROUP: GroupId = GroupId(1);
+/// The nodes on which it starts.
+const NODES: [usize; 3] = [0, 1, 2];
+/// The index of a fourth node, in drills that have one.
+const SPARE: usize = 3;
+
+/// The script of a drill.
+pub(crate) struct Scenario {
+    pub(crate) name: &'static str,
+    /// Adjusts a random cluster of three nodes to the needs of the script.
+    prepare: fn(&mut Shape, &mut Rng),
+    pub(crate) run: fn(&mut Drill) -> Result<(), String>,
+}
+
+const SCENARIOS: &[Scenario] = &[
+    backups::ROUND_TRIP,
+    forcing::LOST_MAJORITY,
+    limits::QUEUES,
+    limits::RETENTION,
+    outages::NODES_DOWN,
+    outages::LOCAL_FAILURE,
+    priorities::ELECTION,
+    removals::INTERRUPTED,
+    upgrades::ROLLING,
+    witnesses::DATA_DISK_LOST,
+];
+
+/// The scenario of the drill with this number.
+pub(crate) fn scenario(number: u64) -> &'static Scenario {
+    &SCENARIOS[(number % SCENARIOS.len() as u64) as usize]
+}
+
+/// The initial nodes except one.
+fn others(node: usize) -> [usize; 2] {
+    [(node + 1) % NODES.len(), (node + 2) % NODES.len()]
+}
+
+/// Fails with `violation` unless `holds`.
+fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(violation()) }
+}

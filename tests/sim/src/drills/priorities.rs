@@ -1,0 +1,46 @@
+//! Election priorities.
+
+use super::{Drill, GROUP, NODES, Scenario, ensure, others};
+use crate::node::Shape;
+use crate::rng::Rng;
+use raftyard_raft::{Raft, Role};
+use std::time::Duration;
+
+/// The leader crashes, and the two survivors have equal logs. The survivor with the higher priority refuses the other's
+/// pre-vote while it is a follower, so the other can become a candidate only after the preferred one has campaigned too.
+pub(super) const ELECTION: Scenario = Scenario { name: "election priorities", prepare, run: election };
+
+/// Shorter than any exchange of messages, so that no change of role is missed.
+const SAMPLE_INTERVAL: Duration = Duration::from_micros(50);
+
+fn prepare(shape: &mut Shape, rng: &mut Rng) {
+    shape.hands_back = false;
+    shape.priorities = vec![0, 1 + rng.below(100) as u8, 254];
+    shape.priorities.rotate_left(rng.below(3) as usize);
+}
+
+fn election(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write(GROUP, 3)?;
+    let leader = drill.settle(GROUP, &NODES)?;
+    let mut survivors = others(leader);
+    survivors.sort_by_key(|node| drill.world.shape.priorities[*node]);
+    let [low, high] = survivors;
+    drill.kill(leader);
+
+    let deadline = drill.world.now.after(Duration::from_secs(2));
+    let role = |drill: &Drill, node| drill.replica(node, GROUP).map(Raft::role);
+    while role(drill, high) == Some(Role::Follower) {
+        ensure(matches!(role(drill, low), Some(Role::Follower | Role::PreCandidate)), || {
+            format!("node {} got the pre-vote of node {}, which has a higher priority", low + 1, high + 1)
+        })?;
+        ensure(drill.world.now < deadline, || "the replica with the highest priority does not campaign".to_owned())?;
+        drill.pass(SAMPLE_INTERVAL)?;
+    }
+    if drill.leader(GROUP)? == high {
+        drill.world.hits.hit("higher priority elected");
+    }
+    drill.revive(leader)?;
+    drill.write_under_faults(GROUP)?;
+    drill.check_converged(GROUP, &NODES)
+}

@@ -1,0 +1,46 @@
+//! Removal of a replica, and deletion of its state machine's data.
+
+use super::drill::{PATIENCE, member};
+use super::{Drill, GROUP, NODES, Scenario, ensure, others};
+use raftyard_raft::{MemberChange, ReplicaId};
+use raftyard_runtime::mail::{Mail, RemoveError, Unavailable};
+
+/// A node loses power while it removes a replica. Once the removal is repeated, no data may be left, and the node must be able
+/// to join the group again.
+pub(super) const INTERRUPTED: Scenario =
+    Scenario { name: "interrupted removal", prepare: |shape, _| shape.machines.durable = true, run: interrupted };
+
+fn interrupted(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    drill.settle(GROUP, &NODES)?;
+    let node = drill.rng.below(3) as usize;
+    let replica = ReplicaId(node as u64 + 1);
+    drill.change(GROUP, MemberChange::Remove(replica), |members| members.node_of(replica).is_none())?;
+
+    // The replica may come back from the crash without its data, which the checks of a restart would report.
+    drill.world.checks.failed(node, GROUP);
+    drill.world.expect_removal(node, GROUP);
+    let remove = |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply };
+    let first = drill.send(node, remove);
+    let delay = drill.rng.micros(50, 1_500);
+    drill.pass(delay)?;
+    let confirmed = matches!(first.try_recv(), Ok(Ok(())));
+    drill.world.crash(node, true);
+    drill.revive(node)?;
+
+    drill.world.expect_removal(node, GROUP);
+    match drill.retry("the removal is repeated", PATIENCE, |drill| drill.call(node, remove))? {
+        Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => {}
+        Ok(()) if !confirmed => drill.world.hits.hit("removal interrupted"),
+        other => return Err(format!("the first removal was confirmed: {confirmed}; the second returned {other:?}")),
+    }
+    let has_data = drill.world.nodes[node].machines.look().has_data(GROUP);
+    ensure(!has_data, || "the replica is removed, but its state machine's data is still there".to_owned())?;
+    drill.world.checks.removed(node, GROUP, replica);
+
+    drill.check_converged(GROUP, &others(node))?;
+    drill.replace(GROUP, replica, member(node, 4))?;
+    drill.write_under_faults(GROUP)?;
+    drill.check_converged(GROUP, &NODES)
+}
