@@ -1,9 +1,9 @@
-//! Bugs that the simulator, or the random schedules of a group, must find. Nothing of this is in an ordinary build: there [`planted`] is `false`, and what asks
-//! it compiles to nothing. With `--cfg raftyard_planted` one of them at a time is switched on by `plant`.
+//! Deliberate bugs that the simulator or a test must find, to show that they would notice a real one.
 //!
-//! Used by this crate, the log and the core, each where the line stands that the bug leaves out.
+//! This crate, the log and the core call [`planted`] at the line that a bug disables. In an ordinary build it returns the
+//! constant `false`, so the bugs compile to nothing. With `--cfg raftyard_planted`, `plant` enables one bug at a time.
 
-/// The list of bugs, of which a campaign prints what each leaves out.
+/// Defines the list of bugs, and makes their doc comments available for the generated table.
 macro_rules! bugs {
     ($(#[$of_all:meta])* pub enum $all:ident { $($(#[doc = $text:literal])+ $bug:ident = $number:literal,)+ }) => {
         $(#[$of_all])*
@@ -13,10 +13,10 @@ macro_rules! bugs {
 
         #[cfg(raftyard_planted)]
         impl $all {
-            /// All of them.
+            /// All bugs.
             pub const ALL: &[$all] = &[$($all::$bug),+];
 
-            /// What is wrong with it, in words.
+            /// The description of the bug.
             #[must_use]
             pub const fn text(self) -> &'static str {
                 match self {
@@ -28,202 +28,204 @@ macro_rules! bugs {
 }
 
 bugs! {
-/// A bug. Its number is that of the list of faults that every part of Raftyard answers to; what has no number there has one
-/// from 20 on. Number 11 comes with sessions.
+/// A planted bug. Its number identifies it on the command line and in the documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Bug {
-    /// A leader answers reads from its own state, without asking anybody.
+    /// A leader serves reads from its own state without confirming its leadership.
     ReadWithoutQuorum = 1,
     /// A read index is confirmed by a round of heartbeats that was sent before the request.
     ReadByOldRound = 2,
-    /// A leader counts its own entries before they are durable.
+    /// A leader counts its own entries towards the majority before they are durable.
     OwnMatchEarly = 3,
-    /// Batches are acknowledged without a sync.
+    /// Batches are acknowledged without an fsync.
     NoSync = 4,
-    /// Votes go to candidates whose log lacks what this replica has.
+    /// A replica votes for a candidate whose log is less up to date than its own.
     VoteForAnyLog = 5,
-    /// Half of a joint configuration decides alone.
+    /// A majority of one half of a joint configuration is enough to decide.
     HalfOfJoint = 6,
-    /// A node that comes back with an empty disk is taken for who it was.
+    /// A node that returns with an empty disk is accepted under its old identity.
     StoreNotCompared = 7,
-    /// That a peer lost a snapshot in a crash, after it said that it has it, is never found out.
+    /// A leader never notices that a follower lost an acknowledged snapshot in a crash.
     SnapshotForgotten = 8,
-    /// A torn batch at the end of the log is taken for whole.
+    /// A torn batch at the end of the log is treated as intact.
     TornTaken = 9,
-    /// The directory is not synced when a segment was made.
+    /// The directory is not fsynced after a segment is created.
     NoDirectorySync = 10,
-    /// Answers leave before what they tell of is durable.
+    /// Replies are sent before the state that they report is durable.
     AnswerBeforeDurable = 20,
-    /// What a peer acknowledged in an earlier term counts in this one.
+    /// A follower's acknowledgements from an earlier term count in the current term.
     OldTermCounts = 21,
-    /// A promise is forgotten in a restart.
+    /// A restart forgets the promise not to vote that a leader's lease relies on.
     PromiseForgotten = 22,
-    /// Whoever campaigns takes a new term at once, and whoever is asked takes it too, whatever leader it hears.
+    /// A candidate increments its term without a pre-vote, and voters adopt that term even while they have a leader.
     Disturbance = 23,
-    /// A lease goes on when another was asked to take over.
+    /// A leader keeps its lease after it has asked another replica to take over.
     LeaseInTransfer = 24,
-    /// A lease never ends.
+    /// A lease never expires.
     LeaseWithoutEnd = 25,
-    /// A change of members begins while the one before is not committed, or before this term has committed anything.
+    /// A membership change starts before the previous one is committed, or before the leader has committed an entry in
+    /// its term.
     ChangeTooEarly = 26,
-    /// A whole batch of more than one block is taken for torn.
+    /// An intact batch of more than one block is treated as torn.
     WholeCut = 27,
-    /// A configuration stays when its entry is cut off.
+    /// A configuration stays in effect after its entry is truncated.
     ConfigurationKept = 28,
-    /// A segment is given up, and used again, while a start may still have to read it.
+    /// A segment is freed and reused while recovery may still need to read it.
     CheckpointNotAwaited = 12,
-    /// Entries that were moved are replayed as if they were new ones.
+    /// Recovery replays relocated entries as if they were new appends.
     RelocatedAppended = 40,
-    /// A segment is given up before what was moved out of it is durable.
+    /// A segment is freed before the data that was relocated from it is durable.
     SourceFreedEarly = 41,
-    /// Checkpoints forget which replicas were removed.
+    /// Checkpoints omit the records of removed replicas.
     TombstoneDropped = 42,
-    /// What a batch repeats of the one before is not looked at.
+    /// Recovery ignores the summary that each batch carries of the previous batch.
     EchoIgnored = 43,
-    /// A snapshot takes the place of a machine, whether or not the protocol took it in the place of the log.
+    /// A snapshot replaces the state machine even if the protocol did not accept it in place of the log.
     SnapshotUnasked = 50,
-    /// A snapshot counts before all of its pieces are recorded.
+    /// A snapshot becomes valid before all of its chunks are recorded.
     SnapshotNamedEarly = 51,
-    /// A log is compacted although no snapshot holds what goes.
+    /// A log is compacted although no snapshot covers the discarded entries.
     CompactedUnsaved = 52,
-    /// A node that may have forgotten a replica is given it again, under the id that it had; one that knows that it lost it
-    /// goes on with what is left.
+    /// A node that may have lost a replica creates it again under the same id, or continues with the remains of a
+    /// replica that it knows to be lost.
     ReplicaIdAgain = 32,
-    /// A learner gets its vote while the change before is not committed, or before this term has committed anything.
+    /// A learner is promoted before the previous change is committed, or before the leader has committed an entry in
+    /// its term.
     RaisedTooEarly = 31,
-    /// An answer to a beat counts for groups that were covered after the beat was sent.
+    /// The reply to a coalesced heartbeat counts for groups that were coalesced only after it was sent.
     AnswerBeforeCover = 60,
-    /// A peer that lacks the last entry is taken for settled.
+    /// A follower that lacks the last entry is treated as caught up.
     LastAppendForgotten = 61,
-    /// A voter whose session has ended gets no deadline of its own.
+    /// A voter gets no election timer when its heartbeat session ends.
     VoterUnwatched = 62,
-    /// A leader goes by what it knew of a peer, and by its covers, when their session has ended.
+    /// A leader keeps a follower's progress and coalescing state after their heartbeat session has ended.
     SessionKept = 63,
-    /// That a peer's digest is the same is taken for the answer to a beat.
+    /// A matching digest from a peer is treated as the acknowledgement of a heartbeat.
     DigestAcknowledges = 64,
-    /// A replica whose disk lost part of its log votes by what is left of it.
+    /// A replica whose disk lost part of its log votes according to the remaining part.
     BoundIgnored = 29,
-    /// A replica whose disk lost everything votes as if it had never existed.
+    /// A replica whose disk lost everything votes as if it were new.
     AmnesiaVotes = 30,
-    /// A replica moves out of one log before all of it is durable in the other.
+    /// A replica is removed from its old core's log before it is completely durable in the new one.
     MovedOutEarly = 70,
-    /// A replica that moved answers before it is durable that it moved out of where it was.
+    /// A replica that moved to another core replies before its departure from the old log is durable.
     AnsweredBeforeOut = 71,
-    /// A start that finds a replica in two logs goes on with both.
+    /// Recovery finds a replica in two logs and keeps both copies.
     BothReplicas = 72,
-    /// A copy of a group counts although it never moved in.
+    /// The copy of a group is treated as the replica although its move never completed.
     CopyCounts = 74,
-    /// What was removed in one log counts in another.
+    /// A replica that was removed in one of a node's logs is still live in another.
     RemovalForgotten = 75,
-    /// Another number of cores: copies count before all of them are there.
+    /// When the number of cores changes, the new logs become valid before all of them are written.
     CopiedEarly = 76,
-    /// A sync that ran beside its write, not after it, makes that durable.
+    /// An fsync that ran concurrently with its write, instead of after it, counts as making the write durable.
     PartedSyncCounts = 95,
-    /// What was recorded of a group while its item of a checkpoint was cut in two is undone at the next start.
+    /// Recovery discards a group's records that were written between the two parts of its checkpoint item.
     AmidCutUndone = 80,
-    /// A checkpoint is made behind lost batches while nobody has written down that they are lost.
+    /// A checkpoint is written after lost batches before the loss is recorded.
     LossForgotten = 85,
-    /// A checkpoint ends while a batch from before it may still be lost.
+    /// A checkpoint is completed while an earlier batch may still be lost.
     CheckpointEndsEarly = 101,
-    /// A checkpoint counts before its last part is durable.
+    /// A checkpoint becomes valid before its last part is durable.
     CheckpointNamedEarly = 102,
-    /// A segment is used again before two durable batches say that the log begins behind it.
+    /// A segment is reused before two durable batches record that the log starts after it.
     FreedUnsaid = 103,
-    /// Pieces of snapshots stay in a segment that is given up.
+    /// Snapshot chunks are not relocated from a segment that is freed.
     PiecesLeftBehind = 104,
-    /// What one log of a node knows of other nodes its other logs don't learn.
+    /// The records of peers in one of a node's logs are not copied to its other logs.
     PeersLeftBehind = 105,
-    /// Another number of cores: new logs do not know which replicas were removed.
+    /// When the number of cores changes, the new logs omit the records of removed replicas.
     RemovalsLeftBehind = 106,
-    /// A group moves with a snapshot in its place that is not recorded yet.
+    /// A group moves to another core while an installed snapshot is not recorded yet.
     InstalledOvertaken = 108,
-    /// A copy of a group is gone on with when its log was compacted meanwhile.
+    /// A move continues with its copy of a log although the log was compacted in the meantime.
     CopyNotRenewed = 109,
-    /// Entries that another leader replaced stay in the copy of a group.
+    /// Entries that another leader has replaced stay in the copy of a moving group.
     ReplacedCopied = 110,
-    /// A replica that moves leaves its term and vote behind.
+    /// A replica loses its term and vote when it moves to another core.
     VoteLeftBehind = 111,
-    /// A group has the same epoch after each move.
+    /// A move does not increment the group's epoch.
     EpochRepeated = 112,
-    /// A batch goes to the next segment, whether or not that one has room for it.
+    /// A batch is written to the next segment even if it does not fit.
     SegmentTooShort = 81,
-    /// A read joins a round of heartbeats that has not left yet, however long ago that began.
+    /// A read joins an unsent round of heartbeats even if the round started before the request.
     ReadJoinsEarlier = 120,
-    /// That a follower's core agreed to be covered counts also when it was asked before the group moved away and back.
+    /// A follower's agreement to coalesce heartbeats counts even if it was requested before the group moved away and
+    /// back.
     AgreementFromBefore = 121,
-    /// A follower that agrees with another core of its leader's node doesn't tell the first.
+    /// A follower that starts to coalesce with another core of its leader's node does not notify the previous core.
     FirstCoreNotTold = 122,
-    /// A node comes back with another number of cores, and what was agreed with its cores counts on.
+    /// Coalescing agreements with a node stay valid after it restarts with a different number of cores.
     AgreedWithOtherCores = 123,
-    /// What another core has heard counts from when this core last read the clock, though it came later.
+    /// A heartbeat that another core received is dated to this core's last clock reading, although it arrived later.
     HeardBeforeItCame = 124,
-    /// Who is told that a replica is on another core tries there at once, however often it is told.
+    /// A core follows every redirect to another core immediately, without a limit.
     ToAndFro = 125,
-    /// A leader whose hand-over came to nothing holds leases again in the same term.
+    /// A leader whose leadership transfer failed uses leases again in the same term.
     LeaseAfterTransfer = 126,
-    /// What a disk refuses to read once is taken for lost.
+    /// Data is treated as lost after a single read error.
     RefusedIsLost = 86,
-    /// A segment that an earlier process wrote is used again, although a write of it may still be on its way there.
+    /// A segment that an earlier process wrote is reused, although one of its writes may still be in flight.
     EarlierFileReused = 90,
-    /// A state machine that a snapshot has put ahead of its log goes by the members of that log.
+    /// A state machine that a snapshot has put ahead of its log uses the configuration of that log.
     MembersOfOldLog = 140,
-    /// A change of members begins that needs two replicas on one node.
+    /// A membership change is accepted although it needs two replicas on one node to complete.
     PlaceNotFree = 141,
-    /// A leader steps down while the only peer that could make a majority gets a snapshot.
+    /// A leader steps down while the only follower that could complete its majority is receiving a snapshot.
     HelpNotAwaited = 142,
-    /// A log is cut behind a snapshot that is on its way.
+    /// A log is compacted past a snapshot that is still being sent.
     CutUnderSnapshot = 143,
-    /// A peer that waits for a snapshot while its group is about to move is forgotten.
+    /// A follower's need for a snapshot is forgotten while the group is paused for a move.
     WaitForgotten = 144,
-    /// A state machine that had no snapshot to give once is never asked again.
+    /// A state machine that once returned no snapshot is never asked again.
     NoneForEver = 145,
-    /// What an earlier leader begins to send ends the snapshot of the present one.
+    /// A late snapshot from an earlier leader aborts the transfer from the current leader.
     LateSnapshotHeard = 146,
-    /// A peer that takes no snapshot is offered the next one at once.
+    /// A follower that rejects a snapshot is offered the next one without a backoff.
     OfferedAtOnce = 147,
-    /// Entries that nobody commits stay in a memory that is full.
+    /// Entries that cannot be committed are never evicted when memory is full.
     UncommittedStay = 148,
-    /// The end of a state machine may take its core along.
+    /// A panic while a state machine is dropped takes down its core.
     EndNotContained = 149,
-    /// Whoever waits for a group on its way waits for as long as that takes.
+    /// Requests for a moving group wait without a timeout.
     MoveAwaited = 150,
-    /// A replica that was lost before its group knew it is to be replaced by itself.
+    /// A replica that was lost before its group knew of it gets a replacement with the same id.
     SameReplacement = 151,
-    /// A state machine is opened while the one that it replaces still is.
+    /// A state machine is opened while its predecessor is still open.
     OpenedTwice = 152,
-    /// Leaderships are handed to replicas that stand still.
+    /// Leadership is transferred to replicas that do not respond.
     HandedToFailed = 153,
-    /// A replica that was told of its removal is still taken for a member.
+    /// A replica that was notified of its removal is still treated as a member.
     RemovedStays = 154,
-    /// A node that was given an older copy of its disk is taken for who it was.
+    /// A node that was restored from an older copy of its disk is accepted as if it had lost nothing.
     OldCopyBelieved = 155,
-    /// A machine that is ahead of what is left of its log goes by the members that were before.
+    /// A state machine that is ahead of the remains of its corrupt log uses an outdated configuration.
     MembersForgotten = 156,
-    /// What is said of a snapshot while its sender can't be reached is never said again.
+    /// A reply about a snapshot is not repeated if its sender was unreachable at the time.
     AnsweredOnce = 157,
-    /// A replica without a vote never asks whether it is a member.
+    /// A learner never asks whether it is still a member.
     LearnerNotTold = 158,
-    /// A witness that leads takes commands, and answers what it can't know.
+    /// A witness that leads accepts commands, although it has no state machine to respond to them.
     WitnessAnswers = 159,
-    /// A witness leads for as long as it is heard.
+    /// A witness that is elected never hands over the leadership.
     WitnessStays = 160,
-    /// A draining core keeps a leadership that it gets after the drain has begun.
+    /// A draining core keeps a leadership that it gains after the drain has started.
     DrainedOnce = 161,
-    /// A draining core never campaigns, not even where nobody else can lead.
+    /// A draining core never campaigns, even if no other replica can lead.
     DrainingNeverLeads = 162,
-    /// Leaderships are handed to a core that has said that it is draining.
+    /// Leadership is transferred to a core that has reported that it is draining.
     HandedToDraining = 163,
-    /// The connections that a node has when it is retired stay open.
+    /// The connections to a node stay open when it is retired.
     RetiredStaysConnected = 164,
     /// A restart forgets that a node was retired.
     RetirementForgotten = 165,
-    /// A node that was given a copy of its disk from its last run is taken for who it was.
+    /// A node that was restored from a copy taken during its last run is accepted as if it had lost nothing.
     LiveCopyBelieved = 166,
 }
 } // bugs!
 
-/// Those that a log alone must have found which ends at any operation (`storage/tests/crash.rs`).
+/// Bugs that the crash tests of the log must find (`storage/tests/crash.rs`).
 pub const BUGS_OF_LOGS: &[Bug] = &[
     Bug::RelocatedAppended,
     Bug::SourceFreedEarly,
@@ -233,7 +235,7 @@ pub const BUGS_OF_LOGS: &[Bug] = &[
     Bug::EarlierFileReused,
 ];
 
-/// Those that lives of a log must have found whose limits change from start to start (`storage/tests/lives`).
+/// Bugs that restarts of a log with changing limits must find (`storage/tests/lives`).
 pub const BUGS_OF_LIVES: &[Bug] = &[
     Bug::AmidCutUndone,
     Bug::SegmentTooShort,
@@ -245,10 +247,10 @@ pub const BUGS_OF_LIVES: &[Bug] = &[
     Bug::NoDirectorySync,
 ];
 
-/// Those that a log must have found of whose writes one lingers (`storage/tests/checkpoints.rs`).
+/// Bugs that a log with one delayed write must find (`storage/tests/checkpoints.rs`).
 pub const BUGS_OF_CHECKPOINTS: &[Bug] = &[Bug::CheckpointEndsEarly, Bug::CheckpointNamedEarly];
 
-/// Those that the simulator must find.
+/// Bugs that the simulator must find.
 pub const BUGS: &[Bug] = &[
     Bug::ReadWithoutQuorum,
     Bug::OwnMatchEarly,
@@ -309,20 +311,20 @@ pub const BUGS: &[Bug] = &[
     Bug::LiveCopyBelieved,
 ];
 
-/// Those that lives of a directory must have found (`storage/tests/moves.rs`, `storage/tests/redistribute.rs`).
+/// Bugs that the tests of a data directory must find (`storage/tests/moves.rs`, `storage/tests/redistribute.rs`).
 pub const BUGS_OF_MOVES: &[Bug] = &[Bug::MovedOutEarly, Bug::BothReplicas, Bug::CopyCounts, Bug::RemovalForgotten];
 
-/// Those that a node of two cores must have found (`runtime/tests/core/cores.rs`): it takes the loss of a log's end.
+/// Bugs that a node with two cores must find when it loses the tail of a log (`runtime/tests/core/cores.rs`).
 pub const BUGS_OF_CORES: &[Bug] = &[Bug::AnsweredBeforeOut];
 
-/// Those that a log which changes while it is copied must have found (`runtime/tests/core/cores.rs`).
+/// Bugs that a log which changes during a move must find (`runtime/tests/core/cores.rs`).
 pub const BUGS_OF_COPIES: &[Bug] = &[Bug::InstalledOvertaken, Bug::ReplacedCopied];
 
-/// Those that two cores which agree anew must have found (`runtime/tests/core/returning.rs`).
+/// Bugs that two cores which resume coalescing must find (`runtime/tests/core/returning.rs`).
 pub const BUGS_OF_RETURNS: &[Bug] = &[Bug::AnswerBeforeCover, Bug::DigestAcknowledges];
 
-/// Those that nodes of a few groups must have found (`runtime/tests/core/standing.rs`): most make a group stand still, which
-/// breaks no promise that the simulator knows.
+/// Bugs that the progress tests must find (`runtime/tests/core/standing.rs`). Most of them stall a group in a situation
+/// that the simulator does not create.
 pub const BUGS_OF_PROGRESS: &[Bug] = &[
     Bug::MembersOfOldLog,
     Bug::PlaceNotFree,
@@ -343,13 +345,13 @@ pub const BUGS_OF_PROGRESS: &[Bug] = &[
     Bug::LearnerNotTold,
 ];
 
-/// Those that a group alone must have found (`raft/tests/protocol/random`).
+/// Bugs that the random schedules of one group must find (`raft/tests/protocol/random`).
 pub const BUGS_OF_GROUPS: &[Bug] = &[Bug::BoundIgnored, Bug::AmnesiaVotes, Bug::RaisedTooEarly];
 
-/// Those that one leader, driven by hand, must have found (`raft/tests/protocol/leases.rs`).
+/// Bugs that the scripted tests of one leader must find (`raft/tests/protocol/leases.rs`).
 pub const BUGS_OF_LEADERS: &[Bug] = &[Bug::ReadByOldRound, Bug::ReadJoinsEarlier, Bug::LeaseAfterTransfer];
 
-/// Those that nodes whose words come late must have found (`runtime/tests/core/late.rs`).
+/// Bugs that the tests with delayed messages must find (`runtime/tests/core/late.rs`).
 pub const BUGS_OF_LATE_WORDS: &[Bug] = &[
     Bug::AgreementFromBefore,
     Bug::FirstCoreNotTold,
@@ -358,7 +360,7 @@ pub const BUGS_OF_LATE_WORDS: &[Bug] = &[
     Bug::ToAndFro,
 ];
 
-/// Which tests find which, whether or not the simulator must find it too.
+/// The tests that find each bug. The simulator may have to find the same bug too.
 #[cfg(raftyard_planted)]
 pub const FOUND_BY_TESTS: &[(&str, &[Bug])] = &[
     ("raft/tests/protocol/random.rs", BUGS_OF_GROUPS),
@@ -379,7 +381,7 @@ pub const FOUND_BY_TESTS: &[(&str, &[Bug])] = &[
     ("storage/src/device/queue.rs", &[Bug::PartedSyncCounts]),
 ];
 
-/// Whether a bug is switched on.
+/// Whether a bug is enabled.
 #[cfg(not(raftyard_planted))]
 #[inline]
 #[must_use]
@@ -387,14 +389,14 @@ pub const fn planted(_: Bug) -> bool {
     false
 }
 
-/// Whether a bug is switched on.
+/// Whether a bug is enabled.
 #[cfg(raftyard_planted)]
 #[must_use]
 pub fn planted(bug: Bug) -> bool {
     PLANTED.load(core::sync::atomic::Ordering::Relaxed) == bug as u32
 }
 
-/// Switches one bug on, for the whole process, or all off.
+/// Enables one bug for the whole process. `None` disables all bugs.
 #[cfg(raftyard_planted)]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.store(bug.map_or(0, |bug| bug as u32), core::sync::atomic::Ordering::Relaxed);
