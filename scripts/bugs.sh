@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
-# Plants one bug after the other (raft/src/planted.rs) and sees the simulator find each. Prints docs/internals/planted-bugs.md: which,
-# after how many seeds, by what. Those of one group alone, 29 to 31, its random schedules must find, 2, 60, 64, 71, 120 to 126,
-# 140 to 154, 157 and 158 the tests of one leader or a few cores, and 75, 81, 86, 90 and 95 those of a log or a directory; what
-# these say goes to stderr. Tests find 7, 8, 21 and 24, too.
+# Enables one planted bug at a time (raft/src/planted.rs), and checks that it is found. Prints docs/internals/planted-bugs.md.
+# The simulator must find most bugs. The results of the tests that must find the others go to stderr:
+#   29 to 31                                          the random schedules of one group
+#   2, 60, 64, 71, 120 to 126, 140 to 154, 157, 158   the tests of one leader or a few cores
+#   75, 81, 86, 90, 95                                the tests of a log or a data directory
 # Usage: scripts/bugs.sh [NUMBER,..] [A..B]    (default: all, each within seeds 0..2000; about ten minutes on two cores)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# A build of its own: no other has a trace of the bugs in it.
+# The bugs exist only in this separate build.
 export RUSTFLAGS="${RUSTFLAGS:-} --cfg raftyard_planted"
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The long simulation: whole nodes under faults, seed after seed, until a promise is broken or the seeds are through.
-# Usage: scripts/sim.sh [A..B] [MINUTES]    (default 0..50000, as long as it takes; about 80 minutes on two cores)
+# Runs the simulator on a range of seeds, and stops at the first violation.
+# Usage: scripts/sim.sh [A..B] [MINUTES]    (default: 0..50000 without a time limit, about 80 minutes on two cores)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

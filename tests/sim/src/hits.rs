@@ -147,6 +147,9 @@ pub const CLASSES: &[&str] = &[
     "machine synced late",
     "turn budget exhausted",
     "node upgraded",
+    "group verified",
+    "verification incomplete",
+    "engine stalled",
     // Drills.
     "membership forced",
     "force refused",
@@ -166,6 +169,13 @@ pub const CLASSES: &[&str] = &[
     "log retention held",
     "backup restored",
     "removal interrupted",
+    "health: replica removed",
+    "odd replica stopped",
+    "empty replica adopted",
+    "restored node by node",
+    "divergence detected",
+    "rolled back replica refilled",
+    "restart kept a needed log",
 ];
 
 /// Counters by class.

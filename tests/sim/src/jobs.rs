@@ -1,4 +1,4 @@
-//! What engines do beside the cores: each job takes its time, and those of a lane come one after the other.
+//! The threads on which engines run. Each job takes a random time, and the jobs of a lane run in order.
 
 use crate::rng::Rng;
 use crate::world::{Event, World};
@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The jobs of a node's cores, by lane, each with the core that gave it.
 #[derive(Default)]
-pub(crate) struct Jobs(BTreeMap<Lane, VecDeque<(usize, Job)>>);
+pub(crate) struct Jobs {
+    lanes: BTreeMap<Lane, VecDeque<(usize, Job)>>,
+    /// While the engines are stalled: the lanes whose next job is overdue.
+    stalled: Option<Vec<Lane>>,
+}
 
 impl Jobs {
     /// The process ends. What was being done may have come to its end, and nobody hears of it.
     pub(crate) fn end(&mut self, rng: &mut Rng) {
-        for (_, mut lane) in std::mem::take(&mut self.0) {
+        for (_, mut lane) in std::mem::take(self).lanes {
             if rng.chance(50)
                 && let Some((_, job)) = lane.pop_front()
             {
@@ -27,9 +31,21 @@ impl World {
     /// A core gives a job to somebody.
     pub(crate) fn take_job(&mut self, node: usize, core: usize, job: Job) {
         let lane = job.lane();
-        let waiting = self.nodes[node].jobs.0.entry(lane).or_default();
+        let waiting = self.nodes[node].jobs.lanes.entry(lane).or_default();
         waiting.push_back((core, job));
         if waiting.len() == 1 {
+            self.begin_job(node, lane);
+        }
+    }
+
+    /// No engine of the node finishes a job until [`resume_engines`](World::resume_engines) or the node's next start.
+    pub(crate) fn stall_engines(&mut self, node: usize) {
+        self.tell(|_| format!("the engines of node {} stall", node + 1));
+        self.nodes[node].jobs.stalled.get_or_insert_default();
+    }
+
+    pub(crate) fn resume_engines(&mut self, node: usize) {
+        for lane in self.nodes[node].jobs.stalled.take().unwrap_or_default() {
             self.begin_job(node, lane);
         }
     }
@@ -45,7 +61,11 @@ impl World {
     }
 
     pub(crate) fn do_job(&mut self, node: usize, lane: Lane) {
-        let jobs = &mut self.nodes[node].jobs.0;
+        if let Some(overdue) = &mut self.nodes[node].jobs.stalled {
+            self.hits.hit("engine stalled");
+            return overdue.push(lane);
+        }
+        let jobs = &mut self.nodes[node].jobs.lanes;
         let waiting = jobs.get_mut(&lane).expect("a job is there until it is done");
         let (core, job) = waiting.pop_front().expect("a job is there until it is done");
         let done = job.run();

@@ -9,6 +9,7 @@ use crate::lone::FIRST_GROUP;
 use crate::state::{State, Store};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
+use raftyard_runtime::consistency::Checksum;
 use raftyard_runtime::engine::{Engine, EngineSink};
 use raftyard_runtime::group::{Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
 use raftyard_runtime::session::Sessions;
@@ -23,6 +24,8 @@ pub(crate) const TOLD_TO_PANIC: &str = "the machine was told to panic";
 const COST: Duration = Duration::from_millis(6);
 /// The estimated cost after which a core postpones further work to its next turn.
 const TURN_COST_MAX: Duration = Duration::from_millis(10);
+/// A key that no command writes.
+const DIVERGENT_KEY: u64 = 97;
 /// Begins the context of a conditional change of members. The expected configuration index follows.
 const CONDITIONAL: &[u8] = b"expects ";
 
@@ -81,6 +84,8 @@ pub(crate) struct Inside {
     pub(crate) armed: BTreeSet<GroupId>,
     /// Groups whose state machine panicked.
     pub(crate) panicked: BTreeSet<GroupId>,
+    /// Groups whose state machine makes a change at its next command that no other replica makes.
+    pub(crate) diverging: BTreeSet<GroupId>,
     /// Groups that the node was asked to remove.
     pub(crate) removing: BTreeSet<GroupId>,
     /// Groups whose state machine was destroyed.
@@ -258,6 +263,10 @@ impl Engine for Machine {
         StateMachine::destroy(self)
     }
 
+    fn checksum(&mut self) -> io::Result<Option<Checksum>> {
+        Ok(StateMachine::checksum(self))
+    }
+
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
         Ok(self.picture().map(|picture| Box::new(picture) as Box<dyn SnapshotSource + Send>))
     }
@@ -307,6 +316,9 @@ impl StateMachine for Machine {
                 self.store.set(number(command.data, 8), operation(command.data));
                 command.data.slice(..8)
             }));
+            if inside.diverging.remove(&group) {
+                self.store.set(DIVERGENT_KEY, 1);
+            }
             self.position = LogPosition { index: command.index, term: command.term };
             if inside.kind.costly {
                 inside.turn_cost += COST;
@@ -346,6 +358,12 @@ impl StateMachine for Machine {
             self.machines.delete(self.group);
         }
         Ok(())
+    }
+
+    fn checksum(&mut self) -> Option<Checksum> {
+        let Fingerprint(checksum) = self.store.fingerprint();
+        let mut steps = 0..self.position.index.0 % 3;
+        Some(Checksum::in_steps(move || Ok(steps.next().is_none().then_some(checksum))))
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {

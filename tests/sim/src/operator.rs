@@ -10,6 +10,7 @@ use raftyard_raft::{
     Base, Configuration, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Term,
 };
 use raftyard_runtime::group::{GroupConfig, Joining, LogEntry};
+use raftyard_runtime::identity::GroupIdentity;
 use raftyard_runtime::mail::{
     CampaignError, CreateGroupError, EntriesError, ImportStep, Mail, RemoveError, RestartError, SnapshotError,
     TransferError,
@@ -20,6 +21,8 @@ use std::time::Duration;
 
 /// Most groups of a world, those of its beginning included.
 const GROUPS_MAX: usize = 6;
+/// The position at which imported groups start.
+const IMPORTED_AT: LogPosition = LogPosition { index: LogIndex(5), term: Term(2) };
 
 #[derive(Debug)]
 enum Waits {
@@ -168,6 +171,9 @@ impl World {
         let (reply, receiver) = oneshot::channel();
         let mail = if first && !known.imported {
             Mail::CreateGroup { config: known.first.clone(), reply }
+        } else if first && !self.nodes[node].rotten {
+            let identity = GroupIdentity::imported(&known.first.configuration, IMPORTED_AT, 0);
+            Mail::JoinToImport { joining: Joining { group, replica }, identity, reply }
         } else {
             Mail::JoinGroup { joining: Joining { group, replica }, reply }
         };
@@ -177,8 +183,7 @@ impl World {
     /// Gives a replica that knows nobody the state with which its group begins: an empty one, as if there had been entries.
     fn import(&mut self, node: usize, group: GroupId) {
         let configuration = Arc::new(self.operator.groups[&group].first.configuration.clone());
-        let position = LogPosition { index: LogIndex(5), term: Term(2) };
-        let base = Base { position, configuration, configuration_index: LogIndex(5) };
+        let base = Base { position: IMPORTED_AT, configuration, configuration_index: IMPORTED_AT.index };
         // Whoever has begun comes to an end next time, more often than not.
         let step = if self.rng.chance(40) { ImportStep::Begin(base) } else { ImportStep::End };
         self.import_on(node, group, step);

@@ -5,11 +5,13 @@
 
 mod compactions;
 pub(crate) mod conditional_changes;
+mod engine_stalls;
 mod exports;
 mod late_syncs;
 mod sessions;
 pub(crate) mod shutdowns;
 mod stale_reads;
+mod verifications;
 
 use crate::node::Shape;
 use crate::rng::Rng;
@@ -56,10 +58,14 @@ impl Callers {
             Box::<sessions::SessionClient>::default(),
             Box::<shutdowns::Stopper>::default(),
             Box::<stale_reads::StaleReader>::default(),
+            Box::<verifications::Verifier>::default(),
         ];
         all.retain(|_| rng.chance(PRESENCE_PERCENT));
         if shape.machines.syncs_late {
             all.push(Box::new(late_syncs::Syncer));
+        }
+        if shape.machines.engines && rng.chance(PRESENCE_PERCENT) {
+            all.push(Box::<engine_stalls::Staller>::default());
         }
         Callers { conditional_changes: rng.chance(30), rng, all }
     }

@@ -1,11 +1,12 @@
 //! Backups: a group is exported, and the file becomes the initial state of another group.
 
-use super::drill::{PATIENCE, configuration};
+use super::drill::{PATIENCE, configuration, node_id};
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::state::State;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition};
 use raftyard_runtime::group::Joining;
+use raftyard_runtime::identity::GroupIdentity;
 use raftyard_runtime::mail::{ImportStep, Mail, SnapshotError};
 use std::sync::Arc;
 
@@ -71,9 +72,10 @@ impl Backup {
         group: GroupId,
         members: &Configuration,
     ) -> Result<Result<(), SnapshotError>, String> {
-        let member = members.member_on(super::drill::node_id(node)).expect("the node is a member");
+        let member = members.member_on(node_id(node)).expect("the node is a member");
         let joining = Joining { group, replica: member.replica };
-        drill.create_with(node, |reply| Mail::JoinGroup { joining, reply })?;
+        let identity = GroupIdentity::imported(members, self.position, crc32c::crc32c(&self.bytes));
+        drill.create_with(node, |reply| Mail::JoinToImport { joining, identity, reply })?;
         let configuration = Arc::new(members.clone());
         let base = Base { position: self.position, configuration, configuration_index: self.position.index };
         drill.retry("an import ends", PATIENCE, |drill| {

@@ -164,6 +164,15 @@ impl Drill {
         })
     }
 
+    /// Removes a node's replica, even if it is still a member.
+    pub(super) fn remove(&mut self, node: usize, group: GroupId) -> Result<(), String> {
+        self.world.expect_removal(node, group);
+        match self.call(node, |reply| Mail::RemoveGroup { group, anyway: true, reply })? {
+            Some(Ok(())) => self.world.check_destroyed(node, group),
+            other => Err(format!("node {} does not remove its replica: {other:?}", node + 1)),
+        }
+    }
+
     /// Requests a change until the leader has committed a final configuration for which `is_done` holds.
     pub(super) fn change(
         &mut self,

@@ -7,10 +7,12 @@
 mod backups;
 mod drill;
 mod forcing;
+mod histories;
 mod limits;
 mod outages;
 mod priorities;
 mod removals;
+mod rollbacks;
 mod upgrades;
 mod witnesses;
 
@@ -38,12 +40,17 @@ pub(crate) struct Scenario {
 const SCENARIOS: &[Scenario] = &[
     backups::ROUND_TRIP,
     forcing::LOST_MAJORITY,
+    histories::DIVERGED,
+    histories::MIXED_ORIGINS,
+    histories::RESTORE_IN_PLACE,
     limits::QUEUES,
     limits::RETENTION,
     outages::NODES_DOWN,
     outages::LOCAL_FAILURE,
     priorities::ELECTION,
     removals::INTERRUPTED,
+    removals::NOTIFIED,
+    rollbacks::RESTART,
     upgrades::ROLLING,
     witnesses::DATA_DISK_LOST,
 ];

@@ -3,12 +3,47 @@
 use super::drill::{PATIENCE, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, ReplicaId};
+use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::{Mail, RemoveError, Unavailable};
+use std::time::Duration;
 
 /// A node loses power while it removes a replica. Once the removal is repeated, no data may be left, and the node must be able
 /// to join the group again.
 pub(super) const INTERRUPTED: Scenario =
     Scenario { name: "interrupted removal", prepare: |shape, _| shape.machines.durable = true, run: interrupted };
+
+/// A replica is removed from the members, possibly while its node is cut off or down. It must learn of the removal, report it
+/// in health, reject reads at once, and accept `remove_group`.
+pub(super) const NOTIFIED: Scenario = Scenario { name: "removed replica", prepare: |_, _| {}, run: notified };
+
+fn notified(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    drill.settle(GROUP, &NODES)?;
+    let node = drill.rng.below(3) as usize;
+    let replica = ReplicaId(node as u64 + 1);
+    match drill.rng.below(3) {
+        0 => drill.isolate(node),
+        1 => drill.kill(node),
+        _ => {}
+    }
+    drill.change(GROUP, MemberChange::Remove(replica), |members| members.node_of(replica).is_none())?;
+    drill.write(GROUP, 2)?;
+    drill.world.mend();
+    drill.revive(node)?;
+    drill.expect_problem(&[node], GroupProblem::Removed, PATIENCE)?;
+
+    let asked_at = drill.world.now;
+    let is_rejected = drill.read(node, GROUP)?.is_none() && drill.world.now.since(asked_at) < Duration::from_millis(50);
+    ensure(is_rejected, || "a removed replica does not reject a read at once".to_owned())?;
+    drill.world.expect_removal(node, GROUP);
+    let removed = drill.call(node, |reply| Mail::RemoveGroup { group: GROUP, anyway: false, reply })?;
+    ensure(removed == Some(Ok(())), || format!("remove_group of a removed replica returned {removed:?}"))?;
+    drill.world.check_destroyed(node, GROUP)?;
+    drill.world.hits.hit("health: replica removed");
+    drill.check_converged(GROUP, &others(node))?;
+    drill.expect_healthy(&NODES)
+}
 
 fn interrupted(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
