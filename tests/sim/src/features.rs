@@ -20,6 +20,7 @@ impl Shape {
         if !self.hands_back && rng.chance(25) {
             self.priorities = (0..self.all()).map(|_| rng.below(3) as u8).collect();
         }
+        self.engine_stall_timeout = rng.chance(50).then(|| rng.micros(600_000, 1_500_000));
         if rng.chance(15) {
             self.old_nodes = (0..self.all()).filter(|_| rng.chance(60)).collect();
         }

@@ -74,6 +74,8 @@ pub(crate) struct Inside {
     pub(crate) broken: Option<String>,
     /// This many of the next requests for a snapshot return none.
     pub(crate) pictureless: u32,
+    /// The number of snapshots that were taken.
+    pub(crate) snapshots_taken: usize,
     /// Groups whose state machine panics when it is next dropped.
     pub(crate) grudging: BTreeSet<GroupId>,
     /// Fault classes that were hit since the world last collected them.
@@ -235,6 +237,7 @@ impl Machine {
             inside.done.push("machine had no snapshot");
             return None;
         }
+        inside.snapshots_taken += 1;
         let bytes = self.state(&inside).encode(inside.kind.ballast_bytes).into();
         Some(Picture { bytes, piece_bytes: inside.kind.piece_bytes })
     }

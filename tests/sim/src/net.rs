@@ -158,6 +158,11 @@ pub(crate) fn snapshot_begin(frame: &[u8]) -> Option<SnapshotBegin> {
     SnapshotBegin::read(frame.body).ok()
 }
 
+/// The size of a frame's payload.
+pub(crate) fn payload_bytes(frame: &[u8]) -> usize {
+    Frame::parse(frame, usize::MAX).ok().flatten().map_or(0, |(frame, _)| frame.payload.len())
+}
+
 /// The byte of a frame that tells its kind.
 pub(crate) fn kind(frame: &[u8]) -> u8 {
     frame[5]

@@ -68,6 +68,8 @@ pub(crate) struct Shape {
     /// The nodes that run the previous release at first.
     pub(crate) old_nodes: Vec<usize>,
     pub(crate) reads_max: usize,
+    /// `None` is the default, which the slow jobs of a storm rarely reach.
+    pub(crate) engine_stall_timeout: Option<Duration>,
     /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
     pub(crate) scripted: bool,
     pub(crate) ledger: Ledger,
@@ -122,6 +124,7 @@ impl Shape {
             priorities: Vec::new(),
             old_nodes: Vec::new(),
             reads_max: CoreConfig::default().reads_max,
+            engine_stall_timeout: None,
             scripted: false,
             ledger: Ledger::default(),
         };

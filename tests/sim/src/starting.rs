@@ -201,6 +201,9 @@ impl SimNode {
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next());
             let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
+            if let Some(timeout) = shape.engine_stall_timeout {
+                opened_core.set_engine_stall_timeout(timeout);
+            }
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
             }

@@ -1,7 +1,7 @@
 //! How bytes get from node to node: dialled, sent, kept back, delivered, cut.
 
 use crate::features::OLD_FRAME_KIND_MAX;
-use crate::net::{End, Fate, frames, kind};
+use crate::net::{End, Fate, frames, kind, payload_bytes};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
 use raftyard_runtime::wire::FrameKind;
@@ -51,7 +51,7 @@ impl World {
                 ));
             }
             if kind(frame) == FrameKind::SnapshotChunk as u8 {
-                self.nodes[node].snapshot_bytes_sent += frame.len() as u64;
+                self.nodes[node].snapshot_bytes_sent += payload_bytes(frame) as u64;
             }
             self.tell_messages(node, to, frame);
             self.turnover.note_frame(node, to, frame);

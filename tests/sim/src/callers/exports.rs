@@ -4,7 +4,7 @@ use super::{Caller, Polled, any_replica, poll};
 use crate::rng::Rng;
 use crate::state::State;
 use crate::world::World;
-use raftyard_raft::{GroupId, LogIndex, LogPosition};
+use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
 use raftyard_runtime::mail::{Exported, Mail, SnapshotError};
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ pub(super) struct Exporter(Option<Export>);
 struct Export {
     group: GroupId,
     node: usize,
-    /// The export must include this index.
-    required: LogIndex,
+    /// If the replica led when the export was requested: its term, and the highest index that was acknowledged by then.
+    led: Option<(Term, LogIndex)>,
     /// The position that the first piece reported.
     position: Option<LogPosition>,
     bytes: Vec<u8>,
@@ -29,8 +29,10 @@ impl Caller for Exporter {
             && let Some((group, node)) = any_replica(world, rng)
         {
             world.tell(|_| format!("node {}: group {group} is exported", node + 1));
+            let acknowledged = |term| (term, world.shape.ledger.lock().acknowledged_before(group, world.now, term));
+            let led = term_as_leader(world, node, group).map(acknowledged);
             let receiver = request(world, node, group, 0);
-            self.0 = Some(Export { group, node, required: LogIndex(0), position: None, bytes: Vec::new(), receiver });
+            self.0 = Some(Export { group, node, led, position: None, bytes: Vec::new(), receiver });
         }
         rng.micros(50_000, 800_000)
     }
@@ -40,6 +42,13 @@ impl Caller for Exporter {
         let Exported { number, position, piece } = match poll(&export.receiver) {
             Polled::Pending => return Ok(()),
             Polled::Ready(Ok(exported)) => exported,
+            // A move to another core interrupts an export, and `GroupHandle::export` then starts it again.
+            Polled::Ready(Err(SnapshotError::Interrupted)) if world.stormy => {
+                world.hits.hit("export restarted");
+                (export.position, export.bytes) = (None, Vec::new());
+                export.receiver = request(world, export.node, export.group, Exported::RESTART);
+                return Ok(());
+            }
             Polled::Ready(Err(_)) | Polled::Dropped => {
                 world.hits.hit("export failed");
                 self.0 = None;
@@ -57,8 +66,13 @@ impl Caller for Exporter {
             export.receiver = request(world, node, group, number);
             return Ok(());
         }
-        if position.index < export.required {
-            return Err(context(format!("its leader had acknowledged {} before", export.required)));
+        if let Some((_, acknowledged)) =
+            export.led.filter(|(term, _)| term_as_leader(world, node, group) == Some(*term))
+        {
+            if position.index < acknowledged {
+                return Err(context(format!("the replica leads, and {acknowledged} was acknowledged before the call")));
+            }
+            world.hits.hit("leader exported");
         }
         let state = State::decode(&export.bytes).ok_or_else(|| context("it is incomplete".to_owned()))?;
         world.shape.ledger.lock().check_state(group, position.index, state.store.fingerprint()).map_err(context)?;
@@ -70,6 +84,11 @@ impl Caller for Exporter {
     fn waiting(&self) -> Option<String> {
         self.0.as_ref().map(|export| format!("an export of group {} at node {}", export.group, export.node + 1))
     }
+}
+
+fn term_as_leader(world: &World, node: usize, group: GroupId) -> Option<Term> {
+    let raft = world.nodes[node].core.as_ref()?.replica(group)?;
+    (raft.role() == Role::Leader).then(|| raft.term())
 }
 
 fn request(

@@ -33,15 +33,18 @@ fn round_trip(drill: &mut Drill) -> Result<(), String> {
     let (members, first) = (configuration(&NODES, 1), drill.rng.below(3) as usize);
     for node in NODES.map(|node| (node + first) % NODES.len()) {
         drill.disturb(COPY);
-        // A member that is late may have received the state from the leader of the others.
-        let imported = backup.import(drill, node, COPY, &members)?;
-        ensure(matches!(imported, Ok(()) | Err(SnapshotError::HasState)), || format!("import failed: {imported:?}"))?;
+        check_imported(backup.import(drill, node, COPY, &members)?)?;
     }
     drill.write_under_faults(COPY)?;
     drill.check_equal(COPY, &NODES)?;
     ensure(drill.applied(0, COPY).starts_with(&saved), || "the copy lacks the data of the backup".to_owned())?;
     drill.world.hits.hit("backup restored");
     Ok(())
+}
+
+/// A member that imports late may already have received the state from the leader of the others.
+pub(super) fn check_imported(result: Result<(), SnapshotError>) -> Result<(), String> {
+    ensure(matches!(result, Ok(()) | Err(SnapshotError::HasState)), || format!("an import failed: {result:?}"))
 }
 
 impl Backup {

@@ -1,12 +1,12 @@
 //! Operators who give one group id two histories. Replicas that serve reads must still be equal, and health must name the rest.
 
-use super::backups::Backup;
+use super::backups::{Backup, check_imported};
 use super::drill::{PATIENCE, configuration, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::state::State;
 use raftyard_raft::{LogIndex, LogPosition, ReplicaId, Term};
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::{Mail, SnapshotError};
+use raftyard_runtime::mail::Mail;
 use std::time::Duration;
 
 /// Each member creates the group or imports one of two files, in random order.
@@ -32,7 +32,7 @@ fn mixed_origins(drill: &mut Drill) -> Result<(), String> {
             drill.write_under_faults(GROUP)?;
         }
         match files.get(origins[node]) {
-            Some(file) => drop(file.import(drill, node, GROUP, &members)?),
+            Some(file) => check_imported(file.import(drill, node, GROUP, &members)?)?,
             None => drill.create_on(node, GROUP, &members)?,
         }
     }
@@ -92,9 +92,7 @@ fn restore_in_place(drill: &mut Drill) -> Result<(), String> {
     let (members, first) = (configuration(&NODES, 11), drill.rng.below(3) as usize);
     for node in NODES.map(|node| (node + first) % NODES.len()) {
         drill.remove(node, GROUP)?;
-        // The last member may receive the state from the leader of the others before its own import starts.
-        let imported = backup.import(drill, node, GROUP, &members)?;
-        ensure(matches!(imported, Ok(()) | Err(SnapshotError::HasState)), || format!("import failed: {imported:?}"))?;
+        check_imported(backup.import(drill, node, GROUP, &members)?)?;
         let longest = if drill.rng.chance(20) { 2_000_000 } else { 100_000 };
         let pause = drill.rng.micros(0, longest);
         drill.pass(pause)?;

@@ -6,6 +6,7 @@
 
 mod backups;
 mod drill;
+mod engines;
 mod forcing;
 mod histories;
 mod limits;
@@ -13,6 +14,7 @@ mod outages;
 mod priorities;
 mod removals;
 mod rollbacks;
+mod snapshot_limits;
 mod upgrades;
 mod witnesses;
 
@@ -39,6 +41,9 @@ pub(crate) struct Scenario {
 
 const SCENARIOS: &[Scenario] = &[
     backups::ROUND_TRIP,
+    engines::ALL_STALL,
+    engines::LATE_SYNC,
+    engines::ONE_STALLS,
     forcing::LOST_MAJORITY,
     histories::DIVERGED,
     histories::MIXED_ORIGINS,
@@ -51,6 +56,7 @@ const SCENARIOS: &[Scenario] = &[
     removals::INTERRUPTED,
     removals::NOTIFIED,
     rollbacks::RESTART,
+    snapshot_limits::RATE,
     upgrades::ROLLING,
     witnesses::DATA_DISK_LOST,
 ];

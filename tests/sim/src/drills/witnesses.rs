@@ -15,7 +15,6 @@ const WITNESS: usize = 2;
 fn prepare(shape: &mut Shape, _: &mut Rng) {
     shape.spares = 1;
     shape.witness = Some(node_id(WITNESS));
-    shape.retained = None;
 }
 
 fn data_disk_lost(drill: &mut Drill) -> Result<(), String> {
@@ -37,7 +36,7 @@ fn data_disk_lost(drill: &mut Drill) -> Result<(), String> {
     drill.kill(lost);
     let world = &mut drill.world;
     world.nodes[lost].lose_disk(&world.shape, &mut drill.rng);
-    world.hits.hit("data disk lost beside witness");
+    world.hits.hit("witness group lost a disk");
     world.mend();
     drill.revive(survivor)?;
     drill.write_under_faults(GROUP)?;
