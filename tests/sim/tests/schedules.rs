@@ -1,6 +1,6 @@
 //! Schedules of whole nodes, a few of them; `scripts/sim.sh` runs many more.
 
-use raftyard_sim::{Hits, Report, run};
+use raftyard_sim::{Hits, Report, run, run_drill};
 use std::ops::Range;
 
 /// Runs the seeds on two threads; stops at the first broken promise.
@@ -21,10 +21,15 @@ fn run_all(seeds: Range<u64>) -> Vec<Report> {
 fn promises_are_kept_in_a_few_hundred_schedules() {
     let mut hits = Hits::default();
     run_all(0..300).iter().for_each(|report| hits.add(&report.hits));
+    // These seeds include only a few drills of each kind, which do not reach every variant.
+    for number in 150..600 {
+        hits.add(&run_drill(number, false).unwrap_or_else(|violation| panic!("{violation}")).hits);
+    }
     println!("{hits:?}");
     // The rarest need more schedules than these.
     let rare = [
         "start failed",
+        "turn by an old clock",
         "no room on the disk",
         "no room to write again",
         "replica with amnesia",

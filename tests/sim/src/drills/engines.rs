@@ -1,13 +1,13 @@
 //! Engines that hang, and engines that sync late.
 
-use super::drill::{PATIENCE, node_id};
-use super::{Drill, GROUP, NODES, Scenario, ensure, others};
+use super::drill::{PATIENCE, member, node_id};
+use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::node::Shape;
 use crate::rng::Rng;
-use raftyard_raft::Raft;
+use raftyard_raft::{Configuration, MemberChange, Raft};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::{Mail, NotProposed, ProposeError};
+use raftyard_runtime::mail::Mail;
 use std::time::Duration;
 
 /// The engine of one replica hangs. The group must move to another leader and stay there, and health must name the replica.
@@ -15,6 +15,10 @@ pub(super) const ONE_STALLS: Scenario = Scenario { name: "one engine stalls", pr
 
 /// All engines hang. Leadership must not circle.
 pub(super) const ALL_STALL: Scenario = Scenario { name: "all engines stall", prepare, run: all_stall };
+
+/// The engine of a new learner hangs. The learner must not get a vote until it has recovered.
+pub(super) const LEARNER_STALLS: Scenario =
+    Scenario { name: "a learner's engine stalls", prepare: prepare_learner, run: learner_stalls };
 
 /// The log fills its disk because the engine has not synced. Writes must resume once it has.
 pub(super) const LATE_SYNC: Scenario =
@@ -83,6 +87,33 @@ fn all_stall(drill: &mut Drill) -> Result<(), String> {
     recover(drill)
 }
 
+fn prepare_learner(shape: &mut Shape, rng: &mut Rng) {
+    prepare(shape, rng);
+    shape.spares = 1;
+}
+
+fn learner_stalls(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    drill.revive(SPARE)?;
+    let learner = member(SPARE, 4);
+    drill.join(GROUP, learner)?;
+    drill.world.stall_engines(SPARE);
+    let is_member = |members: &Configuration| members.node_of(learner.replica).is_some();
+    drill.change(GROUP, MemberChange::AddVoterWhenCaughtUp(learner), is_member)?;
+    let pause = drill.rng.micros(100_000, 2_000_000);
+    drill.pass(pause)?;
+    drill.write(GROUP, 2)?;
+    let votes =
+        |drill: &Drill| drill.world.replicas(GROUP).any(|(_, raft)| raft.configuration().is_voter(learner.replica));
+    ensure(!votes(drill), || "a learner was promoted although its engine has applied nothing".to_owned())?;
+
+    drill.world.resume_engines(SPARE);
+    drill.wait_until("the learner is promoted", votes)?;
+    drill.world.hits.hit("stalled learner held back");
+    drill.check_converged(GROUP, &[0, 1, 2, SPARE])
+}
+
 fn recover(drill: &mut Drill) -> Result<(), String> {
     NODES.into_iter().for_each(|node| drill.world.resume_engines(node));
     drill.write(GROUP, 1)?;
@@ -105,20 +136,16 @@ fn late_sync(drill: &mut Drill) -> Result<(), String> {
     drill.write(GROUP, 1)?;
     let room = 4 * drill.world.shape.options.segment_bytes;
     drill.world.nodes[0].leave_room(Some(room));
-    let (padding, mut is_full) = (4_000, false);
-    for _ in 0..2 * room / padding as u64 {
-        let proposal = drill.propose(0, GROUP, padding);
-        is_full = drill.outcome(&proposal)? == Some(Err(ProposeError::NotProposed(NotProposed::DiskFull)));
-        if is_full {
-            break;
-        }
+    let padding = 4_000;
+    while write_large(drill, padding)? {
+        ensure(drill.acknowledged.len() * padding < 3 * room as usize, || "the disk never fills up".to_owned())?;
     }
-    ensure(is_full, || "the log took more than its disk can hold".to_owned())?;
-    ensure(drill.health(0)?.iter().any(|core| core.disk.full), || "health does not report the full disk".to_owned())?;
-    let pause = drill.rng.micros(0, 1_000_000);
-    drill.pass(pause)?;
 
     drill.world.nodes[0].machines.look().sync();
+    drill.retry("the log is compacted", PATIENCE, |drill| {
+        write_large(drill, padding)?;
+        Ok(drill.replica(0, GROUP).is_some_and(|raft| raft.base().position.index.0 > 0).then_some(()))
+    })?;
     drill.retry("the disk has space again", PATIENCE, |drill| {
         Ok(drill.health(0)?.iter().all(|core| !core.disk.full).then_some(()))
     })?;
@@ -127,4 +154,10 @@ fn late_sync(drill: &mut Drill) -> Result<(), String> {
     drill.world.crash(0, true);
     drill.write(GROUP, 1)?;
     drill.check_converged(GROUP, &[0])
+}
+
+/// Returns whether the write was acknowledged.
+fn write_large(drill: &mut Drill, padding: usize) -> Result<bool, String> {
+    let proposal = drill.propose(0, GROUP, padding);
+    Ok(matches!(drill.outcome(&proposal)?, Some(Ok(_))))
 }

@@ -14,6 +14,9 @@ pub(super) const QUEUES: Scenario = Scenario { name: "queue limits", prepare: pr
 /// Logs must be compacted to their retention limit, even while a member is down.
 pub(super) const RETENTION: Scenario = Scenario { name: "log retention", prepare: prepare_retention, run: retention };
 
+/// A leader that is cut off receives more bytes of commands than it may keep in memory.
+pub(super) const MEMORY: Scenario = Scenario { name: "memory limit", prepare: prepare_memory, run: memory };
+
 /// The requests of each kind in the flood. Together they fit into the mailbox.
 const FLOOD: usize = 24;
 
@@ -64,6 +67,34 @@ fn check_command_size(drill: &mut Drill, leader: usize) -> Result<(), String> {
     }
     drill.world.hits.hit("command size limit held");
     Ok(())
+}
+
+fn prepare_memory(shape: &mut Shape, rng: &mut Rng) {
+    shape.log_bytes_max = Some((16 << 10) + rng.below(32 << 10) as usize);
+}
+
+fn memory(drill: &mut Drill) -> Result<(), String> {
+    drill.create(GROUP, &NODES)?;
+    drill.write_under_faults(GROUP)?;
+    let leader = drill.settle(GROUP, &NODES)?;
+    drill.isolate(leader);
+    // The command that reaches the limit is still accepted.
+    let shape = &drill.world.shape;
+    let bytes_max = shape.log_bytes_max.expect("the scenario sets it") + shape.options.entry_bytes_max;
+    let mut proposals = Vec::new();
+    for _ in 0..FLOOD {
+        proposals.push(drill.propose(leader, GROUP, 3_500));
+        let bytes = drill.health(leader)?.iter().map(|core| core.load.log_bytes).max().unwrap_or_default();
+        ensure(bytes <= bytes_max, || format!("{bytes} bytes of entries are in memory, more than {bytes_max}"))?;
+    }
+    drill.world.mend();
+    for proposal in &proposals {
+        if let Some(Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))) = drill.outcome(proposal)? {
+            drill.world.hits.hit("memory limit held");
+        }
+    }
+    drill.write(GROUP, 1)?;
+    drill.check_converged(GROUP, &NODES)
 }
 
 fn prepare_retention(shape: &mut Shape, rng: &mut Rng) {

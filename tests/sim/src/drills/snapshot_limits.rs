@@ -1,16 +1,26 @@
-//! `limit_snapshots`, at the sender and at the receiver.
+//! The limits on snapshot transfers: their rate, the log that they hold, and the slots that they occupy.
 
-use super::drill::PATIENCE;
-use super::{Drill, NODES, Scenario, ensure, others};
+use super::drill::{PATIENCE, member};
+use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::node::{DRIFT_MAX_PPM, Shape};
 use crate::rng::Rng;
-use raftyard_raft::{GroupId, Instant};
+use raftyard_raft::{GroupId, Instant, MemberChange};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::Mail;
 
 /// A node returns and needs snapshots of two groups. The transfers must complete, and must not exceed the limit together.
 pub(super) const RATE: Scenario = Scenario { name: "snapshot rate limit", prepare, run: rate };
 
+/// A snapshot is sent very slowly while the group takes many writes. The leader's log must stay within its documented bound.
+pub(super) const HELD_LOG: Scenario = Scenario { name: "log held for a snapshot", prepare: prepare_log, run: held_log };
+
+/// The engine of a receiver hangs. The leader has only one slot, and must still send a snapshot to another replica.
+pub(super) const HUNG_RECEIVER: Scenario =
+    Scenario { name: "hung receiver of a snapshot", prepare: prepare_receivers, run: hung_receiver };
+
+const RETAIN_BYTES: u64 = 16 << 10;
+/// The documented minimum of the additional log that a transfer may hold.
+const HELD_BYTES_MAX: u64 = 1 << 20;
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];
 const SNAPSHOT_BYTES: usize = 128 << 10;
 /// The documented burst for limits below 640 KiB/s, and an allowance for keep-alive bytes.
@@ -33,18 +43,12 @@ fn rate(drill: &mut Drill) -> Result<(), String> {
         drill.write(group, 1)?;
     }
     drill.kill(receiver);
-    for group in GROUPS {
-        let last = drill.world.replicas(group).map(|(_, raft)| raft.last().index).max().unwrap_or_default();
-        drill.retry("the logs are compacted", PATIENCE, |drill| {
-            drill.write(group, 2)?;
-            Ok(drill.world.replicas(group).all(|(_, raft)| raft.base().position.index > last).then_some(()))
-        })?;
-    }
+    GROUPS.into_iter().try_for_each(|group| compact_past_the_end(drill, group))?;
 
     let (bytes_per_second, limits_senders) = (100_000 + drill.rng.below(300_000), drill.rng.chance(50));
     drill.revive(receiver)?;
     for &node in if limits_senders { &senders[..] } else { std::slice::from_ref(&receiver) } {
-        drill.world.input(node, 0, Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
+        limit(drill, node, bytes_per_second);
     }
     let (start, sent_before) = (drill.world.now, senders.map(|node| drill.world.nodes[node].snapshot_bytes_sent));
     let installed_before = drill.world.nodes[receiver].counted.snapshots_installed;
@@ -63,6 +67,77 @@ fn rate(drill: &mut Drill) -> Result<(), String> {
     ensure(taken <= 3 * GROUPS.len(), || format!("{taken} snapshots were taken to install {}", GROUPS.len()))?;
     drill.world.hits.hit(if limits_senders { "send limit held" } else { "receive limit held" });
     GROUPS.into_iter().try_for_each(|group| drill.check_converged(group, &NODES))
+}
+
+fn prepare_log(shape: &mut Shape, rng: &mut Rng) {
+    prepare(shape, rng);
+    shape.retained = Some((RETAIN_BYTES, 4));
+}
+
+fn held_log(drill: &mut Drill) -> Result<(), String> {
+    const PADDING: u64 = 4_000;
+    // A state machine syncs only every third entry, and an engine reports that late.
+    const SLACK_ENTRIES: u64 = 24;
+    let receiver = drill.rng.below(3) as usize;
+    drill.create(GROUP, &NODES)?;
+    drill.kill(receiver);
+    compact_past_the_end(drill, GROUP)?;
+    drill.revive(receiver)?;
+    limit(drill, receiver, 1_000);
+    drill
+        .wait_until("the transfer starts", |drill| drill.world.nodes.iter().any(|node| node.snapshot_bytes_sent > 0))?;
+
+    let entries_max = (2 * RETAIN_BYTES + HELD_BYTES_MAX) / PADDING + SLACK_ENTRIES;
+    for _ in 0..entries_max + SLACK_ENTRIES {
+        let leader = drill.leader(GROUP)?;
+        let proposal = drill.propose(leader, GROUP, PADDING as usize);
+        drill.outcome(&proposal)?;
+        let entries = drill.replica(leader, GROUP).map_or(0, |raft| raft.applied().0 - raft.base().position.index.0);
+        ensure(entries <= entries_max, || format!("a slow snapshot holds {entries} entries of {PADDING} bytes"))?;
+    }
+    drill.world.hits.hit("held log stayed bounded");
+    limit(drill, receiver, 100 << 20);
+    drill.check_converged(GROUP, &NODES)
+}
+
+fn prepare_receivers(shape: &mut Shape, rng: &mut Rng) {
+    prepare(shape, rng);
+    shape.spares = 1;
+    shape.machines.engines = true;
+    shape.machines.ballast_bytes = [0, 3 * SNAPSHOT_BYTES][usize::from(rng.chance(30))];
+}
+
+fn hung_receiver(drill: &mut Drill) -> Result<(), String> {
+    let receiver = drill.rng.below(3) as usize;
+    drill.create(GROUP, &NODES)?;
+    drill.kill(receiver);
+    compact_past_the_end(drill, GROUP)?;
+    drill.revive(receiver)?;
+    drill.world.stall_engines(receiver);
+    let pause = drill.rng.micros(0, 600_000);
+    drill.pass(pause)?;
+
+    let learner = member(SPARE, 4);
+    drill.join(GROUP, learner)?;
+    drill.change(GROUP, MemberChange::AddLearner(learner), |members| members.is_learner(learner.replica))?;
+    let [one, other] = others(receiver);
+    drill.check_converged(GROUP, &[one, other, SPARE])?;
+    drill.world.hits.hit("hung receiver bypassed");
+    drill.world.resume_engines(receiver);
+    drill.check_converged(GROUP, &[0, 1, 2, SPARE])
+}
+
+/// Writes until the logs of the running replicas start after their present end, so that an absent replica needs a snapshot.
+fn compact_past_the_end(drill: &mut Drill, group: GroupId) -> Result<(), String> {
+    let last = drill.world.replicas(group).map(|(_, raft)| raft.last().index).max().unwrap_or_default();
+    drill.retry("the logs are compacted", PATIENCE, |drill| {
+        drill.write(group, 2)?;
+        Ok(drill.world.replicas(group).all(|(_, raft)| raft.base().position.index > last).then_some(()))
+    })
+}
+
+fn limit(drill: &mut Drill, node: usize, bytes_per_second: u64) {
+    drill.world.input(node, 0, Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
 }
 
 /// The bytes that a core may transfer between two points in time, if its clock runs as fast as it may.
