@@ -152,6 +152,24 @@ fn a_request_that_waits_for_a_busy_receiver_does_not_delay_other_receivers() {
 }
 
 #[test]
+fn a_sender_without_a_free_slot_returns_its_reservation_and_asks_again() {
+    let mut cluster = one_slot(4);
+    [2, 3].into_iter().for_each(|node| cluster.limit(node, 1_000));
+    // Node 1 waits for node 2, which is busy, and meanwhile uses its only slot for node 3.
+    for (group, from, to) in [(1, 4, 2), (2, 1, 2), (3, 1, 3), (4, 4, 2)] {
+        cluster.prepare(group, from, to, MIB);
+        cluster.create(to, group, &[from], &[to]);
+        cluster.pass(SECOND / 2);
+    }
+    cluster.limit(2, u64::MAX);
+    cluster.until(TIMEOUT / 2, |cluster| has_caught_up(cluster, 4, 4, 2));
+    assert_eq!(snapshots(&cluster, 1, 2), 0);
+    cluster.limit(3, u64::MAX);
+    cluster.until(TIMEOUT / 2, |cluster| has_caught_up(cluster, 2, 1, 2));
+    assert_eq!(snapshots(&cluster, 1, 2), 1);
+}
+
+#[test]
 fn the_reservation_of_a_sender_that_has_gone_silent_expires() {
     let mut cluster = one_slot(3);
     cluster.copy(1, 1, 3, KIB);
