@@ -3,14 +3,17 @@
 mod backup;
 mod consistency;
 mod counter;
+mod engines_edges;
 mod failing;
 mod histories;
+mod histories_edges;
 mod options;
 mod partitions;
 mod removal;
 mod restarts;
 mod sessions;
 mod snapshot_limits;
+mod snapshots_edges;
 mod stale_export;
 mod stalled_engines;
 mod text;
