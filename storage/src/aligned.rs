@@ -1,4 +1,4 @@
-//! A growable byte buffer whose address and capacity are multiples of the block, as O_DIRECT demands.
+//! A growable byte buffer whose address and capacity are multiples of the block size, as `O_DIRECT` requires.
 
 use crate::io::BLOCK_BYTES;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -6,8 +6,8 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
-/// Bytes at a block-aligned address. Growing copies; the capacity stays when it is cleared, so a reused buffer
-/// allocates nothing.
+/// A byte buffer at a block-aligned address, for direct I/O. Growing the buffer copies its contents. Clearing it keeps
+/// the capacity, so a reused buffer does not allocate.
 pub struct AlignedBuf {
     /// Invariant: points to `capacity` initialised bytes, aligned to a block; dangling while `capacity` is 0.
     pointer: NonNull<u8>,
@@ -33,13 +33,13 @@ unsafe impl Send for AlignedBuf {}
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
-    /// An empty buffer; allocates nothing yet.
+    /// Creates an empty buffer without allocating.
     #[must_use]
     pub const fn new() -> AlignedBuf {
         AlignedBuf { pointer: NonNull::dangling(), len: 0, capacity: 0, mark: None }
     }
 
-    /// A buffer of `len` zero bytes.
+    /// Creates a buffer of `len` zero bytes.
     #[must_use]
     pub fn zeroed(len: usize) -> AlignedBuf {
         let mut buffer = AlignedBuf::new();
@@ -67,7 +67,7 @@ impl AlignedBuf {
         &mut self[start..]
     }
 
-    /// Sets the length; new bytes are zero.
+    /// Sets the length. Any new bytes are zero.
     pub fn resize(&mut self, len: usize) {
         let (old, before) = (self.len, self.capacity);
         self.reserve_total(len);
@@ -78,7 +78,7 @@ impl AlignedBuf {
         }
     }
 
-    /// Cuts to `len` if that is shorter.
+    /// Shortens the buffer to `len` bytes. Does nothing if the buffer is not longer than that.
     pub fn truncate(&mut self, len: usize) {
         self.len = self.len.min(len);
     }

@@ -1,22 +1,23 @@
-//! Every operation this project ever asks of a disk, as a value. The real device and the simulated one execute the
-//! same values, so whatever the log forgets to sync is forgotten by the simulated disk too.
+//! Every disk operation that Raftyard uses, represented as a value. The real and the simulated device execute the same
+//! values, so a missing fsync in the log also loses data in simulation.
 
 use crate::aligned::AlignedBuf;
 use std::fmt;
 use std::time::Duration;
 
-/// Blocks are written and aligned by this many bytes, whatever block size the filesystem reports.
+/// The size and alignment of all writes, in bytes, regardless of the block size that the filesystem reports.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// Names one write-ahead log of a node. Not a core number: a core may one day own another.
+/// Identifies one write-ahead log of a node. It is a separate type from the core number, so that a log need not stay
+/// with one core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WalId(pub u16);
 
-/// Names one segment of a log; later segments have higher numbers.
+/// Identifies one segment of a log. Later segments have higher numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentNumber(pub u64);
 
-/// A directory this project writes in.
+/// A directory that Raftyard writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Directory {
     /// The node's data directory.
@@ -25,20 +26,20 @@ pub enum Directory {
     Wal(WalId),
 }
 
-/// A file this project writes.
+/// A file that Raftyard writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FileName {
     /// The node's manifest.
     Manifest,
-    /// The manifest's successor, before it is renamed into place.
+    /// A new manifest, before it is renamed into place.
     ManifestNew,
-    /// How often the node was started.
+    /// The record of the node's startups.
     Starts,
-    /// Its successor, likewise.
+    /// A new record of startups, before it is renamed into place.
     StartsNew,
     /// A segment of the log.
     Segment(SegmentNumber),
-    /// A zero-filled file that waits to become that segment.
+    /// A zero-filled file that will become the segment with this number.
     Spare(SegmentNumber),
 }
 
@@ -47,7 +48,7 @@ pub enum FileName {
 pub struct FilePath {
     /// The directory.
     pub directory: Directory,
-    /// The file in it.
+    /// The file's name within the directory.
     pub name: FileName,
 }
 
@@ -104,76 +105,76 @@ impl fmt::Display for FilePath {
     }
 }
 
-/// An open file of a device. The device numbers them; a number is not used twice.
+/// An open file of a device. The device assigns the ids and never reuses one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u32);
 
-/// Names one operation in flight, so that its completion can be told from others.
+/// Identifies an operation in flight, so that its completion can be matched to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IoId(pub u64);
 
-/// How a write becomes durable.
+/// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
-    /// The completion says nothing about durability.
+    /// The write is not fsynced, so it may be lost after it completes.
     Volatile,
-    /// One write with RWF_DSYNC: durable when it completes.
+    /// A single write with `RWF_DSYNC`, which is durable when it completes.
     Dsync,
-    /// A write and a linked fdatasync: durable when both complete; one completion is reported.
+    /// A write followed by a linked `fdatasync`. One completion is reported, once both have finished.
     LinkedSync,
-    /// Either of these two, whichever has lately been faster on this device.
+    /// Chooses `Dsync` or `LinkedSync` automatically, whichever has recently been faster on this device.
     Adaptive,
 }
 
-/// One operation. Offsets and lengths of reads, writes and zeroing are multiples of [`BLOCK_BYTES`].
+/// One I/O operation. For reads, writes and zeroing, offsets and lengths are multiples of [`BLOCK_BYTES`].
 #[derive(Debug)]
 pub enum IoOp {
-    /// Makes a directory (an existing one is fine). Its own entry is durable after a `SyncDirectory` of the root.
+    /// Creates a directory unless it exists. The directory entry is durable after a `SyncDirectory` of the root.
     MakeDirectory(Directory),
-    /// Lists the files of a directory whose names this project gives.
+    /// Lists the files in a directory that have Raftyard's file names.
     List(Directory),
-    /// Creates a file that must not exist, for direct I/O. Its entry is durable after a `SyncDirectory`.
+    /// Creates a file for direct I/O. The file must not exist. Its directory entry is durable after a `SyncDirectory`.
     Create(FilePath),
     /// Opens an existing file for direct I/O.
     Open(FilePath),
     /// Closes a file.
     Close(FileId),
-    /// Writes the whole buffer at `offset`. The buffer comes back with the completion.
+    /// Writes the whole buffer at `offset`. The completion returns the buffer.
     Write {
         /// The file.
         file: FileId,
-        /// Where, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// What; its length is a multiple of the block.
+        /// The data. Its length is a multiple of the block size.
         buffer: AlignedBuf,
-        /// How it becomes durable.
+        /// How the write is made durable.
         mode: WriteMode,
     },
-    /// Reads `buffer.len()` bytes at `offset`; a shorter file gives fewer.
+    /// Reads `buffer.len()` bytes at `offset`, or fewer at the end of the file.
     Read {
         /// The file.
         file: FileId,
-        /// Where, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// Where to; comes back cut to what was read.
+        /// The destination. The completion returns it, truncated to the number of bytes read.
         buffer: AlignedBuf,
     },
-    /// Writes zeroes (not a hole: the blocks must be written ones).
+    /// Writes zeroes. The blocks are really written, not left as a hole.
     Zero {
         /// The file.
         file: FileId,
-        /// Where, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// How many bytes.
+        /// The number of bytes.
         len: u64,
     },
     /// Makes a file's data and length durable (fdatasync).
     Sync(FileId),
     /// Renames within one directory, replacing the target. Durable after a `SyncDirectory`.
     Rename {
-        /// From.
+        /// The current path.
         from: FilePath,
-        /// To.
+        /// The new path.
         to: FilePath,
     },
     /// Removes a file. Durable after a `SyncDirectory`.
@@ -183,7 +184,7 @@ pub enum IoOp {
 }
 
 impl IoOp {
-    /// What an [`IoError`] calls this operation.
+    /// Returns the name of this operation as it appears in an [`IoError`].
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -203,25 +204,25 @@ impl IoOp {
     }
 }
 
-/// What a successful operation gives back.
+/// The result of a successful operation.
 #[derive(Debug)]
 pub enum IoOutput {
     /// No value.
     Done,
-    /// Create, Open: the file and its length in bytes.
+    /// The result of `Create` and `Open`.
     File {
         /// The open file.
         file: FileId,
-        /// Its length in bytes.
+        /// The file's length in bytes.
         len: u64,
     },
-    /// Write, Read: the buffer.
+    /// The result of `Write` and `Read`: the operation's buffer.
     Buffer(AlignedBuf),
-    /// Write, where it was handed to a device that works in the background: the disk is full, or the quota used up, and the
-    /// write itself found that out, not a sync behind it. A part of it may have been written. The buffer comes back, so that it can
-    /// be written again. [`Disk::execute`] makes an error of it.
+    /// An asynchronous `Write` failed because the disk is full or the quota is exhausted. The write itself reported the
+    /// error, not a subsequent fsync, so the returned buffer can be written again. Part of it may already have been
+    /// written. [`Disk::execute`] reports this case as an error instead.
     NoRoom(AlignedBuf),
-    /// List: names and lengths in bytes, sorted by name.
+    /// The result of `List`: each file's name and length in bytes, sorted by name.
     Names(Vec<(FileName, u64)>),
 }
 
@@ -229,7 +230,7 @@ pub enum IoOutput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{operation} failed: {}", std::io::Error::from_raw_os_error(*errno))]
 pub struct IoError {
-    /// Which operation.
+    /// The name of the operation.
     pub operation: &'static str,
     /// The system's error number.
     pub errno: i32,
@@ -238,20 +239,20 @@ pub struct IoError {
 /// The outcome of an operation.
 pub type IoResult = Result<IoOutput, IoError>;
 
-/// A device that executes one operation to its end. Used where blocking is right: opening a node, tools, tests. A
-/// running core hands its operations to a driver instead and never blocks.
+/// A device that executes one operation at a time and blocks until it completes. Startup, tools and tests use it. A
+/// running core never blocks, and passes its operations to a driver instead.
 pub trait Disk {
     /// Executes `op`.
     ///
     /// # Errors
-    /// The error of the system; the operation may have happened in part.
+    /// Returns the error from the operating system. The operation may have been partly executed.
     fn execute(&mut self, op: IoOp) -> IoResult;
 
-    /// Free bytes on the disk; `None` if that is not known.
+    /// Returns the free space on the disk in bytes, or `None` if it is unknown.
     fn free_bytes(&mut self) -> Option<u64> {
         None
     }
 
-    /// Pauses before a failed operation is tried again. On a disk in memory no time passes.
+    /// Waits before a failed operation is retried. A simulated disk returns immediately.
     fn pause(&mut self, _time: Duration) {}
 }

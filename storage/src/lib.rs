@@ -1,7 +1,7 @@
-//! The write-ahead log of one core: its format, its segments, its recovery, and the devices it can live on.
+//! The per-core write-ahead log of Raftyard: its format, segments, recovery and devices.
 //!
-//! Everything but [`device`] is pure: it forms operations ([`io::IoOp`]) and takes their outcomes. It makes no protocol
-//! decision. `FORMAT.md` beside this crate's manifest fixes every byte that is written.
+//! Only [`device`] performs I/O. The other modules produce operations ([`io::IoOp`]) and consume their results. This
+//! crate makes no Raft protocol decisions. `FORMAT.md`, in the crate's directory, specifies every byte on disk.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod aligned;

@@ -1,9 +1,11 @@
-//! The manifest of a data directory: the node that it belongs to, and the logs in it.
+//! The manifest of a data directory, which names the node that owns the directory and lists its logs.
 //!
-//! Owns its bytes and its atomic replacement. It is written last at a node's first start, when every log it names was
-//! opened once: before it is durable the node has recorded nothing and connected to no peer, so a crash before that
-//! leaves logs without records and no manifest, which the next start opens again as fresh. Once it is durable each log
-//! it names must be there ([`crate::wal::WalConfig::initialised`]). Called by a node's start, before its cores.
+//! This module encodes the manifest and replaces it atomically. A node calls it during startup, before its cores run.
+//!
+//! On a node's first startup, the manifest is written last, after every log in it has been opened once. Until it is
+//! durable, the node records nothing and connects to no peer. A crash before that point leaves empty logs and no
+//! manifest, and the next startup treats those logs as new. Once the manifest is durable, every log that it lists must
+//! exist ([`crate::wal::WalConfig::initialised`]).
 
 use crate::aligned::AlignedBuf;
 use crate::format::field::{Fields, checksum_around, is_zero, put};
@@ -13,7 +15,7 @@ use crate::whole;
 use raftyard_raft::NodeId;
 use std::fmt;
 
-/// First bytes of a manifest.
+/// The magic number at the start of a manifest.
 pub const MANIFEST_MAGIC: [u8; 8] = *b"RYMANIFS";
 const CHECKSUM_AT: usize = 12;
 const FLAGS_AT: usize = 52;
@@ -23,7 +25,7 @@ const FLAG_FORGETFUL: u32 = 1;
 const FLAG_UNSETTLED: u32 = 2;
 const FLAG_COPIED: u32 = 4;
 
-/// Names a cluster. Nodes of different clusters refuse each other.
+/// Identifies a cluster. Nodes of different clusters reject each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
@@ -33,60 +35,60 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// The manifest.
+/// The file that identifies a data directory and lists its logs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The node.
+    /// The node that owns the directory.
     pub node: NodeId,
-    /// Its cluster.
+    /// The node's cluster.
     pub cluster: ClusterId,
-    /// Random, made with the manifest: an emptied directory comes back with another one and is refused by the peers.
+    /// A random id, generated with the manifest. A wiped directory gets a new id, so the peers reject it.
     pub store: StoreId,
-    /// The node's logs, one a core. Invariant: 1 to [`Manifest::WALS_MAX`].
+    /// The node's logs, one per core. There are between 1 and [`Manifest::WALS_MAX`].
     pub wals: Vec<WalId>,
-    /// The node may have lost replicas: a log lost batches, and it is not known which groups they touched. So this node
-    /// gets replicas only by joining groups, under new ids.
+    /// Whether the node may have lost replicas, because a log lost batches and the affected groups are unknown. Such a
+    /// node gets new replicas only by joining groups under new replica ids.
     pub forgetful: bool,
-    /// The number of logs is being changed ([`redistribute`](crate::redistribute)).
+    /// Whether a change to the number of logs is in progress ([`redistribute`](crate::redistribute)).
     pub unsettled: bool,
 }
 
-/// Why there is no usable manifest.
+/// The reason why a manifest cannot be read or written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The disk refused an operation.
+    /// An I/O operation failed.
     #[error("{file}: {error}")]
     Io {
-        /// On what.
+        /// The file.
         file: FilePath,
-        /// What the system said.
+        /// The error from the operating system.
         error: IoError,
     },
-    /// Its bytes are not what was written.
+    /// The manifest is corrupt.
     #[error(
-        "manifest: damaged; put back a copy of this node's manifest, or start it with an empty data directory and a new \
-         node id"
+        "manifest: the file is corrupt; restore a copy of this node's manifest, or start the node with an empty data \
+         directory and a new node id"
     )]
     Damaged,
-    /// Written by another version.
+    /// The manifest has an unsupported format version.
     #[error(
-        "manifest: format version {version}, written by {writer}; this is {this}, which reads versions \
-         {FORMAT_VERSION_OLDEST} to {FORMAT_VERSION}: start {writer} or a later one", this = Writer::this()
+        "manifest: format version {version} was written by {writer}, but {this} reads only versions \
+         {FORMAT_VERSION_OLDEST} to {FORMAT_VERSION}; run {writer} or later", this = Writer::this()
     )]
     UnknownVersion {
         /// The version found.
         version: u16,
-        /// The program that wrote it.
+        /// The version of the program that wrote the manifest.
         writer: Writer,
     },
-    /// The node would have no log, or too many.
-    #[error("{count} logs: 1 to {max} are allowed", max = Manifest::WALS_MAX)]
+    /// The number of logs is out of range.
+    #[error("{count} logs: the number must be between 1 and {max}", max = Manifest::WALS_MAX)]
     WalCount {
-        /// How many were given.
+        /// The rejected number.
         count: usize,
     },
-    /// There is a manifest already.
-    #[error("manifest: exists; this data directory belongs to a node")]
+    /// A manifest already exists.
+    #[error("manifest: the file already exists, so this data directory already belongs to a node")]
     Exists,
 }
 
@@ -97,13 +99,14 @@ impl From<whole::Refused> for ManifestError {
 }
 
 impl Manifest {
-    /// Most logs a node can have.
+    /// The maximum number of logs per node.
     pub const WALS_MAX: usize = 1024;
 
-    /// Reads the manifest and makes its name durable; `None` if the directory never had one. Blocking.
+    /// Reads the manifest and fsyncs its directory entry. Returns `None` if the directory has no manifest. This call
+    /// blocks.
     ///
     /// # Errors
-    /// [`ManifestError`] if it can't be read or is damaged.
+    /// Returns a [`ManifestError`] if the manifest is unreadable or corrupt.
     pub fn load(disk: &mut dyn Disk) -> Result<Option<Manifest>, ManifestError> {
         let found = Manifest::read(disk)?;
         if found.is_some() {
@@ -114,10 +117,10 @@ impl Manifest {
         Ok(found)
     }
 
-    /// The same for a tool that only reads: nothing is made durable.
+    /// Like [`Manifest::load`], but without the fsync, for read-only tools.
     ///
     /// # Errors
-    /// As [`Manifest::load`].
+    /// The same as for [`Manifest::load`].
     pub fn read(disk: &mut dyn Disk) -> Result<Option<Manifest>, ManifestError> {
         let Some(block) = Self::read_block(disk)? else { return Ok(None) };
         Manifest::decode(&block).map(Some)
@@ -138,11 +141,12 @@ impl Manifest {
         }
     }
 
-    /// Writes the manifest of a directory that has none, durably and as a whole: after a crash it is there or not.
-    /// Blocking. Every log in it must have been opened before.
+    /// Writes the first manifest of a directory, atomically and durably. Every log in the manifest must already have
+    /// been opened. This call blocks.
     ///
     /// # Errors
-    /// [`ManifestError`] if there is one, or the disk fails; the call can be repeated after the latter.
+    /// Returns a [`ManifestError`] if a manifest already exists or the disk fails. The call can be retried after a disk
+    /// error.
     pub fn create(&self, disk: &mut dyn Disk) -> Result<(), ManifestError> {
         if self.wals.is_empty() || self.wals.len() > Self::WALS_MAX {
             return Err(ManifestError::WalCount { count: self.wals.len() });
@@ -154,10 +158,10 @@ impl Manifest {
         self.write(disk, &names, 0)
     }
 
-    /// Writes it in the place of the one that is there, durably and as a whole. Blocking.
+    /// Replaces the existing manifest, atomically and durably. This call blocks.
     ///
     /// # Errors
-    /// [`ManifestError`] if the disk fails; the call can be repeated.
+    /// Returns a [`ManifestError`] if the disk fails. The call can be retried.
     pub fn replace(&self, disk: &mut dyn Disk) -> Result<(), ManifestError> {
         self.replace_with(disk, 0)
     }
@@ -197,10 +201,10 @@ impl Manifest {
         put(block, CHECKSUM_AT, checksum.to_le_bytes());
     }
 
-    /// Reads the bytes of a manifest.
+    /// Decodes a manifest.
     ///
     /// # Errors
-    /// [`ManifestError::Damaged`] or [`ManifestError::UnknownVersion`].
+    /// Returns [`ManifestError::Damaged`] or [`ManifestError::UnknownVersion`].
     pub fn decode(block: &[u8]) -> Result<Manifest, ManifestError> {
         if block.len() != BLOCK_BYTES || !block.starts_with(&MANIFEST_MAGIC) {
             return Err(ManifestError::Damaged);

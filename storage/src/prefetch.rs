@@ -1,4 +1,4 @@
-//! Brings memory into the processor's caches before it is needed. It changes nothing but the time that takes.
+//! Loads memory into the CPU cache before it is needed. This affects only performance.
 
 /// Bytes of a line of the caches.
 #[cfg(target_arch = "x86_64")]
@@ -7,8 +7,8 @@ const LINE_BYTES: usize = 64;
 #[cfg(target_arch = "x86_64")]
 const BYTES_MAX: usize = 1024;
 
-/// Asks the processor for the memory that `value` takes, and does not wait for it. Where a program is about to work on many
-/// values that lie anywhere, it gets them side by side so, instead of one after the other.
+/// Asks the CPU to load `value` into its cache, without waiting. Prefetching many scattered values before using them
+/// lets their cache misses overlap.
 #[inline]
 pub fn prefetch<T: ?Sized>(value: &T) {
     #[cfg(target_arch = "x86_64")]

@@ -1,9 +1,11 @@
-//! Changes the number of logs in a data directory: every group moves to the log that it belongs in among the new
-//! number.
+//! Changes the number of logs in a data directory, and moves every group to its log in the new layout.
 //!
-//! Runs before any core does, alone on the directory. First every group that belongs in another log is copied there.
-//! Until all copies are durable they don't count: a crash, or a disk without room, leaves the directory as it was. Then
-//! **one manifest decides** for all of them, and only then the old logs drop the groups. Called by a node's start.
+//! This runs during startup, before any core, with exclusive access to the directory. It has three steps:
+//!
+//! 1. Each group that belongs in another log is copied there. The copies have no effect yet, so a crash or a full disk
+//!    leaves the directory unchanged.
+//! 2. Once all copies are durable, **a single manifest update commits all moves**.
+//! 3. The old logs drop the moved groups.
 
 use crate::io::{Directory, Disk, FilePath, IoError, IoOp, IoOutput, WalId};
 use crate::manifest::{Manifest, ManifestError};
@@ -14,65 +16,65 @@ use std::collections::BTreeSet;
 
 const ENOENT: i32 = 2;
 
-/// The logs that a start needs.
+/// The set of logs that the node should have after startup.
 pub struct Plan<'a> {
     /// The new number of logs.
     pub logs: u16,
-    /// The settings of a log, and whether it existed before.
+    /// Returns the settings of a log, given its id and whether it already existed.
     pub config: &'a dyn Fn(WalId, bool) -> WalConfig,
-    /// The log that a group belongs in.
+    /// Returns the log that a group belongs in.
     pub home: &'a dyn Fn(GroupId) -> WalId,
-    /// Must not be guessable: the salts of segments come from it.
+    /// The seed for the segments' salts. It must be unpredictable.
     pub seed: u64,
 }
 
-/// Why the groups can't be redistributed.
+/// The reason why the groups cannot be redistributed.
 #[derive(Debug, thiserror::Error)]
 pub enum RedistributeError {
-    /// A log can't be read or written.
+    /// A log cannot be read or written.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The manifest can't be written.
+    /// The manifest cannot be written.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// A log that the manifest doesn't name holds groups: perhaps the manifest is an old one.
+    /// A log that is not listed in the manifest contains groups. The manifest may be outdated.
     #[error(
-        "{}: holds {groups} groups, and the manifest does not name it; put back the newest copy of the manifest, or move \
-         that directory away", Directory::Wal(*.wal)
+        "{}: the log contains {groups} groups but is not listed in the manifest; restore the newest copy of the \
+         manifest, or move this log's directory away", Directory::Wal(*.wal)
     )]
     Unnamed {
         /// The log.
         wal: WalId,
-        /// How many.
+        /// The number of groups in the log.
         groups: usize,
     },
-    /// The disk has no room for copies of the groups that go to another log. Nothing was changed.
+    /// The disk lacks the space to copy the groups that must move to another log. Nothing was changed.
     #[error(
-        "{} MiB are needed on the disk for copies of the groups that move, and {} are free; make room, or start with the number \
-         of cores that there was", needed.div_ceil(1 << 20), free >> 20
+        "copying the groups that must move requires {} MiB of disk space, but only {} MiB are free; free some space, \
+         or start with the previous number of cores", needed.div_ceil(1 << 20), free >> 20
     )]
     NoRoom {
-        /// Bytes that the copies need.
+        /// The space required, in bytes.
         needed: u64,
-        /// Bytes that are free.
+        /// The free space, in bytes.
         free: u64,
     },
-    /// The directory of a log can't be cleared.
+    /// The files of a log cannot be deleted.
     #[error("{}: {error}", Directory::Wal(*.wal))]
     Clear {
         /// The log.
         wal: WalId,
-        /// What the system said.
+        /// The error from the operating system.
         error: IoError,
     },
 }
 
-/// Changes the number of logs in a data directory, and moves each group to the log that it belongs in, also groups that
-/// an operator had moved. Blocking; returns the manifest that the directory has then.
+/// Changes the number of logs in a data directory and moves each group to the log that it belongs in, including groups
+/// that an operator had moved elsewhere. Returns the new manifest. This call blocks.
 ///
 /// # Errors
-/// [`RedistributeError`]; it can be called again after any failure or crash. If there is no room for the copies nothing has
-/// changed.
+/// Returns a [`RedistributeError`]. The call can be retried after any failure or crash. If there is not enough space
+/// for the copies, nothing is changed.
 pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Result<Manifest, RedistributeError> {
     clear_unnamed(disk, manifest)?;
     let mut manifest = manifest.clone();
@@ -104,11 +106,11 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
     Ok(done)
 }
 
-/// Removes the new logs of an earlier call that was cut short before its manifest decided: they hold nothing but
-/// copies. Blocking; reads one directory where there is nothing to remove.
+/// Deletes the new logs of a redistribution that was interrupted before it updated the manifest. Such logs contain only
+/// copies. This call blocks. If there is nothing to delete, it lists only one directory.
 ///
 /// # Errors
-/// [`RedistributeError`], among them that a log holds groups.
+/// Returns a [`RedistributeError`], for example if an unlisted log contains groups that are not copies.
 pub fn clear_copies(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), RedistributeError> {
     let past = manifest.wals.iter().map(|wal| wal.0).max().map_or(0, |last| last + 1);
     for wal in (past..).map(WalId) {
@@ -120,12 +122,12 @@ pub fn clear_copies(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), Redi
     Ok(())
 }
 
-/// Records an unknown log for every replica whose group has members on other nodes, because the directory is an older
-/// copy ([`Starts::outdated`](crate::starts::Starts)). Those groups give the node new replicas. A group with all
-/// members on this node stays as it is. Blocking; returns the manifest that the directory has then.
+/// Marks the log of every replica as unknown if its group has members on other nodes. Call this when the directory is
+/// an outdated copy ([`Starts::outdated`](crate::starts::Starts)). Those groups then give the node new replicas. A
+/// group whose members are all on this node is unchanged. Returns the new manifest. This call blocks.
 ///
 /// # Errors
-/// [`RedistributeError`]; it can be called again after any failure or crash.
+/// Returns a [`RedistributeError`]. The call can be retried after any failure or crash.
 pub fn forget(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Result<Manifest, RedistributeError> {
     let mut manifest = manifest.clone();
     let mut logs = open(disk, &mut manifest, plan)?;
@@ -235,7 +237,12 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
             if groups.is_empty() {
                 continue;
             }
-            tracing::info!(groups = groups.len(), from = logs[from].0.config().wal.0, to = wal.0, "groups move");
+            tracing::info!(
+                groups = groups.len(),
+                from = logs[from].0.config().wal.0,
+                to = wal.0,
+                "moving groups to another log"
+            );
             let [(source, _), (target, _)] = logs.get_disjoint_mut([from, to]).expect("two logs of the node");
             copy(disk, source, target, &groups)?;
         }

@@ -1,14 +1,15 @@
-//! Counts the starts of a node on its directory. The number of a start is on disk before it connects to a peer, and
-//! peers remember the last one that they met. So they detect a node that runs on an older copy of its directory: what
-//! it acknowledged after the copy was made is lost, and must not be relied on.
+//! Counts a node's startups, so that peers can detect a node that runs on an older copy of its data directory.
 //!
-//! The number alone is not enough. A start that fails, or meets no peer that knows better, is counted, too, so that an
-//! older copy can reach a higher number than the peers have met. So each start also has a random name, and a directory
-//! keeps the names of its last starts ([`Names`]): a peer that has met one of these numbers under another name has met
-//! a start that this directory never had.
+//! Such a node has lost everything that it acknowledged after the copy was made, so its peers must not rely on it. Each
+//! startup's number is on disk before the node connects to any peer, and peers remember the last number that they saw.
 //!
-//! One block, replaced as a whole. A node without peers does not need it. A directory from before there were numbers
-//! begins with the first one.
+//! The number is not sufficient. A startup is counted even if it fails or reaches no peer that knows a later number, so
+//! an older copy can eventually overtake the number that the peers remember. Each startup therefore also has a random
+//! id, and the directory keeps the ids of its most recent startups ([`Names`]). A peer that saw one of those numbers
+//! with a different id has seen a startup that this directory never had.
+//!
+//! The file is one block and is replaced as a unit. A node without peers does not need it. A directory that predates
+//! the file starts counting at 1.
 
 use crate::aligned::AlignedBuf;
 use crate::format::field::{checksum_around, is_zero, put};
@@ -34,20 +35,20 @@ const OF_START: u64 = 1 << 63;
 /// had, also those that only peers know of.
 const GIVEN_UP: u64 = 1 << 32;
 
-/// The names of the last starts of a directory, the last one first: the lowest bits of each random name, 0 for one that
-/// is not known.
+/// Short ids of a directory's most recent startups, newest first. Each id is the low bits of that startup's random boot
+/// id, or 0 if it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Names([u16; Names::MAX]);
 
 impl Names {
-    /// How many names are kept. The handshake has room for them.
+    /// The number of ids that are kept, which is as many as fit in the handshake.
     pub const MAX: usize = 48;
-    /// Bytes of them.
+    /// The encoded size, in bytes.
     pub const BYTES: usize = 2 * Names::MAX;
-    /// None is known.
+    /// The value in which no id is known.
     pub const UNKNOWN: Names = Names([0; Names::MAX]);
 
-    /// Adds the name of the next start.
+    /// Returns these ids with the id of a new startup added.
     #[must_use]
     pub fn and(self, boot: u64) -> Names {
         let mut names = self.0;
@@ -56,7 +57,7 @@ impl Names {
         Names(names)
     }
 
-    /// The bytes.
+    /// Encodes the ids.
     #[must_use]
     pub fn encode(&self) -> [u8; Names::BYTES] {
         let mut bytes = [0; Names::BYTES];
@@ -64,7 +65,7 @@ impl Names {
         bytes
     }
 
-    /// Reads the bytes. Names that are missing at the end are not known.
+    /// Decodes the ids. If the input is too short, the missing ids are unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Names {
         let mut names = Names::UNKNOWN;
@@ -83,18 +84,18 @@ impl Names {
     }
 }
 
-/// A start of another node.
+/// One startup of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerStart {
-    /// Its number, above 0.
+    /// The startup's number, which is greater than 0.
     pub number: u64,
-    /// Its random name.
+    /// The startup's random boot id.
     pub boot: u64,
 }
 
 impl PeerStart {
-    /// How the log records it ([`Wal::record_peer`](crate::wal::Wal::record_peer)); `None` if the node's id uses the
-    /// highest bit.
+    /// Converts the startup to the form that [`Wal::record_peer`](crate::wal::Wal::record_peer) stores. Returns `None`
+    /// if the node id has its highest bit set.
     #[must_use]
     pub fn record(self, node: NodeId) -> Option<(NodeId, StoreId)> {
         let store = StoreId(u128::from(self.number) << 64 | u128::from(self.boot));
@@ -107,7 +108,7 @@ impl PeerStart {
         (node.0 & OF_START != 0 || one.0 == StoreId::RETIRED.0) && one.0 > other.0
     }
 
-    /// The start that such a record is about; `None`: it is about a directory.
+    /// Converts a peer record back to a startup. Returns `None` if the record describes a data directory instead.
     #[must_use]
     pub const fn recorded(node: NodeId, store: StoreId) -> Option<(NodeId, PeerStart)> {
         if node.0 & OF_START == 0 || store.0 == StoreId::RETIRED.0 {
@@ -117,23 +118,23 @@ impl PeerStart {
     }
 }
 
-/// What a node sends about its starts in the handshake.
+/// The history of startups that a node sends in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lineage {
-    /// This one.
+    /// The current startup.
     pub start: PeerStart,
-    /// The names of this one and those before.
+    /// The ids of the current and previous startups.
     pub names: Names,
 }
 
 impl Lineage {
-    /// `None` if its starts have no numbers.
+    /// Creates the history. Returns `None` if the node's startups are not numbered.
     #[must_use]
     pub const fn new(number: u64, boot: u64, names: Names) -> Option<Lineage> {
         if number == 0 { None } else { Some(Lineage { start: PeerStart { number, boot }, names }) }
     }
 
-    /// Whether the node runs on an older directory than the one that it had at the start `met`.
+    /// Returns whether the node is running on an older copy of the directory that it had at the startup `met`.
     #[must_use]
     pub fn lacks(&self, met: PeerStart) -> bool {
         match self.start.number.checked_sub(met.number) {
@@ -144,18 +145,21 @@ impl Lineage {
     }
 }
 
-/// How far a node's first log had come during one of its starts. That log is never removed and its batches are numbered
-/// without a break, so every later start finds at least as many, unless it runs on a copy that was made before.
+/// The progress of a node's first log during one startup.
+///
+/// That log is never removed and its batches are numbered consecutively. A later startup therefore finds at least as
+/// many batches, unless it runs on an older copy of the directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogMark {
-    /// The number of the start; 0 if nothing is known.
+    /// The number of the startup, or 0 if it is unknown.
     pub start: u64,
-    /// A batch that was durable; 0 if nothing is known.
+    /// The sequence number of a durable batch, or 0 if it is unknown.
     pub batch: BatchSeq,
 }
 
 impl LogMark {
-    /// Whether a start that found its log at this mark lacks what an earlier one had written.
+    /// Returns whether a startup that found its log at this mark is missing batches that an earlier startup had
+    /// written.
     #[must_use]
     pub fn lacks(self, earlier: LogMark) -> bool {
         // A directory that has given up its replicas since has nothing more to give up.
@@ -164,13 +168,13 @@ impl LogMark {
         follows && self.batch.0 > 0 && self.batch < earlier.batch
     }
 
-    /// The bytes.
+    /// Encodes the mark.
     #[must_use]
     pub fn encode(self) -> [u8; 16] {
         (u128::from(self.batch.0) << 64 | u128::from(self.start)).to_le_bytes()
     }
 
-    /// Reads the bytes. Too few mean that nothing is known.
+    /// Decodes a mark. If the input is too short, the mark is unknown.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> LogMark {
         let both = bytes.first_chunk().copied().map_or(0, u128::from_le_bytes);
@@ -178,25 +182,25 @@ impl LogMark {
     }
 }
 
-/// What a directory knows of its starts.
+/// The history of startups that is stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Starts {
-    /// The number of the last one; 0 if there was none yet, or none is known.
+    /// The number of the last startup, or 0 if there was none or it is unknown.
     pub last: u64,
-    /// Its name, and those of the ones before it.
+    /// The ids of the last startup and of the startups before it.
     pub names: Names,
-    /// Whether a peer has met a later one: then this directory is an older copy, and the logs of its replicas are
-    /// unknown.
+    /// Whether a peer has seen a later startup. If so, this directory is an outdated copy, and the logs of its replicas
+    /// cannot be trusted.
     pub outdated: bool,
 }
 
-/// The disk refused it.
+/// An I/O operation on the `starts` file failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {error}")]
 pub struct StartsError {
-    /// On what.
+    /// The file.
     pub file: FilePath,
-    /// What the system said.
+    /// The error from the operating system.
     pub error: IoError,
 }
 
@@ -213,27 +217,31 @@ impl Default for Starts {
 }
 
 impl Starts {
-    /// Reads them. A damaged file is treated as a missing one: then peers that have met the node report that they know
-    /// later starts. Blocking.
+    /// Reads the history. A corrupt file is treated as missing, and peers that have seen the node then report its later
+    /// startups. This call blocks.
     ///
     /// # Errors
-    /// [`StartsError`]
+    /// Returns a [`StartsError`] if the disk fails.
     pub fn load(disk: &mut dyn Disk) -> Result<Starts, StartsError> {
         let Some((block, len)) = whole::read(disk, FileName::Starts)? else { return Ok(Starts::default()) };
         let whole = (len == BLOCK_BYTES as u64).then_some(block);
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
-            tracing::warn!("starts: damaged; the node's peers know how often it was started, if it has any");
+            tracing::warn!(
+                "the starts file is corrupt and is ignored; the node's peers, if any, know how often it was started"
+            );
         }
         Ok(starts.unwrap_or_default())
     }
 
-    /// Writes them, durably, and as a whole unless the disk is full: then over the old ones. If the node goes down just
-    /// then and they are damaged, its peers take the directory for an older copy, which costs a refill and no data.
-    /// Blocking.
+    /// Writes the history durably. This call blocks.
+    ///
+    /// The write is atomic unless the disk is full, in which case the file is overwritten in place. If a crash then
+    /// corrupts the file, the peers treat the directory as an outdated copy. The node's replicas are then
+    /// re-replicated, and no data is lost.
     ///
     /// # Errors
-    /// [`StartsError`]; the call can be repeated.
+    /// Returns a [`StartsError`] if the disk fails. The call can be retried.
     pub fn replace(&self, disk: &mut dyn Disk) -> Result<(), StartsError> {
         let names = whole::list(disk, FileName::Starts)?;
         match whole::replace(disk, &names, FileName::StartsNew, FileName::Starts, self.encode()) {
@@ -256,11 +264,13 @@ impl Starts {
         block
     }
 
-    /// Adds the start that begins now under that random name, and writes it. Its number is 0 if the disk has no room
-    /// for that, as where each write needs new room: then the handshake has none. Blocking.
+    /// Adds a new startup with the random id `boot` and writes the history. This call blocks.
+    ///
+    /// If the disk is too full for the write, which can happen on a copy-on-write filesystem, the startup gets the
+    /// number 0 and the handshake carries no startup number.
     ///
     /// # Errors
-    /// [`StartsError`]; the call can be repeated.
+    /// Returns a [`StartsError`] if the disk fails. The call can be retried.
     pub fn begin_next(self, disk: &mut dyn Disk, boot: u64) -> Result<Starts, StartsError> {
         let next = if self.outdated {
             // The replicas of the earlier starts were given up, and so are their names.
@@ -274,17 +284,21 @@ impl Starts {
             // A start that gives up replicas needs the number on disk. Or the next start would give up the new ones,
             // too, which peers rely on by then.
             Err(StartsError { error, .. }) if is_no_room(error) && !self.outdated => {
-                tracing::warn!("no room for the number of this start: peers can't detect an older copy of it");
+                tracing::warn!(
+                    "no disk space to record this startup, so peers cannot detect a rollback to an older copy of the \
+                     data directory"
+                );
                 Ok(Starts { last: 0, ..next })
             }
             Err(error) => Err(error),
         }
     }
 
-    /// Records that a peer has met the start of that number, so that this directory is an older copy. Blocking.
+    /// Marks this directory as an outdated copy, because a peer has seen the startup numbered `met`. This call blocks.
     ///
     /// # Errors
-    /// [`StartsError`]; the call can be repeated, and the peers will report it again.
+    /// Returns a [`StartsError`] if the disk fails. The call can be retried, and the peers will report the mismatch
+    /// again.
     pub fn outdate(disk: &mut dyn Disk, met: u64) -> Result<(), StartsError> {
         let known = Starts::load(disk)?;
         Starts { last: known.last.max(met), outdated: true, ..known }.replace(disk)

@@ -281,5 +281,5 @@ fn a_log_with_groups_that_the_manifest_does_not_name_is_not_touched() {
     old.replace(&mut disk).unwrap();
     let refused = spread(&mut disk, 3).unwrap_err();
     assert!(matches!(refused, RedistributeError::Unnamed { wal: WalId(2), .. }), "{refused}");
-    assert!(refused.to_string().starts_with("wal-2: holds "), "{refused}");
+    assert!(refused.to_string().starts_with("wal-2: the log contains "), "{refused}");
 }

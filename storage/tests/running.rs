@@ -350,7 +350,7 @@ fn a_log_of_large_batches_stays_short() {
 fn errors_keep_their_texts() {
     let (file, sequence, fault) = (segment(3), BatchSeq(7), RecordFault::Field);
     let malformed = WalError::Malformed { file, offset: 8192, sequence, fault };
-    let text = "wal-0/segment-0000000000000003.wal at byte 8192: batch 7 is whole but makes no sense: ";
+    let text = "wal-0/segment-0000000000000003.wal at byte 8192: batch 7 has a valid checksum but invalid contents: ";
     assert_eq!(malformed.to_string(), format!("{text}{fault}"));
-    assert_eq!(WalError::Exhausted { wal: rig::WAL }.to_string(), "wal-0: its numbers are used up");
+    assert_eq!(WalError::Exhausted { wal: rig::WAL }.to_string(), "wal-0: the segment or batch numbers are exhausted");
 }

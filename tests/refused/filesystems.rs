@@ -37,7 +37,7 @@ fn an_overlay_above_memory() {
     let mounts = "mkdir memory node; mount -t tmpfs tmpfs memory; cd memory; mkdir lower upper work
         mount -t overlay overlay -o userxattr,lowerdir=lower,upperdir=upper,workdir=work ../node";
     let Some(line) = complaint(IN_USER_NAMESPACE, dir.path(), mounts, "node/data") else { return };
-    assert_names(&line, &["node/data", "in memory (an overlay above tmpfs)"]);
+    assert_names(&line, &["node/data", "in memory (an overlay on tmpfs)"]);
 }
 
 #[test]

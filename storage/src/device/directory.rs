@@ -12,30 +12,33 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Why nothing can be kept in a directory, or no log.
+/// The reason why a directory cannot store durable data or a log.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// Nothing is durable there.
-    #[error("it is in memory ({filesystem}), where nothing is durable; use a disk")]
+    /// The directory is on an in-memory filesystem.
+    #[error("the directory is in memory ({filesystem}), so nothing in it is durable; use a directory on a disk")]
     InMemory {
-        /// The filesystem.
+        /// The name of the filesystem.
         filesystem: &'static str,
     },
-    /// An overlay that syncs nothing.
-    #[error("its overlay is mounted volatile, where nothing is ever synced; mount a disk or a volume there")]
-    Volatile,
-    /// The filesystem can't do what a log needs.
-    #[error("its filesystem has no direct I/O (O_DIRECT); use ext4 or xfs")]
-    NoDirectIo,
-    /// The device writes nothing as small as a log's blocks.
+    /// The directory is on an overlay filesystem that ignores fsync.
     #[error(
-        "its device has blocks of {bytes} bytes, and a log writes {BLOCK_BYTES}; use a disk with 512 or {BLOCK_BYTES}"
+        "the directory is on an overlay that is mounted volatile and ignores fsync; mount a disk or a volume there"
+    )]
+    Volatile,
+    /// The filesystem does not support direct I/O.
+    #[error("the filesystem does not support direct I/O (O_DIRECT); use ext4 or xfs")]
+    NoDirectIo,
+    /// The device's block size is larger than the log's block size.
+    #[error(
+        "the device has blocks of {bytes} bytes, but the log writes blocks of {BLOCK_BYTES}; use a disk with a block \
+         size of 512 or {BLOCK_BYTES}"
     )]
     LargeBlocks {
-        /// Their length in bytes.
+        /// The device's block size, in bytes.
         bytes: usize,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("{0}")]
     Io(#[from] io::Error),
 }
@@ -50,11 +53,11 @@ const LARGE_BLOCKS: [usize; 4] = [8 << 10, 16 << 10, 32 << 10, 64 << 10];
 /// Made and removed at once. A leftover is harmless and taken again by the next start.
 const FILE: &str = "direct-io-probe";
 
-/// Finds out whether what is synced in a directory is durable, as far as the system tells. Makes a file there only where an
-/// overlay leaves no other way.
+/// Checks that fsynced data in a directory is durable, as far as the operating system can tell. On an overlay
+/// filesystem, the check may create a temporary file.
 ///
 /// # Errors
-/// [`DirectoryError`] if nothing is, or what the system said.
+/// Returns a [`DirectoryError`] if the directory is not durable or cannot be examined.
 pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
     let opened = File::open(directory)?;
     let Status { kind, .. } = filesystem::status(&opened)?;
@@ -71,16 +74,17 @@ pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
     // a file, and one in memory has no answer.
     match open_unnamed(directory, 0)? {
         Some(file) if !filesystem::knows_places(&file) => {
-            Err(DirectoryError::InMemory { filesystem: "an overlay above tmpfs" })
+            Err(DirectoryError::InMemory { filesystem: "an overlay on tmpfs" })
         }
         _ => Ok(()),
     }
 }
 
-/// Finds out whether a log can live in a directory: as [`check_durable`], and by a direct write of a block.
+/// Checks that a directory can hold a log. Runs [`check_durable`], then writes one block with direct I/O.
 ///
 /// # Errors
-/// [`DirectoryError`] if none can, or what the system said. A full disk is no reason: what is there can still be served.
+/// Returns a [`DirectoryError`] if the directory is unsuitable or cannot be examined. A full disk is not an error,
+/// because the existing data can still be served.
 pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
     check_durable(directory)?;
     let Some(file) = open_unnamed(directory, libc::O_DIRECT)? else { return Ok(()) };
@@ -94,16 +98,19 @@ pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
     Err(bytes.map_or(DirectoryError::NoDirectIo, |bytes| DirectoryError::LargeBlocks { bytes }))
 }
 
-/// Why what is synced in a directory may be lost all the same, if there is a reason that is none to refuse it.
+/// Returns a warning if fsynced data in the directory might still be lost, for a reason that does not justify rejecting
+/// the directory.
 #[must_use]
 pub fn doubt(directory: &Path) -> Option<&'static str> {
     let opened = File::open(directory).ok()?;
     if !KNOWN.contains(&filesystem::status(&opened).ok()?.kind) {
-        return Some("nobody knows whether its filesystem keeps what it was told to sync; ext4 and xfs do");
+        return Some("the filesystem is not known to honor fsync; ext4 and xfs are");
     }
     let options = filesystem::mount_options(&opened)?;
     let no_barrier = options.split(',').any(|option| matches!(option, "nobarrier" | "barrier=0"));
-    no_barrier.then_some("its filesystem is mounted nobarrier: unless the disk's cache has a battery, mount it without")
+    no_barrier.then_some(
+        "the filesystem is mounted with nobarrier; remove that option unless the disk's cache is battery-backed",
+    )
 }
 
 /// Whether these options of an overlay say that it syncs nothing. Newer kernels say it in other words.

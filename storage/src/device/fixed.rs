@@ -65,7 +65,7 @@ impl FixedBuffers {
         // marks and generations see to.
         let registered = unsafe { ring.submitter().register_buffers_update(u32::from(place), &[memory], None) };
         if let Err(error) = registered {
-            tracing::debug!(%error, "buffers are not registered with the ring");
+            tracing::debug!(%error, "cannot register buffers with io_uring; continuing without registered buffers");
             self.enabled = false;
             return None;
         }

@@ -1,12 +1,14 @@
-//! The real disk: one io_uring ring, files opened for direct I/O below one directory.
+//! The real disk: one io_uring instance, and files below one directory that are opened for direct I/O.
 //!
-//! Owns the ring, the open files, and every buffer and name in flight: the kernel works on them, so they stay here until
-//! their completion, also when the device is dropped. It must never decide anything about content. A core's driver calls
-//! it: [`UringDisk::submit`] for each operation of a turn, [`UringDisk::flush`] once, [`UringDisk::completions`] when
-//! its eventfd says so; opening a node uses it through [`Disk`].
+//! The device owns the ring, the open files, and every buffer and path that is in flight. The kernel uses them until
+//! the operation completes, so the device keeps them alive until then, even when it is dropped. The device never
+//! interprets the data.
 //!
-//! While running, every operation a log asks for goes through the ring. Listing a directory and making one block the
-//! caller; only the opening of a node does these.
+//! A core's driver calls [`UringDisk::submit`] for each operation of a turn, then [`UringDisk::flush`] once, and
+//! [`UringDisk::completions`] when the eventfd is signalled. Startup uses the blocking [`Disk`] interface instead.
+//!
+//! Every operation of a running log goes through the ring. Listing and creating directories block the caller, and only
+//! startup does either.
 
 mod adaptive;
 mod directory;
@@ -41,7 +43,7 @@ use std::time::Instant;
 /// Submission entries one operation can need: a write and its linked sync.
 const ENTRIES_PER_OPERATION: usize = 2;
 
-/// A disk below one directory of a real file system.
+/// A device for the files below one directory of a real filesystem.
 pub struct UringDisk {
     /// Invariant: dropped before nothing that it works on; see `Drop`.
     queue: Queue,
@@ -74,10 +76,11 @@ enum Owner {
 }
 
 impl UringDisk {
-    /// A device for the files below `root`, which must exist, with a ring of at least `entries`.
+    /// Creates a device for the files below `root`, which must exist. The ring has at least `entries` entries.
     ///
     /// # Errors
-    /// What the system said: no such directory, io_uring blocked, too little locked memory (see [`probe`]).
+    /// Fails if the directory does not exist, if io_uring is blocked, or if the locked memory limit is too low. See
+    /// [`probe`].
     pub fn open(root: PathBuf, entries: u32) -> io::Result<UringDisk> {
         // No setup flags: woken by an eventfd at a low queue depth, the plain ring needs the fewest system calls.
         let ring = IoUring::new(entries.max(8)).map_err(explain_ring_error)?;
@@ -103,16 +106,16 @@ impl UringDisk {
         })
     }
 
-    /// The directory that its files are below.
+    /// Returns the directory that contains the device's files.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.directories.root
     }
 
-    /// Lets every completion add to this eventfd.
+    /// Makes every completion signal this eventfd.
     ///
     /// # Errors
-    /// What the system said.
+    /// Returns the error from the operating system.
     pub fn register_eventfd(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
         let own: OwnedFd = eventfd.try_clone_to_owned()?;
         self.queue.ring.submitter().register_eventfd(own.as_raw_fd())?;
@@ -120,33 +123,33 @@ impl UringDisk {
         Ok(())
     }
 
-    /// Takes an operation; it starts at the next [`UringDisk::flush`].
+    /// Queues an operation. It starts at the next [`UringDisk::flush`].
     pub fn submit(&mut self, id: IoId, op: IoOp) {
         self.start(Owner::Caller(id), op);
     }
 
-    /// Hands everything taken to the kernel, in one system call. Free if there is nothing.
+    /// Submits all queued operations to the kernel in one system call. Does nothing if the queue is empty.
     ///
     /// # Errors
-    /// What the system said; what was taken stays and can be flushed again.
+    /// Returns the error from the operating system. The operations stay queued and can be flushed again.
     pub fn flush(&mut self) -> io::Result<()> {
         self.enter(0)
     }
 
-    /// As [`UringDisk::flush`], and sleeps until an operation is completed, in the same system call. For whoever waits for
-    /// nothing else. Returns at once if none is in flight.
+    /// Flushes and then sleeps until an operation completes, in one system call. Returns immediately if no operation is
+    /// in flight. Use it only if the caller has no other events to wait for.
     ///
     /// # Errors
-    /// As [`UringDisk::flush`].
+    /// The same as for [`UringDisk::flush`].
     pub fn wait(&mut self) -> io::Result<()> {
         let want = usize::from(self.in_flight > 0 && self.ready.is_empty());
         self.enter(want)
     }
 
-    /// Hands each completed operation to `each`, in the order of completion.
+    /// Calls `each` for every completed operation, in completion order.
     ///
     /// # Errors
-    /// As [`UringDisk::flush`]: an operation in several parts may have to go on.
+    /// The same as for [`UringDisk::flush`], because this call submits the next step of multi-step operations.
     pub fn completions(&mut self, mut each: impl FnMut(IoId, IoResult)) -> io::Result<()> {
         self.reap();
         while let Some((id, result)) = self.ready.pop_front() {
@@ -155,7 +158,7 @@ impl UringDisk {
         self.flush()
     }
 
-    /// How many operations were taken and not handed back.
+    /// Returns the number of operations that were submitted and whose results have not been delivered.
     #[must_use]
     pub fn in_flight(&self) -> usize {
         self.in_flight + self.backlog.len() + self.ready.len()
@@ -370,7 +373,7 @@ impl Drop for UringDisk {
         self.backlog.clear();
         while self.in_flight > 0 {
             if let Err(error) = self.enter(1) {
-                tracing::error!(%error, "the ring can't be drained; what is in flight is leaked");
+                tracing::error!(%error, "cannot drain io_uring; leaking the buffers that are still in flight");
                 // The kernel may still write to these; memory that is never freed is the safe answer.
                 std::mem::forget(std::mem::take(&mut self.requests));
                 return;

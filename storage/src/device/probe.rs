@@ -3,33 +3,34 @@
 use io_uring::{IoUring, opcode};
 use std::io;
 
-/// Why io_uring does not work here.
+/// The reason why io_uring cannot be used on this host.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The kernel, its settings or a sandbox refuse it.
+    /// The kernel, a sysctl or a sandbox blocks io_uring.
     #[error(
         "io_uring is blocked here ({0}); allow it (sysctl kernel.io_uring_disabled=0, or the container's seccomp profile)"
     )]
     Blocked(io::Error),
-    /// Too little memory may be locked.
-    #[error("io_uring may not lock enough memory ({0}): all processes of this user together may lock {limit} (ulimit -l); raise it (LimitMEMLOCK in a unit)", limit = memlock_limit())]
+    /// The locked memory limit is too low.
+    #[error("io_uring cannot lock enough memory ({0}): the limit for all processes of this user together is {limit}; \
+         raise it with ulimit -l, or with LimitMEMLOCK in a systemd unit", limit = memlock_limit())]
     Memlock(io::Error),
-    /// The kernel lacks an operation.
-    #[error("this kernel's io_uring has no {operation}; Linux 6.1 or later is needed")]
+    /// The kernel lacks a required io_uring feature.
+    #[error("this kernel's io_uring does not support {operation}; Linux 6.1 or later is required")]
     TooOld {
-        /// What it lacks.
+        /// The missing feature.
         operation: &'static str,
     },
-    /// Anything else.
-    #[error("io_uring does not work here: {0}")]
+    /// Any other error.
+    #[error("cannot use io_uring: {0}")]
     Failed(io::Error),
 }
 
-/// Sets up rings as a node does and asks for every operation that it uses: the log's device, and the ring a core sleeps
-/// on.
+/// Checks that io_uring supports everything that a node uses. Sets up both kinds of ring that a node needs: the ring
+/// for the log's device, and the ring on which a core sleeps.
 ///
 /// # Errors
-/// [`ProbeError`], with what to do.
+/// Returns a [`ProbeError`] that names the cause and the remedy.
 pub fn probe() -> Result<(), ProbeError> {
     let ring = IoUring::new(8).map_err(classify)?;
     let deferred: io::Result<IoUring> = IoUring::builder().setup_single_issuer().setup_defer_taskrun().build(8);
@@ -57,8 +58,8 @@ pub fn probe() -> Result<(), ProbeError> {
     }
 }
 
-/// Adds the limit for locked memory to an error from setting up a ring, if that is the likely cause. The kernel counts the
-/// rings of all processes of a user, so no check beforehand can tell whether there is enough.
+/// Adds the locked memory limit to an error from setting up a ring, if that limit is the likely cause. The kernel
+/// counts the rings of all of a user's processes against the limit, so it cannot be checked in advance.
 #[must_use]
 pub fn explain_ring_error(error: io::Error) -> io::Error {
     match error.kind() {

@@ -18,32 +18,32 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Most writes in flight.
+/// The maximum number of writes in flight.
 pub const RAW_DEPTH_MAX: usize = 64;
 /// The file is zero-filled in pieces of this many bytes.
 const ZERO_PIECE_BYTES: usize = 1 << 20;
 /// Marks the completion of a linked sync; the rest of the user data is the write's place.
 const PART_SYNC: u64 = 1 << 63;
 
-/// One way to write.
+/// The parameters of a write measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RawWrites {
-    /// Bytes of each write; a multiple of the block.
+    /// The size of each write, in bytes. Must be a multiple of the block size.
     pub bytes: usize,
-    /// How each becomes durable.
+    /// How each write is made durable.
     pub mode: WriteMode,
-    /// Writes in flight, 1 to [`RAW_DEPTH_MAX`].
+    /// The number of writes in flight, from 1 to [`RAW_DEPTH_MAX`].
     pub depth: usize,
-    /// Whether file and buffers are registered with the ring.
+    /// Whether the file and the buffers are registered with the ring.
     pub registered: bool,
-    /// Whether completions are waited for in a loop that takes a whole CPU, instead of asleep.
+    /// Whether to busy-poll for completions, which uses a whole CPU, instead of sleeping.
     pub polled: bool,
 }
 
-/// Why the device can't be measured there.
+/// The reason why a directory's device cannot be measured.
 pub type RawFileError = DirectoryError;
 
-/// A zero-filled file for direct I/O that has no name and is gone when this value is.
+/// An unnamed, zero-filled temporary file for direct I/O. It is deleted when this value is dropped.
 #[derive(Debug)]
 pub struct RawFile {
     file: File,
@@ -51,10 +51,10 @@ pub struct RawFile {
 }
 
 impl RawFile {
-    /// Makes the file in `dir` and fills it; blocking.
+    /// Creates the file in `dir` and fills it with zeroes. This call blocks.
     ///
     /// # Errors
-    /// [`RawFileError`] if nothing may be written there, or what is written would mean nothing.
+    /// Returns a [`RawFileError`] if the directory is not writable or is unsuitable for a log.
     pub fn create(dir: &Path, bytes: u64) -> Result<RawFile, RawFileError> {
         assert!(bytes > 0 && bytes.is_multiple_of(ZERO_PIECE_BYTES as u64), "filled in whole pieces");
         check_log_directory(dir)?;
@@ -75,14 +75,15 @@ impl RawFile {
         Ok(RawFile { file, bytes })
     }
 
-    /// Writes on and on, through the file and again from its start, and tells `each` how long every write took, until it
-    /// breaks. Blocking.
+    /// Writes sequentially, wrapping around at the end of the file, and passes the duration of every write to `each`.
+    /// Blocks until `each` returns `Break`.
     ///
     /// # Errors
-    /// What the system said of the ring or of a write.
+    /// Fails if the ring cannot be set up or a write fails.
     ///
     /// # Panics
-    /// If the writes are not whole blocks that fit the file, or the depth is out of its range.
+    /// Panics if the write size is not a multiple of the block size, if the writes in flight do not fit in the file, or
+    /// if the depth is out of range.
     pub fn write(&self, how: RawWrites, mut each: impl FnMut(Duration) -> ControlFlow<()>) -> io::Result<()> {
         assert!(how.bytes > 0 && how.bytes.is_multiple_of(BLOCK_BYTES), "direct I/O works on whole blocks");
         assert!((how.bytes * how.depth) as u64 <= self.bytes, "writes in flight never overlap");

@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
-/// The files below one directory, to be read.
+/// A read-only device for the files below one directory.
 #[derive(Debug)]
 pub struct ReadOnlyDisk {
     root: PathBuf,
@@ -21,7 +21,7 @@ pub struct ReadOnlyDisk {
 }
 
 impl ReadOnlyDisk {
-    /// A disk of the files below `root`. Nothing is looked at yet.
+    /// Creates a device for the files below `root`. This call does no I/O.
     #[must_use]
     pub fn new(root: PathBuf) -> ReadOnlyDisk {
         ReadOnlyDisk { root, files: BTreeMap::new(), next_file: 0 }

@@ -1,5 +1,5 @@
-//! A batch: a header of 64 bytes, an echo section (a summary of the previous batch), the records, and zeroes to the
-//! next block. One write makes it durable.
+//! A batch consists of a 64-byte header, an echo section that summarizes the previous batch, the records, and zero
+//! padding up to the next block. A single write makes it durable.
 
 use super::field::{Fields, checksum_around, is_zero, put};
 use super::segment::ChecksumSeed;
@@ -7,9 +7,9 @@ use super::{BatchSeq, FORMAT_VERSION};
 use crate::io::{BLOCK_BYTES, SegmentNumber};
 use raftyard_raft::planted::{Bug, planted};
 
-/// First bytes of a batch.
+/// The magic number at the start of a batch.
 pub const BATCH_MAGIC: [u8; 4] = *b"RYBT";
-/// Bytes of a batch before its echo.
+/// The size of a batch header, in bytes. The echo section follows the header.
 pub const BATCH_HEADER_BYTES: usize = 64;
 const CHECKSUM_AT: usize = 28;
 const HEADER_CHECKSUM_AT: usize = 44;
@@ -22,55 +22,56 @@ const _: () = assert!(BATCH_HEADER_BYTES < BLOCK_BYTES, "one block always holds 
 /// The header of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The first batch after a start.
+    /// Whether this is the first batch after a startup.
     pub opening: bool,
-    /// The last batch of a clean stop: its writer wrote nothing after it.
+    /// Whether this is the last batch of a clean shutdown.
     pub clean: bool,
-    /// The batch before it was lost when this one was written, so that this one's echo section is empty.
+    /// Whether the previous batch had been lost when this batch was written. If so, the echo section is empty.
     pub after_loss: bool,
-    /// Its place in the log.
+    /// The batch's sequence number.
     pub sequence: BatchSeq,
-    /// Every batch up to this one had been released as durable when this one was submitted.
+    /// Every batch up to this sequence number was durable when this batch was submitted.
     pub durable_upto: BatchSeq,
-    /// Checksum of the batch before it, 0 for the first of a log.
+    /// The checksum of the previous batch, or 0 for the first batch of a log.
     pub previous_checksum: u32,
-    /// Its own checksum: over the whole padded batch with this field zero, started from its segment's salt. The header
-    /// has one of its own besides, which is known only where it is written and checked.
+    /// The checksum of the whole padded batch, computed with this field set to zero and seeded with the segment's salt.
+    /// The header also has a separate checksum, which only the encoder and decoder see.
     pub checksum: u32,
-    /// Bytes of the echo section, which follows the header.
+    /// The size of the echo section, which follows the header, in bytes.
     pub echo_len: u32,
-    /// Bytes of the records, which follow the echo.
+    /// The size of the records, which follow the echo section, in bytes.
     pub records_len: u32,
-    /// How many records these are.
+    /// The number of records.
     pub record_count: u32,
-    /// The first segment of the log; older ones were freed. Zero in version 1, which frees none.
+    /// The first segment of the log. Older segments have been freed. Zero in version 1, which never frees segments.
     pub first_segment: SegmentNumber,
 }
 
-/// A whole batch.
+/// A batch with a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batch<'a> {
-    /// Its header.
+    /// The batch header.
     pub header: BatchHeader,
     /// The echo section.
     pub echo: &'a [u8],
     /// The records.
     pub records: &'a [u8],
-    /// Where the records stand in the batch, in bytes.
+    /// The byte offset of the records within the batch.
     pub records_at: usize,
 }
 
-/// Why bytes are no batch.
+/// The reason why bytes are not a valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchFault {
-    /// Not written, torn, damaged, or written to another offset or segment.
+    /// The bytes are unwritten, torn or corrupt, or were written for another offset or segment.
     Invalid,
-    /// The checksum holds, but no version writes such fields.
+    /// The checksum matches, but a field has a value that no version writes.
     Malformed,
 }
 
-/// Turns a buffer that holds [`BATCH_HEADER_BYTES`] of room, the echo, the records, and zeroes up to a full block, into
-/// the batch that stands at `offset`. Returns its checksum.
+/// Writes the header of a batch that will be stored at `offset`, and returns the batch's checksum. The buffer must
+/// contain [`BATCH_HEADER_BYTES`] of space for the header, the echo section, the records, and zero padding up to a
+/// block boundary.
 pub fn seal(batch: &mut [u8], mut header: BatchHeader, seed: ChecksumSeed, offset: u64) -> u32 {
     assert_eq!(seed.version(), FORMAT_VERSION, "only this version is written");
     let seed = seed.at(offset);
@@ -97,18 +98,21 @@ pub fn seal(batch: &mut [u8], mut header: BatchHeader, seed: ChecksumSeed, offse
     header.checksum
 }
 
-/// How many bytes the batch that starts with `block`, at `offset` of its segment, claims to have, padding included;
-/// `None` if it starts no batch of the segment with this checksum seed. Only the header is proved, so that payload which
-/// looks like one costs no checksum of all that it claims; the caller bounds the length before it reads that much.
+/// Returns the padded size that a batch header claims, given the first `block` of a batch at `offset` in its segment.
+/// Returns `None` if the block does not start a batch of the segment with this checksum seed.
+///
+/// Only the header's checksum is verified, so a payload that resembles a header is rejected cheaply. The caller must
+/// check the returned size against a limit before reading that many bytes.
 #[must_use]
 pub fn claimed_bytes(block: &[u8], seed: ChecksumSeed, offset: u64) -> Option<u64> {
     raw(block, seed.at(offset)).map(|(_, _, header)| header.padded_bytes())
 }
 
-/// Takes a whole batch apart.
+/// Verifies and decodes a batch.
 ///
 /// # Errors
-/// [`BatchFault`] if `batch` is not exactly one whole batch of the segment with this checksum seed, at `offset`.
+/// Returns a [`BatchFault`] unless `batch` is exactly one intact batch that was written at `offset` in the segment with
+/// this checksum seed.
 pub fn decode(batch: &[u8], seed: ChecksumSeed, offset: u64) -> Result<Batch<'_>, BatchFault> {
     let at = seed.at(offset);
     let (version, flags, header) = raw(batch, at).ok_or(BatchFault::Invalid)?;

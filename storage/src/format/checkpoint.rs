@@ -1,6 +1,6 @@
-//! Checkpoints: the state that all records add up to, item by item, in parts that stand among the other records of a
-//! log. A part has the state at its own place, so that a checkpoint can be made while the log runs. It is complete with
-//! its last part.
+//! A checkpoint stores the state that results from all earlier records. It is written in parts, interleaved with the
+//! log's other records. Each part reflects the state at its own position, so the log keeps running while a checkpoint
+//! is written. A checkpoint is complete once its last part is written.
 
 use super::BatchSeq;
 use super::StoreId;
@@ -23,18 +23,18 @@ const TAG_MOVED: u32 = 6;
 const FLAG_IDENTITY: u16 = 8;
 const FLAG_ARRIVING: u16 = 4;
 
-/// A part of a checkpoint: some of its items. An item that is cut goes on in the next part.
+/// One part of a checkpoint, with some of its items. An item can be split across consecutive parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part<'a> {
-    /// The first part.
+    /// Whether this is the first part.
     pub first: bool,
-    /// The last part.
+    /// Whether this is the last part.
     pub last: bool,
-    /// The last item is cut and goes on in the next part.
+    /// Whether the last item is split and continues in the next part.
     pub cut: bool,
-    /// Sequence of the batch with the first part.
+    /// The sequence number of the batch that contains the first part.
     pub checkpoint: BatchSeq,
-    /// The items.
+    /// The encoded items.
     pub items: &'a [u8],
 }
 
@@ -58,14 +58,14 @@ impl<'a> Part<'a> {
     }
 }
 
-/// The location of a run of a group's entries, or of a piece of its snapshot.
+/// The location of a run of a group's entries, or of a chunk of its snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// How many entries of the record belong to the run; zero for a piece of a snapshot.
+    /// The number of the record's entries that belong to the run, or zero for a snapshot chunk.
     pub count: u32,
-    /// The segment; [`u32::MAX`] for the batch that the item begins in.
+    /// The segment number. [`u32::MAX`] means that the record is in the batch in which this item starts.
     pub segment: u32,
-    /// Where its record starts, in bytes: in the segment, or in that batch.
+    /// The record's byte offset within the segment, or within the batch if `segment` is [`u32::MAX`].
     pub offset: u32,
     /// The length of the record, in bytes.
     pub len: u32,
@@ -90,20 +90,20 @@ impl Stretch {
 pub struct GroupItem {
     /// Everything except the entries.
     pub state: State,
-    /// First positions of runs of equal terms, above the base.
+    /// The first position of each run of entries with the same term, after the base.
     pub terms: Vec<LogPosition>,
-    /// The locations of the entries, from the one after the base on, without a gap.
+    /// The locations of all entries after the base, in order and without gaps.
     pub runs: Vec<Stretch>,
-    /// The configurations among the entries: index, data of the entry.
+    /// The index and data of each configuration entry.
     pub configurations: Vec<(LogIndex, Bytes)>,
-    /// The locations of the pieces of its snapshot, in order.
+    /// The locations of the snapshot's chunks, in order.
     pub chunks: Vec<Stretch>,
-    /// The position of a snapshot that is being recorded, and the locations of its pieces: the record that makes it the
-    /// group's snapshot may stand behind this checkpoint.
+    /// The position and chunk locations of a snapshot that is still being recorded. The record that makes it the
+    /// group's snapshot may come after this checkpoint.
     pub incoming: Option<(LogPosition, Vec<Stretch>)>,
-    /// How often the group moved on this node.
+    /// The number of times that the group has moved between logs on this node.
     pub epoch: u32,
-    /// Set while the replica is a copy that has not moved in yet: the log of this node that it comes from.
+    /// The source log, while the replica is a copy that has not moved in yet.
     pub arriving: Option<WalId>,
 }
 
@@ -112,47 +112,47 @@ pub struct GroupItem {
 pub enum Item {
     /// A group.
     Group(Box<GroupItem>),
-    /// The highest replica of a group that was removed here.
+    /// The highest replica id of a group that was removed from this log.
     Removed {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// A group that moved from here to another log of this node.
+    /// A group that moved from this log to another log on this node.
     Moved {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
-        /// With which move.
+        /// The group's epoch after the move.
         epoch: u32,
-        /// To which log.
+        /// The destination log.
         to: WalId,
     },
-    /// The store of a peer.
+    /// The id of a peer's data directory.
     Peer {
         /// The peer.
         node: NodeId,
-        /// Its store.
+        /// The id of the peer's data directory.
         store: StoreId,
     },
-    /// The promise that replicas may have given.
+    /// The lease promise that replicas may have given.
     Promise {
-        /// For how long at most after a start they keep it.
+        /// The maximum time for which replicas honor the promise after a restart.
         wait: Duration,
     },
     /// The end of the checkpoint.
     End {
-        /// The place of the batch with its first part.
+        /// The location of the batch that contains this checkpoint's first part.
         begin: BatchPlace,
-        /// The same of the complete checkpoint before it.
+        /// The location of the batch that contains the previous complete checkpoint's first part.
         previous: Option<BatchPlace>,
     },
 }
 
 impl Item {
-    /// Whose it is, if it is a group's.
+    /// Returns the group that this item describes, if any.
     #[must_use]
     pub fn group(&self) -> Option<GroupId> {
         match self {
@@ -162,7 +162,7 @@ impl Item {
         }
     }
 
-    /// Appends its bytes.
+    /// Appends the encoded item to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.resize(start + ITEM_HEADER_BYTES, 0);
@@ -202,9 +202,10 @@ impl Item {
         put(&mut out[start..], 4, tag.to_le_bytes());
     }
 
-    /// Reads the items of parts that are joined together.
+    /// Decodes the items of concatenated parts and calls `each` for every item.
     ///
-    /// `None` at the first invalid item; `Some(rest)` with the bytes of an item that is cut.
+    /// Returns `None` at the first invalid item. Otherwise, returns the remaining bytes, which belong to an item that
+    /// continues in the next part.
     pub fn read_all(bytes: &[u8], mut each: impl FnMut(Item)) -> Option<&[u8]> {
         let mut rest = bytes;
         while let Some((len, _)) = rest.split_first_chunk::<4>() {

@@ -1,11 +1,11 @@
-//! The echo: what a batch repeats of each group that the batch before it touched, so that one damaged batch can't take
-//! along what a replica had promised.
+//! Each batch repeats the state of every group that the previous batch touched. This *echo* ensures that one corrupt
+//! batch cannot erase a replica's vote or acknowledged position.
 
 use super::field::Fields;
 use crate::io::WalId;
 use raftyard_raft::{DiskLoss, GroupId, HardState, LogIndex, LogPosition, ReplicaId, Term};
 
-/// Bytes of one echo.
+/// The size of one echo, in bytes.
 pub const ECHO_BYTES: usize = 48;
 /// In the place of the term, which no replica gets to: the replica was removed.
 const REMOVED: u64 = u64::MAX;
@@ -20,7 +20,8 @@ const ARRIVING: u64 = 1 << 63;
 
 const _: () = assert!(Term::MAX.0 < MOVED && LogIndex::MAX.0 < LIMITED && Term::MAX.0 < ARRIVING);
 
-/// The state of a group after the previous batch.
+/// A summary of a group's state after the previous batch. It preserves the group's vote and position if that batch is
+/// lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Echo {
     /// The group.
@@ -29,31 +30,31 @@ pub struct Echo {
     pub replica: ReplicaId,
     /// The state of the replica.
     pub state: EchoState,
-    /// Whether it was a copy from another log of this node that had not moved in yet.
+    /// Whether the replica was a copy from another log on this node that had not moved in yet.
     pub arriving: bool,
 }
 
 /// The state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EchoState {
-    /// It has a log.
+    /// The replica has a log.
     There {
-        /// Its term and vote.
+        /// The replica's term and vote.
         hard_state: HardState,
-        /// The newest position that it may have acknowledged: of its last entry, or its bound.
+        /// The newest position that the replica may have acknowledged: its last entry, or its bound after data loss.
         claim: LogPosition,
-        /// Whether its disk lost something that it has not got back yet.
+        /// Whether the replica lost data on disk that it has not recovered yet.
         limited: bool,
     },
-    /// Its log is unknown.
+    /// The replica's log is unknown, because of data loss.
     Amnesia,
-    /// It was removed.
+    /// The replica was removed.
     Removed,
-    /// It moved to another log of this node.
+    /// The replica moved to another log on this node.
     Moved {
-        /// The number of its moves on this node.
+        /// The number of times that the replica has moved on this node.
         epoch: u32,
-        /// To which log.
+        /// The destination log.
         to: WalId,
     },
 }
@@ -68,7 +69,7 @@ impl EchoState {
 }
 
 impl Echo {
-    /// Its bytes.
+    /// Encodes the echo.
     #[must_use]
     pub fn encode(&self) -> [u8; ECHO_BYTES] {
         let (term, hard_state, last, mark) = match self.state {
@@ -113,7 +114,7 @@ impl Echo {
     }
 }
 
-/// The echoes of a batch; `None` if one of them is invalid.
+/// Decodes a batch's echo section. Returns `None` if any echo is invalid.
 pub fn decode_all(section: &[u8]) -> Option<impl Iterator<Item = Echo> + '_> {
     let (echoes, []) = section.as_chunks::<ECHO_BYTES>() else { return None };
     let mut echoes = echoes.iter().map(|bytes| Echo::decode(&mut Fields::new(bytes)));

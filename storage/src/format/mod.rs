@@ -1,7 +1,7 @@
-//! The bytes of a log, as FORMAT.md fixes them: written by hand, little-endian, at fixed places.
+//! The on-disk format of a log, as specified in FORMAT.md. All fields are little-endian and at fixed offsets.
 //!
-//! Owns encoding and decoding of segment headers, batches and records. It must never do I/O or trust a byte: a decoder
-//! returns a fault or a valid value, and bounds every length before it is used. Called by [`crate::wal`].
+//! This module encodes and decodes segment headers, batches and records for [`crate::wal`]. It does no I/O and treats
+//! all input as untrusted: a decoder checks every length before using it, and returns either a valid value or an error.
 
 pub mod batch;
 pub mod checkpoint;
@@ -13,26 +13,26 @@ mod v1;
 
 use std::fmt;
 
-/// The version of everything this crate writes. A reader refuses any that it doesn't know by name.
+/// The format version that this crate writes. Readers reject unknown versions with an error that names the version.
 pub const FORMAT_VERSION: u16 = 2;
 /// The oldest version this crate reads.
 pub const FORMAT_VERSION_OLDEST: u16 = 1;
 
-/// Where a batch stands in its log: the first is 1, each next one higher. Zero is before all.
+/// The sequence number of a batch in its log. The first batch is 1, and zero means "before the first batch".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchSeq(pub u64);
 
 impl BatchSeq {
-    /// No batch that is read has a higher one.
+    /// The highest sequence number that a reader accepts.
     pub const MAX: BatchSeq = BatchSeq(u64::MAX >> 1);
 
-    /// The sequence of the batch after this one.
+    /// Returns the sequence number of the next batch.
     #[must_use]
     pub const fn next(self) -> BatchSeq {
         BatchSeq(self.0 + 1)
     }
 
-    /// The sequence of the batch before this one; that of the first is zero.
+    /// Returns the sequence number of the previous batch, or zero for the first batch.
     #[must_use]
     pub const fn previous(self) -> BatchSeq {
         BatchSeq(self.0.saturating_sub(1))
@@ -45,13 +45,13 @@ impl fmt::Display for BatchSeq {
     }
 }
 
-/// The identity of a data directory: random, made once. An emptied disk comes back with another.
+/// The random id of a data directory, generated when the directory is initialized. A wiped directory gets a new id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreId(pub u128);
 
 impl StoreId {
-    /// Recorded in the place of a peer's store when that node is retired. Older releases take it for another directory, so
-    /// they refuse that node too.
+    /// The value that is recorded as a peer's store id when the peer is retired. Older releases treat it as a different
+    /// data directory, so they also reject that peer.
     pub const RETIRED: StoreId = StoreId(u128::MAX);
 }
 
@@ -61,13 +61,13 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// Which program wrote a file: its major, minor and patch number. It stands at a place that all versions from 2 on keep,
-/// so that a refusal can say what reads the file.
+/// The major, minor and patch version of the program that wrote a file. Its offset is the same in all format versions
+/// from 2 on, so an error can name the program that can read the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writer(pub [u16; 3]);
 
 impl Writer {
-    /// This program.
+    /// Returns the version of this program.
     #[must_use]
     pub fn this() -> Writer {
         let number = |text: &str| text.parse().unwrap_or_default();

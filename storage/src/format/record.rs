@@ -19,17 +19,17 @@ pub(crate) use encode::{
     encode_promise, encode_relocated, encode_removal, encode_state, group_bytes,
 };
 
-/// Bytes of a record before its body: length, kind, flags, reserved, checksum, count.
+/// The size of a record header, in bytes: length, kind, flags, reserved bytes, checksum and count.
 pub const RECORD_HEADER_BYTES: usize = 16;
 const CHECKSUM_AT: usize = 8;
-/// Bytes an entry needs beside its data.
+/// The size of an entry excluding its data, in bytes.
 pub const ENTRY_OVERHEAD_BYTES: usize = 16;
-/// Bytes the largest record needs beside the data and overhead of entries.
+/// The maximum size of a record excluding its entries, in bytes.
 pub const RECORD_OVERHEAD_BYTES_MAX: usize =
     RECORD_HEADER_BYTES + STATE_BYTES + Configuration::ENCODED_BYTES_MAX + size_of::<u64>();
 /// Bytes of a state record's body before the configuration.
 const STATE_BYTES: usize = 120;
-/// Bytes of a chunk record beside its data.
+/// The size of a chunk record excluding its data, in bytes.
 pub const CHUNK_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 40;
 
 // Room in a batch is counted in `Entry::cost`, which must not be less than what is written.
@@ -54,43 +54,43 @@ const FLAG_SNAPSHOT: u8 = 2;
 const FLAG_IDENTITY: u8 = 4;
 const FLAG_LIMITED: u8 = 1;
 
-/// One record, read.
+/// A decoded record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record<'a> {
-    /// A replica exists from here on, with an empty log.
+    /// Creates a replica with an empty log.
     Creation {
-        /// Its group.
+        /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
-        /// The group's initial members; none if the replica joins a group that exists.
+        /// The group's initial members. Empty if the replica joins an existing group.
         configuration: Configuration,
     },
-    /// One group's part of the batch: entries replace the log from the first one's index on.
+    /// One group's part of the batch. The entries replace the group's log, starting at the first entry's index.
     Group(GroupRecord<'a>),
-    /// Entries that are recorded again, because their segment is to be freed. They don't change the group's log.
+    /// Entries that were copied out of a segment that is about to be freed. They do not change the group's log.
     Relocated(GroupRecord<'a>),
-    /// Everything of a group except its entries.
+    /// All of a group's state except its entries.
     State(Box<State>),
-    /// The replica was removed, and its id can't be used again.
+    /// Removes a replica. Its id cannot be used again.
     Removal {
-        /// Its group.
+        /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// A piece of a state machine's snapshot.
+    /// A chunk of a state machine's snapshot.
     Chunk(Chunk<'a>),
-    /// The store of a peer, as it was first seen or as an operator replaced it.
+    /// The id of a peer's data directory, as first seen or as replaced by an operator.
     Peer {
         /// The peer.
         node: NodeId,
-        /// Its store.
+        /// The id of the peer's data directory.
         store: StoreId,
     },
-    /// The promise that this core's replicas may give from here on.
+    /// The lease promise that this core's replicas may give from now on.
     Promise {
-        /// For how long at most after a start they keep it.
+        /// The maximum time for which replicas honor the promise after a restart.
         wait: Duration,
     },
     /// Part of a checkpoint.
@@ -114,45 +114,45 @@ impl Record<'_> {
     }
 }
 
-/// Entries of a group, and its state there.
+/// A group's entries, and its state at that point in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRecord<'a> {
     /// The group.
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its hard state; in version 1 only if it changed.
+    /// The replica's hard state. Version 1 stores it only when it changes.
     pub hard_state: Option<HardState>,
-    /// Position of the group's last entry, where the entries here don't tell.
+    /// The position of the group's last entry, if it cannot be derived from this record's entries.
     pub last: Option<LogPosition>,
-    /// Whether the replica was limited; a state record has the limit.
+    /// Whether the replica was restricted after data loss. A state record holds the restriction.
     pub limited: bool,
     /// The entries.
     pub entries: EntriesIn<'a>,
 }
 
-/// Everything of a group except its entries. Entries at or below the base are dropped.
+/// All of a group's state except its entries. Entries at or below the base are discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// The group.
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its hard state.
+    /// The replica's hard state.
     pub hard_state: HardState,
-    /// Position of its last entry, or the base.
+    /// The position of the last entry, or the base if there are no entries.
     pub last: LogPosition,
-    /// Where its log begins: the position before the first entry.
+    /// The position immediately before the log's first entry.
     pub base: LogPosition,
-    /// The members at the base; none if they are not known.
+    /// The members as of the base. Empty if they are unknown.
     pub configuration: Configuration,
-    /// Index of the entry that made them the members.
+    /// The index of the entry that established `configuration`.
     pub configuration_index: LogIndex,
-    /// What it may no longer do, because its disk lost something.
+    /// The restriction that applies to the replica because it lost data on disk.
     pub limit: DiskLoss,
-    /// A snapshot replaced the whole log: entries above the base are dropped, too.
+    /// Whether a snapshot replaced the whole log. If so, entries after the base are discarded too.
     pub reset: bool,
-    /// The state machine's snapshot that this log keeps: its position and its bytes.
+    /// The position and size in bytes of the state machine snapshot that is stored in this log.
     pub snapshot: Option<(LogPosition, u64)>,
     /// Identifies the history that the replica belongs to; zero if it is unknown. The log does not interpret it.
     pub identity: u64,
@@ -168,18 +168,18 @@ impl State {
     }
 }
 
-/// A piece of a state machine's snapshot.
+/// A chunk of a state machine's snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk<'a> {
     /// The group.
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// The snapshot: the position of the last entry it holds the effect of.
+    /// The position of the last entry that the snapshot includes.
     pub snapshot: LogPosition,
-    /// Where in it, in bytes.
+    /// The chunk's byte offset within the snapshot.
     pub offset: u64,
-    /// The piece.
+    /// The chunk's data.
     pub data: &'a [u8],
 }
 
@@ -188,24 +188,24 @@ pub struct Chunk<'a> {
 pub struct Move {
     /// The group.
     pub group: GroupId,
-    /// The replica; it stays the same.
+    /// The replica. Its id does not change in a move.
     pub replica: ReplicaId,
-    /// How often the group has moved on this node.
+    /// The number of times that the group has moved between logs on this node.
     pub epoch: u32,
-    /// The other log.
+    /// The other log involved in the move.
     pub other: WalId,
-    /// What happens in this log.
+    /// The step that takes place in this log.
     pub step: MoveStep,
 }
 
 /// What happens in a log when a replica moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveStep {
-    /// It arrives: what is recorded of it from here on is a copy, which counts only when it has moved in.
+    /// The replica is arriving. Its subsequent records are a copy that takes effect only once it has moved in.
     Arrival,
-    /// It moved in: the copy is complete, and counts.
+    /// The replica has moved in. The copy is complete and is now authoritative.
     In,
-    /// It moved out, or the copy was given up: all of its records in this log are garbage.
+    /// The replica has moved out, or the copy was abandoned. All of its records in this log are garbage.
     Out,
 }
 
@@ -222,41 +222,41 @@ impl MoveStep {
 /// Why a record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
-    /// A length reaches out of its record or batch, or leaves bytes over.
-    #[error("a record's length does not fit")]
+    /// A length exceeds its record or batch, or leaves unused bytes.
+    #[error("a record has an invalid length")]
     Length,
-    /// Its checksum is not that of its bytes.
-    #[error("a record's checksum does not hold")]
+    /// The record's checksum does not match.
+    #[error("a record's checksum does not match")]
     Checksum,
-    /// A kind of record this version doesn't know.
-    #[error("unknown kind of record {0}")]
+    /// The record kind is unknown to this version.
+    #[error("unknown record kind {0}")]
     UnknownKind(u8),
-    /// A kind of entry this version doesn't know.
-    #[error("unknown kind of entry {0}")]
+    /// The entry kind is unknown to this version.
+    #[error("unknown entry kind {0}")]
     UnknownEntryKind(u8),
     /// A field has a value that no version writes.
-    #[error("a record's field is out of its range")]
+    #[error("a field of a record is out of range")]
     Field,
-    /// The batch has another number of records than its header names.
-    #[error("the batch holds another number of records than it says")]
+    /// The number of records differs from the count in the batch header.
+    #[error("the number of records does not match the batch header")]
     Count,
-    /// The replica was created before.
+    /// The replica was already created.
     #[error("group {0} is created twice")]
     CreatedTwice(GroupId),
-    /// The replica was never created, or under another id.
-    #[error("group {group} has no replica {replica} here")]
+    /// The replica was never created, or was created with a different id.
+    #[error("group {group} has no replica {replica} in this log")]
     NoSuchReplica {
         /// The group.
         group: GroupId,
-        /// The replica the record names.
+        /// The replica id in the record.
         replica: ReplicaId,
     },
-    /// Entries that do not follow the log.
-    #[error("group {group}'s log ends at {last}, but entries from {first} on follow")]
+    /// The entries are not contiguous with the group's log.
+    #[error("the log of group {group} ends at index {last}, but the next record starts at index {first}")]
     Gap {
         /// The group.
         group: GroupId,
-        /// Where its log ends.
+        /// The last index of the group's log.
         last: LogIndex,
         /// The first entry of the record.
         first: LogIndex,
@@ -266,25 +266,25 @@ pub enum RecordFault {
 /// One entry, borrowed from its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryIn<'a> {
-    /// Its term.
+    /// The entry's term.
     pub term: Term,
-    /// Its index.
+    /// The entry's index.
     pub index: LogIndex,
-    /// What it is for.
+    /// The kind of entry.
     pub kind: EntryKind,
-    /// Its data.
+    /// The entry's data.
     pub data: &'a [u8],
 }
 
 impl EntryIn<'_> {
-    /// A copy that stands by itself.
+    /// Returns an owned copy of the entry.
     #[must_use]
     pub fn to_entry(&self) -> Entry {
         Entry { term: self.term, index: self.index, kind: self.kind, data: Bytes::copy_from_slice(self.data) }
     }
 }
 
-/// Consecutive entries, borrowed from their record. Invariant: every one of them can be read.
+/// Consecutive entries, borrowed from their record. All of them have already been validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntriesIn<'a> {
     first: LogIndex,
@@ -304,31 +304,31 @@ impl<'a> EntriesIn<'a> {
         if fields.is_empty() { Ok(EntriesIn { first, count, bytes }) } else { Err(RecordFault::Length) }
     }
 
-    /// Index of the first one; without meaning if there are none.
+    /// Returns the index of the first entry. The value is meaningless if there are no entries.
     #[must_use]
     pub const fn first(&self) -> LogIndex {
         self.first
     }
 
-    /// How many.
+    /// Returns the number of entries.
     #[must_use]
     pub const fn len(&self) -> u32 {
         self.count
     }
 
-    /// Whether there are none.
+    /// Returns whether there are no entries.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Index of the last one.
+    /// Returns the index of the last entry.
     #[must_use]
     pub const fn last(&self) -> LogIndex {
         LogIndex(self.first.0 + self.count as u64 - 1)
     }
 
-    /// One after the other.
+    /// Iterates over the entries in order.
     pub fn iter(&self) -> impl Iterator<Item = EntryIn<'a>> + use<'a> {
         let mut fields = Fields::new(self.bytes);
         let mut index = self.first;
@@ -350,11 +350,11 @@ fn read_entry<'a>(fields: &mut Fields<'a>, index: LogIndex) -> Result<EntryIn<'a
     Ok(EntryIn { term, index, kind, data })
 }
 
-/// Calls `each` for every record of a whole batch, with the record's offset among the records and its length, both in
-/// bytes.
+/// Calls `each` for every record of an intact batch, with the record's byte offset within the records section and its
+/// length in bytes.
 ///
 /// # Errors
-/// The first fault, of the bytes or of `each`, which was called for the records before it.
+/// Returns the first error from decoding or from `each`. By then, `each` has been called for all earlier records.
 pub fn decode_all<'a>(
     version: u16,
     records: &'a [u8],
@@ -373,21 +373,21 @@ pub fn decode_all<'a>(
     if left == 0 { Ok(()) } else { Err(RecordFault::Count) }
 }
 
-/// Reads one record, which is all of `bytes`, and checks its own checksum; records of version 1 have none.
+/// Decodes `bytes` as exactly one record and verifies the record's checksum. Version 1 records have no checksum.
 ///
 /// # Errors
-/// If it is no record.
+/// Fails if the bytes are not a valid record.
 pub fn decode_one(version: u16, bytes: &[u8]) -> Result<Record<'_>, RecordFault> {
     let mut fields = Fields::new(bytes);
     let (record, len) = decode_next(version, &mut fields, true)?;
     if len == bytes.len() { Ok(record) } else { Err(RecordFault::Length) }
 }
 
-/// As [`decode_one`], where the version is not known. A record of version 2 has a checksum, and is none of version 1
-/// by accident, because then its group would be another.
+/// Like [`decode_one`], for a record whose format version is unknown. A version 2 record is recognized by its checksum.
+/// If it were misread as version 1, it would name a different group than the caller expects.
 ///
 /// # Errors
-/// If it is no record of any version.
+/// Fails if the bytes are not a valid record in any version.
 pub fn decode_any(bytes: &[u8]) -> Result<Record<'_>, RecordFault> {
     decode_one(2, bytes).or_else(|_| decode_one(1, bytes))
 }

@@ -1,12 +1,12 @@
-//! The header of a segment: two equal blocks at its start.
+//! The segment header, which is stored twice, in the first two blocks of a segment.
 
 use super::field::{Fields, checksum_around, is_zero, put};
 use super::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
 use crate::io::{BLOCK_BYTES, SegmentNumber, WalId};
 
-/// First bytes of a segment header.
+/// The magic number at the start of a segment header.
 pub const SEGMENT_MAGIC: [u8; 8] = *b"RYSEGMNT";
-/// Where the first batch of a segment stands: behind the two copies of its header.
+/// The byte offset of a segment's first batch, after the two copies of the header.
 pub const BATCHES_OFFSET: u64 = 2 * BLOCK_BYTES as u64;
 const CHECKSUM_AT: usize = 12;
 const WRITER_AT: usize = 128;
@@ -18,35 +18,36 @@ const RESERVED_AT_V1: usize = 72;
 pub struct SegmentHeader {
     /// Format version of the segment and of all batches in it.
     pub version: u16,
-    /// The log it belongs to.
+    /// The log that the segment belongs to.
     pub wal: WalId,
-    /// Its number; the first segment of a log is 1.
+    /// The segment number. The first segment of a log is 1.
     pub number: SegmentNumber,
-    /// Its length in bytes. The file had this length, durably, before it got the name of a segment, so a shorter file
-    /// is damage and never a tear.
+    /// The segment's length in bytes. The file durably had this length before it was renamed to a segment, so a shorter
+    /// file indicates corruption and never a torn write.
     pub segment_bytes: u64,
-    /// Random; part of every batch's checksum, so that neither stale bytes nor payload pass for a batch of it.
+    /// A random value that seeds every batch checksum, so that stale bytes and payloads cannot be mistaken for a batch
+    /// of this segment.
     pub salt: [u8; 16],
-    /// The segment before it in the log.
+    /// The previous segment of the log.
     pub previous: Option<PreviousSegment>,
     /// Every batch up to this sequence was durable before this header was written.
     pub durable_upto: BatchSeq,
-    /// The first segment of the log when this header was written; older files were free.
+    /// The first segment of the log when this header was written. Older segments were free.
     pub first: SegmentNumber,
     /// The last two complete checkpoints that were durable when this header was written, newest first.
     pub checkpoints: [Option<BatchPlace>; 2],
-    /// The program that wrote it.
+    /// The version of the program that wrote the segment.
     pub writer: Writer,
 }
 
-/// The place of a batch.
+/// The location of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchPlace {
-    /// Its segment.
+    /// The segment that contains the batch.
     pub segment: SegmentNumber,
-    /// Where it starts there, in bytes.
+    /// The batch's byte offset within the segment.
     pub offset: u64,
-    /// Its sequence.
+    /// The batch's sequence number.
     pub sequence: BatchSeq,
 }
 
@@ -75,31 +76,32 @@ impl BatchPlace {
     }
 }
 
-/// The segment before another one in the log.
+/// A reference from a segment to the previous segment of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PreviousSegment {
-    /// Its number, lower than that of the segment which names it.
+    /// The previous segment's number, which is lower than that of the referring segment.
     pub number: SegmentNumber,
-    /// Its batches at or behind this offset, in bytes, are not part of the log: recovery cut there.
+    /// The byte offset at which recovery truncated the previous segment. Batches at or after this offset are not part
+    /// of the log.
     pub end: u64,
 }
 
-/// Why a block is no segment header.
+/// The reason why a block is not a valid segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderFault {
-    /// Not written, torn, or damaged.
+    /// The block is unwritten, torn or corrupt.
     Invalid,
-    /// Whole, but of a format this version doesn't know.
+    /// The header is intact, but its format version is unknown.
     UnknownVersion {
         /// The version.
         version: u16,
-        /// The program that wrote it, if that is known.
+        /// The version of the program that wrote the header, if known.
         writer: Writer,
     },
 }
 
 impl SegmentHeader {
-    /// Both copies of the header: the first two blocks of the segment.
+    /// Encodes both copies of the header into the first two blocks of a segment.
     pub fn encode(&self, blocks: &mut [u8]) {
         assert_eq!(blocks.len(), 2 * BLOCK_BYTES, "a segment header is two blocks");
         let (first, second) = blocks.split_at_mut(BLOCK_BYTES);
@@ -129,10 +131,10 @@ impl SegmentHeader {
         put(block, CHECKSUM_AT, checksum.to_le_bytes());
     }
 
-    /// Reads one copy.
+    /// Decodes one copy of the header.
     ///
     /// # Errors
-    /// [`HeaderFault`] if the block is no header this version reads.
+    /// Returns a [`HeaderFault`] if the block is not a header that this version can read.
     pub fn decode(block: &[u8]) -> Result<SegmentHeader, HeaderFault> {
         if block.len() != BLOCK_BYTES || !block.starts_with(&SEGMENT_MAGIC) {
             return Err(HeaderFault::Invalid);
@@ -190,15 +192,15 @@ impl SegmentHeader {
         (in_order && header.first.0 > 0 && header.first <= number).then_some(header)
     }
 
-    /// What the checksums of this segment's batches start from.
+    /// Returns the seed for the checksums of this segment's batches.
     #[must_use]
     pub fn checksum_seed(&self) -> ChecksumSeed {
         ChecksumSeed { salt: crc32c::crc32c(&self.salt), version: self.version }
     }
 }
 
-/// What the checksums of a segment's batches start from: its salt and, from version 2 on, the batch's own offset, so
-/// that a batch that was written to another offset is invalid.
+/// The seed for the checksums of a segment's batches. It consists of the segment's salt and, from version 2 on, the
+/// batch's offset, so that a batch is invalid at any other offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChecksumSeed {
     salt: u32,
@@ -206,7 +208,7 @@ pub struct ChecksumSeed {
 }
 
 impl ChecksumSeed {
-    /// For the batch that starts at `offset`, in bytes.
+    /// Returns the seed for the batch that starts at byte `offset`.
     #[must_use]
     pub fn at(self, offset: u64) -> u32 {
         if self.version == 1 { self.salt } else { crc32c::crc32c_append(self.salt, &offset.to_le_bytes()) }
@@ -219,10 +221,11 @@ impl ChecksumSeed {
     }
 }
 
-/// The header of a segment from its first two blocks: the valid copy, or of two the one with the higher number.
+/// Decodes a segment's header from its first two blocks. If both copies are valid, returns the copy with the higher
+/// segment number.
 ///
 /// # Errors
-/// [`HeaderFault`] if neither copy can be read.
+/// Returns a [`HeaderFault`] if neither copy is valid.
 pub fn decode_header(blocks: &[u8]) -> Result<SegmentHeader, HeaderFault> {
     let (first, second) = blocks.split_at_checked(BLOCK_BYTES).ok_or(HeaderFault::Invalid)?;
     match (SegmentHeader::decode(first), SegmentHeader::decode(second)) {

@@ -12,23 +12,23 @@ pub(super) struct LateWrite {
 }
 
 impl SimDisk {
-    /// From now on [`SimDisk::kill`] asks of each write in flight, zeroing included, whether what has not landed by then
-    /// lands later, instead of never.
+    /// Enables late writes. [`SimDisk::kill`] then decides for each write or zeroing in flight whether its remaining
+    /// sectors reach the disk later or are dropped.
     pub fn let_writes_be_late(&mut self) {
         self.late_allowed = true;
     }
 
-    /// How many writes of killed processes are still on their way.
+    /// Returns the number of writes from killed processes that are still pending.
     #[must_use]
     pub fn late_writes(&self) -> usize {
         self.late.len()
     }
 
-    /// Lets one of them land, the oldest being 0: in the file that it was sent to, whatever that is called by now. What it
-    /// writes can be read at once and is not durable.
+    /// Applies one pending late write, where 0 is the oldest. The write goes to its original file, even if that file
+    /// has been renamed. The data is readable immediately but is not durable.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// Panics if `place` is out of range.
     pub fn land_late_write(&mut self, place: usize) {
         let late = self.late.remove(place);
         let harmful = self.names.inodes().contains(&late.inode) || self.open.values().any(|inode| *inode == late.inode);

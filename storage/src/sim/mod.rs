@@ -1,17 +1,21 @@
-//! A disk in memory that forgets at a crash what was not synced.
+//! An in-memory disk that loses unsynced data in a crash, for the simulator and for tests.
 //!
-//! Owns the files, their names, and which of both are durable. It executes the same operations as the real device, at
-//! once ([`Disk`]) or in two steps ([`SimDisk::submit`], [`SimDisk::complete`]) so that a simulator chooses when and in
-//! which order operations end. It holds no randomness of its own: a crash asks its caller's. The simulator calls it, and
-//! the tests of the log.
+//! It tracks the files, their names, and which of them are durable. It executes the same operations as the real device,
+//! either immediately ([`Disk`]) or in two steps ([`SimDisk::submit`], [`SimDisk::complete`]), so that a simulator
+//! controls the timing and order of completions. It has no source of randomness: the caller supplies one for each
+//! crash.
 //!
-//! The contract at a power failure ([`SimDisk::crash`]): of everything written since it was last synced, each sector of
-//! [`SECTOR_BYTES`] is there or not, independently; of every creation, renaming and removal since the directory was last
-//! synced, each happened or not; of a write in flight, any sectors. What was synced is there. A killed process
-//! ([`SimDisk::kill`]) loses nothing that completed, but nothing becomes durable by that either.
+//! A power failure ([`SimDisk::crash`]) has these effects:
 //!
-//! Whatever else a disk does to a log is off until a test asks for it, and counted ([`SimDisk::struck`]): operations that fail,
-//! writes that land after their process ended, no room.
+//! - Data that was fsynced survives.
+//! - Each sector ([`SECTOR_BYTES`]) that was written since the last fsync, or that belongs to a write in flight,
+//!   independently survives or is lost.
+//! - Each creation, rename and removal since the directory's last fsync independently survives or is undone.
+//!
+//! Killing the process ([`SimDisk::kill`]) loses no completed operation, but makes nothing durable either.
+//!
+//! All other faults are disabled until a test enables them, and [`SimDisk::struck`] counts them: failed operations,
+//! writes that arrive after their process has exited, and a full disk.
 
 mod file;
 mod image;
@@ -25,7 +29,7 @@ use late::LateWrite;
 use names::Names;
 use std::collections::BTreeMap;
 
-/// What a power failure keeps or loses as a whole.
+/// The unit that a power failure keeps or loses atomically, in bytes.
 pub const SECTOR_BYTES: usize = 512;
 
 const ENOENT: i32 = 2;
@@ -53,16 +57,16 @@ pub struct SimDisk {
     struck: Struck,
 }
 
-/// How often the faults of a disk struck. A campaign that misses one of them tests less than it says.
+/// The number of times that each kind of fault occurred. Tests use it to check that they exercised every fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Struck {
-    /// Writes of killed processes that landed later, in files that were still there.
+    /// Writes from killed processes that later reached a file that still existed.
     pub late_writes: u64,
-    /// Files that could not be made or grow.
+    /// Files that could not be created or extended because the disk was full.
     pub full: u64,
-    /// Writes that found no room although the file had its blocks.
+    /// Writes that failed for lack of space although the file's blocks were already allocated.
     pub full_rewrites: u64,
-    /// Writes that happened without the sync that was linked to them.
+    /// Writes that succeeded while their linked fsync did not.
     pub parted: u64,
 }
 
@@ -78,10 +82,10 @@ struct Fault {
     errno: i32,
 }
 
-/// Which operations a fault may hit.
+/// The operations that an injected fault can affect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTarget {
-    /// Any.
+    /// Any operation.
     Any,
     /// Writes and zeroing.
     Write,
@@ -89,7 +93,7 @@ pub enum FaultTarget {
     Sync,
     /// Syncs of directories.
     SyncDirectory,
-    /// Syncs that are linked to a write: the write happens, can be read, and is not durable.
+    /// Syncs that are linked to a write. The write succeeds and is readable, but is not durable.
     LinkedSync,
 }
 
@@ -108,13 +112,13 @@ impl FaultTarget {
 }
 
 impl SimDisk {
-    /// An empty disk; its root directory exists.
+    /// Creates a disk with an empty root directory.
     #[must_use]
     pub fn new() -> SimDisk {
         SimDisk::default()
     }
 
-    /// A copy of it as it is now, as if nobody used it.
+    /// Returns a copy of the disk's current contents, without open files or operations in flight.
     #[must_use]
     pub fn copy(&self) -> SimDisk {
         SimDisk {
@@ -129,7 +133,7 @@ impl SimDisk {
         }
     }
 
-    /// Takes an operation; nothing of it is visible until [`SimDisk::complete`].
+    /// Queues an operation. It has no visible effect until [`SimDisk::complete`].
     pub fn submit(&mut self, id: IoId, op: IoOp) {
         self.in_flight.push((id, op));
     }
@@ -139,17 +143,17 @@ impl SimDisk {
         self.in_flight.iter().map(|(id, _)| *id)
     }
 
-    /// Executes an operation in flight and gives its outcome.
+    /// Executes an operation in flight and returns its result.
     ///
     /// # Panics
-    /// If no operation of that id is in flight.
+    /// Panics if no operation with that id is in flight.
     pub fn complete(&mut self, id: IoId) -> IoResult {
         let place = self.in_flight.iter().position(|(known, _)| *known == id);
         let (_, op) = self.in_flight.remove(place.expect("only what is in flight completes"));
         self.run(op)
     }
 
-    /// A power failure. Each call of `random` decides one question by the lowest bit of its answer.
+    /// Simulates a power failure. Each random decision uses the lowest bit of one call to `random`.
     pub fn crash(&mut self, random: &mut impl FnMut() -> u64) {
         let mut keep = || random() & 1 == 1;
         for (_, op) in std::mem::take(&mut self.in_flight) {
@@ -165,8 +169,8 @@ impl SimDisk {
         self.files.retain(|inode, _| named.contains(inode));
     }
 
-    /// The process ends and the power stays: what completed is still there to be read, and still not durable. Of what
-    /// is in flight each operation happens or not, writes by the sector.
+    /// Simulates killing the process without a power failure. Completed operations stay readable but do not become
+    /// durable. Each operation in flight is either executed or dropped. For writes, this is decided per sector.
     pub fn kill(&mut self, random: &mut impl FnMut() -> u64) {
         let mut keep = || random() & 1 == 1;
         for (_, op) in std::mem::take(&mut self.in_flight) {
@@ -192,25 +196,26 @@ impl SimDisk {
         self.open.clear();
     }
 
-    /// Lets the `after`-th operation from now on (0: the next) that `target` hits fail with `errno`, once. A failed
-    /// write may have reached any of its sectors. What a failed sync should have made durable never becomes so by a
-    /// later sync: the system has forgotten that it was dirty.
+    /// Makes one future operation that matches `target` fail with `errno`, after skipping `after` matching operations.
+    ///
+    /// A failed write may have reached any of its sectors. After a failed fsync, a later fsync does not make the
+    /// affected data durable, because the operating system no longer considers it dirty.
     pub fn inject_fault(&mut self, target: FaultTarget, after: u64, errno: i32) {
         self.faults.push(Fault { target, after, errno });
     }
 
-    /// Forgets every fault that was injected and has not struck.
+    /// Removes all injected faults that have not occurred yet.
     pub fn clear_faults(&mut self) {
         self.faults.clear();
     }
 
-    /// How many operations were executed so far.
+    /// Returns the number of operations executed so far.
     #[must_use]
     pub fn executed(&self) -> u64 {
         self.executed
     }
 
-    /// How often the faults that were asked for struck so far.
+    /// Returns how often each kind of fault has occurred so far.
     #[must_use]
     pub fn struck(&self) -> Struck {
         self.struck
@@ -230,19 +235,19 @@ impl SimDisk {
         self.files.get(&inode).map(SimFile::content)
     }
 
-    /// Changes a file behind the log's back, durably: rot, a flipped bit, a cut.
+    /// Modifies a file directly and durably, to simulate corruption such as a flipped bit or truncation.
     ///
     /// # Panics
-    /// If there is no such file.
+    /// Panics if the file does not exist.
     pub fn damage(&mut self, path: FilePath, change: impl FnMut(&mut Vec<u8>)) {
         let inode = self.names.find(path).expect("the file to damage exists");
         self.files.get_mut(&inode).expect("a named file has content").damage(change);
     }
 
-    /// From now on these sectors can't be read, until they are written again.
+    /// Makes these sectors unreadable until they are written again.
     ///
     /// # Panics
-    /// If there is no such file.
+    /// Panics if the file does not exist.
     pub fn make_unreadable(&mut self, path: FilePath, offset: u64, len: usize) {
         let inode = self.names.find(path).expect("the file to damage exists");
         self.files.get_mut(&inode).expect("a named file has content").make_unreadable(offset, len);

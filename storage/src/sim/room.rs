@@ -3,20 +3,21 @@
 use super::{ENOSPC, Inode, SimDisk};
 
 impl SimDisk {
-    /// From now on files take this many bytes together, at most: whatever would make one longer finds no room, and on a disk
-    /// that is full no file is made. There is room again when files are gone or this is raised.
+    /// Limits the total size of all files. An operation that would exceed the limit fails for lack of space, and no
+    /// file can be created while the disk is full. Deleting files or raising the limit frees space again.
     pub fn set_capacity(&mut self, bytes: u64) {
         self.capacity = Some(bytes);
     }
 
-    /// From now on each write needs room for all that it writes, also where the file has its blocks already, as on btrfs and
-    /// on ext4 that journals data: what it replaces is given back only afterwards. Says nothing without
+    /// Makes every write require free space for all of its data, even when it overwrites allocated blocks, as on btrfs
+    /// or on ext4 with data journaling. The old blocks are freed only after the write. Has no effect without
     /// [`SimDisk::set_capacity`].
     pub fn copy_on_write(&mut self) {
         self.copies = true;
     }
 
-    /// Bytes that files take together: those with a name, those that are open, and those that a late write goes to.
+    /// Returns the total size of all files in bytes, including deleted files that are still open or have a late write
+    /// pending.
     #[must_use]
     pub fn used(&self) -> u64 {
         let mut counted = self.names.inodes();

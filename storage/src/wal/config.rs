@@ -10,56 +10,61 @@ use std::time::Duration;
 /// Settings of one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WalConfig {
-    /// Which log.
+    /// The id of the log.
     pub wal: WalId,
-    /// Whether the node's manifest names this log: then it must be there, and its absence is an error instead of a
-    /// fresh start.
+    /// Whether the node's manifest lists this log. If so, a missing log is an error and is not created again.
     pub initialised: bool,
-    /// Length of a new segment in bytes; a multiple of the block, from [`WalConfig::SEGMENT_BYTES_MIN`] on.
+    /// The length of a new segment, in bytes. Must be a multiple of the block size, from
+    /// [`WalConfig::SEGMENT_BYTES_MIN`] to [`WalConfig::SEGMENT_BYTES_MAX`]. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// A batch this large takes no more records. Soft: the record that crosses the limit is still taken.
+    /// The size in bytes at which a batch is full. This is a soft limit: the record that crosses it is still accepted.
+    /// Default: 1 MiB.
     pub batch_bytes_max: usize,
-    /// A batch of this many records takes no more.
+    /// The number of records at which a batch is full. Default: 4,096.
     pub batch_groups_max: usize,
-    /// The largest data of one entry. A batch that is full but for one byte and then gets such an entry must still fit
-    /// a segment.
+    /// The maximum size of one entry's data, in bytes. An almost full batch plus one entry of this size must fit in a
+    /// segment. Default: 8 MiB.
     pub entry_bytes_max: usize,
-    /// Writes in flight at once, 1 to [`WalConfig::DEPTH_MAX`].
+    /// The maximum number of writes in flight, from 1 to [`WalConfig::DEPTH_MAX`]. Default: 1.
     pub depth: usize,
-    /// How a batch becomes durable. [`WriteMode::Volatile`] is durability "none": what is released may be lost.
+    /// How a batch is made durable. With [`WriteMode::Volatile`], released batches can be lost. Default:
+    /// [`WriteMode::Adaptive`].
     pub mode: WriteMode,
-    /// For how long after a start replicas keep promises that they gave before it, if peers are told that they do. It is
-    /// durable when the log is open, unless a longer one is.
+    /// How long after a restart the replicas honor lease promises that they gave before it. Once the log is open, this
+    /// value, or a longer earlier one, is durable. Default: zero.
     pub promise: Duration,
-    /// A checkpoint is made when this many bytes were written since the last one began; later if it is large.
+    /// The number of bytes written between the starts of two checkpoints. The interval is longer if checkpoints are
+    /// large. Default: 256 MiB.
     pub checkpoint_bytes: u64,
-    /// Old segments are rewritten when the log takes more than seven fifths of its live bytes and this many segments.
+    /// Old segments are rewritten once the log is larger than 1.4 times its live bytes plus this many segments.
+    /// Default: 4.
     pub spare_segments: usize,
-    /// Files of a segment's length that are kept for when the disk is full: then the live records of old segments go
-    /// there.
+    /// The number of segment-sized files held in reserve. When the disk is full, garbage collection copies live records
+    /// into them. Default: 2.
     pub reserve_segments: usize,
-    /// While running, the next segment is zero-filled in pieces of this many bytes, one in flight, at most about twice
-    /// as fast as batches fill the active one. Old ones are read in such pieces, too.
+    /// The chunk size in bytes for zero-filling the next segment and for reading old segments. A running log zero-fills
+    /// one chunk at a time, at no more than about twice the rate at which batches fill the active segment. Default: 256
+    /// KiB.
     pub zero_chunk_bytes: u64,
 }
 
-/// Which setting is out of its range.
+/// An invalid value in a [`WalConfig`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalConfigError {
-    /// The segment's length.
+    /// `segment_bytes` is out of range or is not a multiple of the block size.
     #[error(
-        "segment_bytes = {bytes}: a multiple of {BLOCK_BYTES} from {min} to {max} is allowed",
+        "segment_bytes = {bytes}: must be a multiple of {BLOCK_BYTES} between {min} and {max}",
         min = WalConfig::SEGMENT_BYTES_MIN,
         max = WalConfig::SEGMENT_BYTES_MAX
     )]
     SegmentBytes {
-        /// What was asked for.
+        /// The rejected value.
         bytes: u64,
     },
-    /// The largest batch does not fit a segment.
+    /// The largest possible batch does not fit in a segment.
     #[error(
-        "a batch of batch_bytes_max = {batch_bytes_max} and one entry of entry_bytes_max = {entry_bytes_max} do not \
-         fit segment_bytes = {segment_bytes}"
+        "a batch of batch_bytes_max = {batch_bytes_max} plus one entry of entry_bytes_max = {entry_bytes_max} does \
+         not fit in segment_bytes = {segment_bytes}; raise segment_bytes or lower the other two"
     )]
     BatchExceedsSegment {
         /// The batch limit.
@@ -69,32 +74,32 @@ pub enum WalConfigError {
         /// The segment's length.
         segment_bytes: u64,
     },
-    /// No record would fit.
+    /// A batch or entry limit is zero.
     #[error("batch_bytes_max, batch_groups_max and entry_bytes_max must be at least 1")]
     Zero,
-    /// Writes in flight.
-    #[error("depth = {depth}: 1 to {max} is allowed", max = WalConfig::DEPTH_MAX)]
+    /// `depth` is out of range.
+    #[error("depth = {depth}: must be between 1 and {max}", max = WalConfig::DEPTH_MAX)]
     Depth {
-        /// What was asked for.
+        /// The rejected value.
         depth: usize,
     },
-    /// The zero-filling piece.
-    #[error("zero_chunk_bytes = {bytes}: a multiple of {BLOCK_BYTES}, not 0, is allowed")]
+    /// `zero_chunk_bytes` is zero or is not a multiple of the block size.
+    #[error("zero_chunk_bytes = {bytes}: must be a positive multiple of {BLOCK_BYTES}")]
     ZeroChunkBytes {
-        /// What was asked for.
+        /// The rejected value.
         bytes: u64,
     },
 }
 
 impl WalConfig {
-    /// Smallest segment, for tests.
+    /// The minimum segment length, intended for tests.
     pub const SEGMENT_BYTES_MIN: u64 = 256 << 10;
-    /// Largest segment; lengths and counts in it fit 32 bits.
+    /// The maximum segment length. It keeps lengths and counts within 32 bits.
     pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-    /// Most writes in flight.
+    /// The maximum number of writes in flight.
     pub const DEPTH_MAX: usize = 4;
 
-    /// The defaults, for a log that no manifest names yet.
+    /// Returns the default settings for a log that is not listed in a manifest yet.
     #[must_use]
     pub fn new(wal: WalId) -> WalConfig {
         WalConfig {
@@ -114,13 +119,13 @@ impl WalConfig {
         }
     }
 
-    /// Most groups in a batch if their echoes are to take an eighth of a segment at most.
+    /// Returns the maximum number of groups per batch for which the echo section takes at most an eighth of a segment.
     #[must_use]
     pub fn batch_groups_max_in(segment_bytes: u64) -> usize {
         usize::try_from(segment_bytes / 8).unwrap_or(usize::MAX) / ECHO_BYTES
     }
 
-    /// The same settings with segments of that length, and with limits low enough that batches fit them.
+    /// Sets the segment length, and lowers the other limits so that batches fit in a segment.
     #[must_use]
     pub fn with_segment_bytes(mut self, segment_bytes: u64) -> WalConfig {
         let quarter = usize::try_from(segment_bytes / 4).unwrap_or(usize::MAX);
@@ -136,7 +141,7 @@ impl WalConfig {
     /// Checks every setting.
     ///
     /// # Errors
-    /// Names the first setting that is out of its range.
+    /// Returns the first setting that is out of range.
     pub fn check(&self) -> Result<(), WalConfigError> {
         let block = BLOCK_BYTES as u64;
         let segment_allowed = Self::SEGMENT_BYTES_MIN..=Self::SEGMENT_BYTES_MAX;

@@ -6,95 +6,95 @@ use crate::format::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
 use crate::io::{Directory, FilePath, IoError, WalId};
 use std::fmt;
 
-/// Why a log was not opened. The attempt has not lost anything that was in it.
+/// The reason why a log could not be opened. The failed attempt does not lose any data in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// A setting is out of its range.
+    /// A setting is out of range.
     #[error(transparent)]
     Config(#[from] WalConfigError),
-    /// The disk refused an operation.
+    /// An I/O operation failed.
     #[error("{place}: {error}")]
     Io {
         /// The file or directory.
         place: Place,
-        /// What the system said.
+        /// The error from the operating system.
         error: IoError,
     },
-    /// A write failed while it opened.
-    #[error("the log failed while it opened: {0}")]
+    /// A write failed while the log was being opened.
+    #[error("the log failed while it was being opened: {0}")]
     Failed(WalFailure),
-    /// The manifest names this log, and it is not there.
+    /// The manifest lists this log, but the log is missing.
     #[error(
-        "{}: the manifest names this log, but it has no segment; put its directory back, or start this node with an \
-         empty data directory and a new node id", Directory::Wal(*.wal)
+        "{}: the manifest lists this log, but it has no segment files; restore its directory, or start this node \
+         with an empty data directory and a new node id", Directory::Wal(*.wal)
     )]
     Missing {
         /// The log.
         wal: WalId,
     },
-    /// The log holds groups, and there is no manifest.
+    /// The log contains groups, but the manifest is missing.
     #[error(
-        "{}: the log holds groups, but the data directory has no manifest; put the manifest back",
+        "{}: the log contains groups, but the data directory has no manifest; restore the manifest",
         Directory::Wal(*.wal)
     )]
     ManifestLost {
         /// The log.
         wal: WalId,
     },
-    /// Batches that were durable can't be read any more, and nothing tells which groups had records in them.
-    #[error("{file} at byte {offset}: batch {sequence} was durable and is damaged")]
+    /// Durable batches are corrupt, and the affected groups cannot be determined.
+    #[error("{file} at byte {offset}: batch {sequence} was durable but is now corrupt")]
     Damaged {
         /// The segment.
         file: FilePath,
-        /// Where the batch should start, in bytes.
+        /// The byte offset at which the batch should start.
         offset: u64,
-        /// Its sequence.
+        /// The batch's sequence number.
         sequence: BatchSeq,
     },
-    /// A record that was there when the log was read can't be read any more.
-    #[error("{file} at byte {offset}: the record with entry {index} is damaged")]
+    /// A record that was intact during recovery can no longer be read.
+    #[error("{file} at byte {offset}: the record with entry {index} is corrupt")]
     Unreadable {
         /// The segment.
         file: FilePath,
-        /// Where the record should start, in bytes.
+        /// The byte offset at which the record should start.
         offset: u64,
-        /// Its first entry.
+        /// The index of the record's first entry.
         index: raftyard_raft::LogIndex,
     },
-    /// Both copies of a segment's header are damaged.
-    #[error("{file}: both copies of the segment header (bytes 0 and 4096) are damaged")]
+    /// Both copies of a segment's header are corrupt.
+    #[error("{file}: both copies of the segment header (bytes 0 and 4096) are corrupt")]
     HeaderDamaged {
         /// The segment.
         file: FilePath,
     },
-    /// A segment is of another length than its header says; a crash can't do that.
-    #[error("{file} has {bytes} bytes, its header says {expected}: the file was cut or replaced")]
+    /// A segment's length differs from the length in its header. A crash cannot cause this.
+    #[error("{file} has {bytes} bytes, but its header specifies {expected}: the file was truncated or replaced")]
     Length {
         /// The segment.
         file: FilePath,
-        /// Its length in bytes.
+        /// The actual length, in bytes.
         bytes: u64,
-        /// What it should be.
+        /// The length in the header.
         expected: u64,
     },
-    /// A segment that a later one continues is gone.
-    #[error("{file} is missing; {named_by} continues it")]
+    /// A segment is missing, although a later segment refers to it.
+    #[error("{file} is missing, but {named_by} refers to it as the previous segment")]
     SegmentMissing {
         /// The missing segment.
         file: FilePath,
-        /// The segment that names it.
+        /// The segment that refers to the missing segment.
         named_by: FilePath,
     },
-    /// A file is not the segment that its name stands for.
-    #[error("{file} holds the header of another segment or log: files were moved")]
+    /// A file's header does not match its name.
+    #[error("{file} contains the header of another segment or log: files were moved or renamed")]
     Misplaced {
         /// The file.
         file: FilePath,
     },
-    /// Written by another version.
+    /// The file has an unsupported format version.
     #[error(
-        "{file}: format version {version}, written by {writer}; this is {this}, which reads versions {oldest} to \
-         {newest}: start {writer} or a later one", this = Writer::this(), oldest = FORMAT_VERSION_OLDEST,
+        "{file}: format version {version} was written by {writer}, but {this} reads only versions {oldest} to \
+         {newest}; run {writer} or later", this = Writer::this(), oldest = FORMAT_VERSION_OLDEST,
         newest = FORMAT_VERSION
     )]
     UnknownVersion {
@@ -102,23 +102,23 @@ pub enum WalError {
         file: FilePath,
         /// The version found.
         version: u16,
-        /// The program that wrote it.
+        /// The version of the program that wrote the file.
         writer: Writer,
     },
-    /// The checksum of a batch holds, but its content is invalid.
-    #[error("{file} at byte {offset}: batch {sequence} is whole but makes no sense: {fault}")]
+    /// A batch has a valid checksum but invalid contents.
+    #[error("{file} at byte {offset}: batch {sequence} has a valid checksum but invalid contents: {fault}")]
     Malformed {
         /// The file.
         file: FilePath,
-        /// Where the batch starts, in bytes.
+        /// The batch's byte offset.
         offset: u64,
-        /// Its sequence.
+        /// The batch's sequence number.
         sequence: BatchSeq,
-        /// What is wrong.
+        /// The reason why the contents are invalid.
         fault: RecordFault,
     },
-    /// The numbers of segments or batches are used up, which no log reaches by counting.
-    #[error("{}: its numbers are used up", Directory::Wal(*.wal))]
+    /// The segment or batch numbers have reached their maximum, which does not happen in normal use.
+    #[error("{}: the segment or batch numbers are exhausted", Directory::Wal(*.wal))]
     Exhausted {
         /// The log.
         wal: WalId,
@@ -143,13 +143,13 @@ impl fmt::Display for Place {
     }
 }
 
-/// Why a running log takes nothing more.
+/// The error that made a running log stop accepting records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {error}")]
 pub struct WalFailure {
     /// The file of the first failed operation.
     pub file: FilePath,
-    /// What the system said.
+    /// The error from the operating system.
     pub error: IoError,
 }
 

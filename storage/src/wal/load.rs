@@ -11,45 +11,47 @@ use crate::io::{BLOCK_BYTES, Disk, WalId};
 use raftyard_raft::{Entry, GroupId, LogIndex, ReplicaId};
 use std::collections::BTreeMap;
 
-/// Every group's entries, from the one after its base on.
+/// The entries of every group, starting after the group's base.
 pub type Loaded = BTreeMap<GroupId, Vec<Entry>>;
 
 impl Reading {
-    /// Reads all entries. Blocking; memory for all of them.
+    /// Reads all entries into memory. This call blocks.
     ///
     /// # Errors
-    /// The disk fails, or a record is not what it was when the log was read.
+    /// Fails if the disk fails, or if a record has changed since recovery read it.
     pub fn load(&self, disk: &mut dyn Disk, wal: WalId) -> Result<Loaded, WalError> {
         load(&self.index, disk, wal)
     }
 
-    /// Reads the state machine's snapshot that the log keeps for a group; empty if it keeps none. Blocking.
+    /// Reads the state machine snapshot that the log stores for a group. The result is empty if there is no snapshot.
+    /// This call blocks.
     ///
     /// # Errors
-    /// As [`Reading::load`].
+    /// The same as for [`Reading::load`].
     pub fn load_snapshot(&self, disk: &mut dyn Disk, wal: WalId, group: GroupId) -> Result<Vec<u8>, WalError> {
         load_snapshot(&self.index, disk, wal, group)
     }
 }
 
 impl Wal {
-    /// As [`Reading::load`]. Everything that was recorded must be released.
+    /// Like [`Reading::load`], for a running log. All recorded batches must have been released.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Reading::load`].
     pub fn load(&self, disk: &mut dyn Disk) -> Result<Loaded, WalError> {
         load(&self.index, disk, self.config.wal)
     }
 
-    /// As [`Reading::load_snapshot`]. Everything that was recorded must be released.
+    /// Like [`Reading::load_snapshot`], for a running log. All recorded batches must have been released.
     ///
     /// # Errors
-    /// As there.
+    /// The same as for [`Reading::load`].
     pub fn load_snapshot(&self, disk: &mut dyn Disk, group: GroupId) -> Result<Vec<u8>, WalError> {
         load_snapshot(&self.index, disk, self.config.wal, group)
     }
 
-    /// Bytes of the records that hold a group's entries. Linear in their number.
+    /// Returns the total size in bytes of the records that hold a group's entries. Takes time linear in the number of
+    /// records.
     #[must_use]
     pub fn entry_bytes(&self, group: GroupId) -> u64 {
         let tracked = self.index.slot(group).map(|slot| self.index.at(slot));

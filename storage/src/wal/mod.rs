@@ -1,13 +1,21 @@
-//! The write-ahead log of one core, running: records go into the active batch, a batch into one write, and batches are
-//! released in order when they are durable.
+//! The running write-ahead log of one core.
 //!
-//! Owns the active batch, the writes in flight, the segments, and the index of the live records in them. It must never
-//! block, read a clock, or decide what a group records; after a failed operation it must never release anything again.
-//! A core calls it: `record_*` while it polls its groups, [`Wal::submit`] at the end of its turn, [`Wal::poll_io`]
-//! until that is empty, and [`Wal::handle_io`] for each completion.
+//! Records are added to the active batch, and each batch becomes one write. A batch is *released* once it and all
+//! earlier batches are durable. Only released records may be acknowledged.
 //!
-//! `recording` has the records that a core can add, `write` submits batches and releases them, `fetch` reads entries
-//! back, `checkpoint` and `gc` keep the log short, `recovery` reads it at a start.
+//! The log owns the active batch, the writes in flight, the segments, and the index of live records. A running log
+//! never blocks, reads a clock or decides what a group records. After a failed operation, it never releases another
+//! batch.
+//!
+//! A core uses the log in four steps:
+//!
+//! 1. Call the `record_*` methods while polling the groups.
+//! 2. Call [`Wal::submit`] at the end of the turn.
+//! 3. Call [`Wal::poll_io`] until it returns `None`, and pass each operation to the device.
+//! 4. Call [`Wal::handle_io`] for each completion.
+//!
+//! In the source, `recording` adds records, `write` submits and releases batches, `fetch` reads entries back,
+//! `checkpoint` and `gc` keep the log short, and `recovery` reads the log at startup.
 
 mod batch;
 mod blocking;
@@ -84,13 +92,15 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Creates the log, or recovers it. Blocking. When it returns, everything recovered is durable and so is the opening
-    /// batch, and every limit that recovery put on a replica; nothing is in flight. `seed` must not be guessable in a
-    /// real node: the salts come from it.
+    /// Creates or recovers the log. This call blocks.
+    ///
+    /// When it returns, no operation is in flight, and the recovered data, the opening batch and any restrictions that
+    /// recovery placed on replicas are durable. In production, `seed` must be unpredictable, because the segments'
+    /// salts are derived from it.
     ///
     /// # Errors
-    /// [`WalError`] if the disk fails, the log is missing, of another version or invalid, or a setting is wrong. It
-    /// can be called again after any failure or crash.
+    /// Returns a [`WalError`] if a setting is invalid, if the disk fails, or if the log is missing, invalid or of an
+    /// unsupported version. The call can be retried after any failure or crash.
     pub fn open(disk: &mut dyn Disk, config: WalConfig, seed: u64) -> Result<(Wal, Recovered), WalError> {
         let open::Opened { segment, batch, last, index, files, checkpoints, recovered, limited, short } =
             open::open(disk, &config, seed)?;
@@ -127,14 +137,17 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// The caller has made durable, elsewhere, that batches are lost ([`Recovered::damage`]): from now on a start need
-    /// not find that out again. Until this call the log makes no checkpoint and frees no segment behind the loss, so
-    /// that it grows and takes longer to open. Not needed if all of the damage is [explained](Damage::explained).
+    /// Notifies the log that the caller has durably recorded, outside the log, that batches were lost
+    /// ([`Recovered::damage`]). Later startups then do not need to detect the loss again.
+    ///
+    /// Until this call, the log writes no checkpoint and frees no segment past the loss, so it grows and takes longer
+    /// to open. The call is unnecessary if every loss is [explained](Damage::explained).
     pub fn note_loss(&mut self) {
         self.checkpoints.hold(false);
     }
 
-    /// For how long after the next start replicas will keep promises given now; durable.
+    /// Returns how long after the next restart the replicas will honor lease promises that they give now. The value is
+    /// durable.
     #[must_use]
     pub const fn promise(&self) -> Duration {
         self.promised
@@ -164,13 +177,14 @@ impl Wal {
         self.flush(disk)
     }
 
-    /// Sequence of the active batch: what is recorded now will be in it.
+    /// Returns the sequence number of the active batch, which receives new records.
     #[must_use]
     pub const fn filling(&self) -> BatchSeq {
         self.batch.sequence()
     }
 
-    /// The next operation to hand to the device; answer it with [`Wal::handle_io`]. Completions may come in any order.
+    /// Returns the next operation to pass to the device. Report its result with [`Wal::handle_io`]. Operations may
+    /// complete in any order.
     pub fn poll_io(&mut self) -> Option<(IoId, IoOp)> {
         if self.io.are_taken() {
             self.advance_preparations();
@@ -178,10 +192,10 @@ impl Wal {
         self.io.take()
     }
 
-    /// Takes the outcome of an operation.
+    /// Handles the result of an operation.
     ///
     /// # Panics
-    /// If no operation of that id is in flight.
+    /// Panics if no operation with that id is in flight.
     pub fn handle_io(&mut self, id: IoId, result: IoResult) {
         match (self.io.complete(id), result) {
             (Purpose::Batch { sequence, .. }, Ok(IoOutput::NoRoom(buffer))) => self.handle_unwritten(sequence, buffer),
@@ -267,14 +281,14 @@ impl Wal {
         self.writes.released()
     }
 
-    /// Why the log takes nothing more, if it failed.
+    /// Returns the error that stopped the log, if it has failed.
     #[must_use]
     pub fn failure(&self) -> Option<&WalFailure> {
         self.failure.as_ref()
     }
 
-    /// Whether the active batch has no record and no batch is in flight. The next segment may still be in the making;
-    /// that can be abandoned at any step.
+    /// Returns whether the active batch is empty and no batch is in flight. The next segment may still be in
+    /// preparation, which can safely be abandoned at any point.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.batch.is_empty() && self.writes.count() == 0
@@ -286,27 +300,27 @@ impl Wal {
         FilePath::segment(self.config.wal, self.segment.number())
     }
 
-    /// Bytes of the log: of its segments, and of the live records in them.
+    /// Returns the log's disk usage.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let free = self.files.free_count() as u64 * self.config.segment_bytes;
         Usage { segments: self.files.bytes(), free, live: self.index.live_bytes_total() }
     }
 
-    /// The settings it runs with.
+    /// Returns the log's settings.
     #[must_use]
     pub fn config(&self) -> &WalConfig {
         &self.config
     }
 }
 
-/// How much room a log takes.
+/// The disk usage of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes of its segments' files.
+    /// The total size of the segment files, in bytes.
     pub segments: u64,
-    /// Bytes of files kept to become segments.
+    /// The total size of the files that are kept for future segments, in bytes.
     pub free: u64,
-    /// Bytes of live records, without padding.
+    /// The total size of the live records without padding, in bytes.
     pub live: u64,
 }

@@ -147,7 +147,7 @@ impl SegmentReader {
             });
         }
         for (offset, _) in unreadable {
-            tracing::error!(file = %self.path, offset, "a block of the log can't be read");
+            tracing::error!(file = %self.path, offset, "cannot read a block of the log");
         }
         Ok(salvaged)
     }

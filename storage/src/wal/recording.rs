@@ -17,27 +17,28 @@ use raftyard_raft::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What changes of a group, except for its entries. `None` leaves a field as it is.
+/// A change to a group's state other than its entries. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateChange {
-    /// The log begins after this position from now on, with these members, which the entry at that index made.
+    /// The new base: the position after which the log starts, the members at that position, and the index of the entry
+    /// that established those members.
     pub base: Option<(LogPosition, Configuration, LogIndex)>,
-    /// The entries above the base are dropped, too: a snapshot replaces the whole log.
+    /// Whether a snapshot replaces the whole log. If so, entries after the base are discarded too.
     pub reset: bool,
     /// Term and vote.
     pub hard_state: Option<HardState>,
-    /// What the replica may no longer do, because its disk lost something.
+    /// The restriction that applies to the replica because it lost data on disk.
     pub limit: Option<DiskLoss>,
-    /// The group's snapshot of the state machine from now on: the position and length of one that [`Wal::record_chunk`]
-    /// recorded. The one before is dropped.
+    /// The position and length of the group's new snapshot, whose chunks were recorded with [`Wal::record_chunk`]. The
+    /// previous snapshot is discarded.
     pub snapshot: Option<(LogPosition, u64)>,
     /// Identifies the history that the replica belongs to from now on; zero if it is unknown.
     pub identity: Option<u64>,
 }
 
 impl StateChange {
-    /// Everything of a replica except its entries and the pieces of its snapshot: for a copy in another log, where
-    /// those are recorded separately.
+    /// Returns a change that sets all of a replica's state, for copying the replica to another log. Its entries and
+    /// snapshot chunks must be recorded separately.
     #[must_use]
     pub fn whole(known: &RecoveredGroup) -> StateChange {
         StateChange {
@@ -52,7 +53,7 @@ impl StateChange {
 }
 
 impl Wal {
-    /// How many of these entries fit one record now: at least one.
+    /// Returns how many of these entries currently fit in one record. The result is at least one.
     #[must_use]
     pub fn fitting(&self, entries: &[Entry]) -> usize {
         let (mut bytes, bytes_max) = (0, self.room_bytes());
@@ -63,11 +64,14 @@ impl Wal {
         fit.count().max(1)
     }
 
-    /// Records that a replica exists, with an empty log. Returns the sequence of the batch it is in. This and the other
-    /// `record_*` need [`Wal::has_room`], or a failed log, which ignores them.
+    /// Records the creation of a replica with an empty log. Returns the sequence number of the batch that contains the
+    /// record.
+    ///
+    /// Call this and the other `record_*` methods only while [`Wal::has_room`] is true, or after the log has failed. A
+    /// failed log ignores records.
     ///
     /// # Panics
-    /// If the group exists, or had that replica or a later one before ([`Wal::may_create`]).
+    /// Panics if the group exists, or if it previously had this or a higher replica id ([`Wal::may_create`]).
     pub fn record_creation(&mut self, group: GroupId, replica: ReplicaId, configuration: &Configuration) -> BatchSeq {
         assert!(self.may_create(group, replica), "a replica id is never used twice");
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_creation(out, group, replica, configuration));
@@ -76,14 +80,14 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// The members of a group at the beginning of its log. Groups with the same members share them.
+    /// Returns a group's members as of the start of its log. Groups with the same members share one allocation.
     #[must_use]
     pub fn configuration(&self, group: GroupId) -> Option<Arc<Configuration>> {
         self.index.slot(group).map(|slot| Arc::clone(&self.index.at(slot).configuration))
     }
 
-    /// Whether a replica of that id can be created: this log holds no replica of the group, and never held that one or
-    /// a later one.
+    /// Returns whether a replica with this id can be created. That requires that this log has no replica of the group,
+    /// and never had one with this or a higher id.
     #[must_use]
     pub fn may_create(&self, group: GroupId, replica: ReplicaId) -> bool {
         let used = self.index.removed.get(&group).is_some_and(|gone| replica <= *gone);
@@ -91,18 +95,20 @@ impl Wal {
         !used && self.index.slot(group).is_none() && !self.index.away.contains_key(&group)
     }
 
-    /// The last replica of a group that was removed, unless this log holds a replica of the group again.
+    /// Returns the id of a group's last removed replica, or `None` if this log currently has a replica of the group.
     #[must_use]
     pub fn removed_replica(&self, group: GroupId) -> Option<ReplicaId> {
         self.index.removed.get(&group).copied()
     }
 
-    /// Records a group's part of this batch: its hard state if it changed, and entries that replace its log from the
-    /// first one's index on. Returns the sequence of the batch it is in. Entries beyond what [`Wal::room_bytes`] allows are taken,
-    /// too, but may have to wait until there is a segment that is long enough.
+    /// Records a group's part of this batch: its hard state if it changed, and entries that replace its log starting at
+    /// the first entry's index. Returns the sequence number of the batch that contains the record.
+    ///
+    /// Entries in excess of [`Wal::room_bytes`] are accepted, but their write may have to wait for a segment that is
+    /// long enough.
     ///
     /// # Panics
-    /// If the replica was not recorded, or the entries do not follow its log or each other.
+    /// Panics if the replica is not in this log, or if the entries are not contiguous with its log or with each other.
     pub fn record_group(
         &mut self,
         group: GroupId,
@@ -133,16 +139,16 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Prefetches the index of groups that will be recorded next, a few dozen at most. Of many thousand groups most are
-    /// not in the processor's caches: here they are fetched at the same time, where each record would wait for its own.
+    /// Prefetches the index entries of the groups that will be recorded next, up to a few dozen. With many thousands of
+    /// groups, most index entries are not in the CPU cache, and prefetching lets those cache misses overlap.
     pub fn look_ahead(&self, groups: impl IntoIterator<Item = GroupId>) {
         groups.into_iter().for_each(|group| self.index.prefetch(group));
     }
 
-    /// Records what changes of a group, except for its entries. Entries at or below the base are dropped.
+    /// Records a change to a group's state other than its entries. Entries at or below the base are discarded.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_state(&mut self, group: GroupId, replica: ReplicaId, change: StateChange) -> BatchSeq {
         let slot = self.slot(group, replica);
         let mut state = self.index.at(slot).state(change.reset);
@@ -153,11 +159,13 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records that the entries of a replica from `first` on can't be read any more: it is limited to what it once held, and
-    /// its log ends before them. Returns the batch, and what the replica is to be opened with again when that is released.
+    /// Records that a replica's entries from `first` on are unreadable. Its log is truncated before `first`, and the
+    /// replica is restricted until it has caught up to its previous last position.
+    ///
+    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_loss(&mut self, group: GroupId, replica: ReplicaId, first: LogIndex) -> (BatchSeq, RecoveredGroup) {
         let slot = self.slot(group, replica);
         self.index.lose(slot, first);
@@ -165,31 +173,34 @@ impl Wal {
         (seq, RecoveredGroup::of(self.index.at(slot)))
     }
 
-    /// Records that the log of a replica is unknown, and with it its vote and term ([`DiskLoss::Amnesia`]). Returns the
-    /// batch, and what the replica is to be opened with again when that is released.
+    /// Records that a replica's log, vote and term are unknown ([`DiskLoss::Amnesia`]).
+    ///
+    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_amnesia(&mut self, group: GroupId, replica: ReplicaId) -> (BatchSeq, RecoveredGroup) {
         let change = StateChange { limit: Some(DiskLoss::Amnesia), reset: true, ..StateChange::default() };
         let seq = self.record_state(group, replica, change);
         (seq, RecoveredGroup::of(self.index.at(self.slot(group, replica))))
     }
 
-    /// Records the state of a replica again, unchanged. Returns the batch, and what the replica is to be opened with
-    /// again when that is released: then all that was recorded of it before is durable.
+    /// Records a replica's current state again, unchanged.
+    ///
+    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
+    /// At that point, all of the replica's earlier records are durable.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_as_is(&mut self, group: GroupId, replica: ReplicaId) -> (BatchSeq, RecoveredGroup) {
         let seq = self.record_state(group, replica, StateChange::default());
         (seq, RecoveredGroup::of(self.index.at(self.slot(group, replica))))
     }
 
-    /// Records that a replica was removed. Its id can't be used again, and its records are garbage.
+    /// Records the removal of a replica. Its id cannot be used again, and its records become garbage.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_removal(&mut self, group: GroupId, replica: ReplicaId) -> BatchSeq {
         let slot = self.slot(group, replica);
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_removal(out, group, replica));
@@ -198,11 +209,11 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records the next piece of a state machine's snapshot, which holds the effect of all entries up to `snapshot`.
-    /// It is not the group's snapshot before [`Wal::record_state`] names it; a piece at offset 0 begins a new one.
+    /// Records the next chunk of a state machine snapshot that includes all entries up to `snapshot`. A chunk at offset
+    /// 0 starts a new snapshot. The snapshot becomes the group's snapshot only when [`Wal::record_state`] refers to it.
     ///
     /// # Panics
-    /// If the replica was not recorded, or the group's snapshot has that position already.
+    /// Panics if the replica is not in this log, or if the group's current snapshot already has that position.
     pub fn record_chunk(
         &mut self,
         group: GroupId,
@@ -239,7 +250,7 @@ impl Wal {
         }
     }
 
-    /// Records the store of a peer. Returns the sequence of the batch it is in.
+    /// Records the id of a peer's data directory. Returns the sequence number of the batch that contains the record.
     pub fn record_peer(&mut self, node: NodeId, store: StoreId) -> BatchSeq {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_peer(out, node, store));
         self.index.peers.insert(node, store);
@@ -247,8 +258,8 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Makes the log grow by a batch that changes nothing: it records a peer again, if it knows one. Needs room, as
-    /// [`record_peer`](Wal::record_peer) does.
+    /// Adds a batch that changes nothing, by recording a known peer again. Does nothing if no peer is known. Like
+    /// [`record_peer`](Wal::record_peer), it requires space in the active batch.
     pub fn record_noop(&mut self) {
         if let Some((&node, &store)) = self.index.peers.iter().next() {
             self.record_peer(node, store);

@@ -12,15 +12,17 @@ use crate::io::BLOCK_BYTES;
 const VOTES_BYTES: usize = 32 << 10;
 
 impl Wal {
-    /// Whether the active batch takes another record. Soft limits in bytes and records; false for ever once the
-    /// log failed, and while a checkpoint needs a batch for itself. On a full disk see [`Wal::has_room_for`].
+    /// Returns whether the active batch accepts another record. The limits on bytes and records are soft.
+    ///
+    /// The result is false while a checkpoint needs a batch to itself, and permanently after the log has failed. For a
+    /// full disk, see [`Wal::has_room_for`].
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.has_room_for(self.config.entry_bytes_max)
     }
 
-    /// How many bytes of entries ([`raftyard_raft::Entry::cost`]) the next [`Wal::record_group`] may bring. While
-    /// [`Wal::has_room`], one entry of at most `entry_bytes_max` may be brought even if it is more.
+    /// Returns how many bytes of entries ([`raftyard_raft::Entry::cost`]) the next [`Wal::record_group`] may add. While
+    /// [`Wal::has_room`] is true, a single entry of up to `entry_bytes_max` is allowed even if it exceeds this number.
     #[must_use]
     pub fn room_bytes(&self) -> usize {
         if self.has_room_for(0) {
@@ -30,8 +32,8 @@ impl Wal {
         }
     }
 
-    /// As [`Wal::has_room`], for a record whose entries take so many bytes ([`raftyard_raft::Entry::cost`]). The
-    /// answers differ only while [`Wal::is_cramped`].
+    /// Like [`Wal::has_room`], for a record with `entry_bytes` bytes of entries ([`raftyard_raft::Entry::cost`]). The
+    /// results differ only while [`Wal::is_cramped`] is true.
     #[must_use]
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
         self.failure.is_none()
@@ -42,15 +44,16 @@ impl Wal {
                 || entry_bytes + ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES_MAX <= self.bytes_left())
     }
 
-    /// Whether what is recorded from now on must fit the active segment, because the disk has no room for another one:
-    /// then [`Wal::has_room`] may be false for long. Work that needs no record must not wait for it.
+    /// Returns whether new records must fit in the active segment, because the disk has no space for another segment.
+    /// [`Wal::has_room`] may then stay false for a long time, so work that needs no record must not wait for it.
     #[must_use]
     pub fn is_cramped(&self) -> bool {
         self.writes.are_short_of_room() || self.pipeline.is_refused()
     }
 
-    /// Whether the disk has no room for another segment: then only what makes room, or is needed to go on at all,
-    /// should be recorded. It ends by itself when segments are freed, or [`Wal::retry`] finds room.
+    /// Returns whether the disk has no space for another segment. While it is full, record only what frees space or is
+    /// essential for progress. The condition clears automatically when segments are freed or [`Wal::retry`] finds
+    /// space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.pipeline.found_no_room(&self.config, &self.files) || self.is_cramped()
@@ -71,7 +74,7 @@ impl Wal {
         self.bytes_left().saturating_sub(VOTES_BYTES)
     }
 
-    /// Whether a batch waits because the disk has no room for it.
+    /// Returns whether a batch is waiting for disk space.
     #[must_use]
     pub fn awaits_room(&self) -> bool {
         self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.is_cramped())

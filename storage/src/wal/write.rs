@@ -20,8 +20,8 @@ pub(super) enum Closing {
 
 impl Wal {
     /// Submits the active batch if it has a record, fewer than [`depth`](super::WalConfig::depth) writes are in flight,
-    /// and a segment has room for it. Otherwise it takes more records; call again after a completion. The write comes
-    /// out of [`Wal::poll_io`].
+    /// and a segment has space for it. [`Wal::poll_io`] then returns the write. Otherwise, the batch stays open for
+    /// more records, and the caller should try again after the next completion.
     pub fn submit(&mut self) {
         // While the batch waits for a segment, the log adds nothing of its own to it.
         let waits = self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.pipeline.ready().is_none());
@@ -40,23 +40,23 @@ impl Wal {
         self.close_without_room();
     }
 
-    /// Whether the newest batches need another one behind them, without which this disk alone can't prove that they
-    /// were durable: call [`Wal::seal`] after a while without a batch.
+    /// Returns whether the newest batches need a following batch to prove that they were durable. If so, call
+    /// [`Wal::seal`] after the log has been idle for a while.
     #[must_use]
     pub fn wants_seal(&self) -> bool {
         let unproved = self.batch.has_repetitions() || self.gc.awaits_batch();
         self.failure.is_none() && unproved && self.is_idle()
     }
 
-    /// Writes a batch without records, if [`Wal::wants_seal`]. The write comes out of [`Wal::poll_io`].
+    /// Writes an empty batch if [`Wal::wants_seal`] is true. [`Wal::poll_io`] returns the write.
     pub fn seal(&mut self) {
         if self.wants_seal() {
             self.write(false);
         }
     }
 
-    /// Begins a clean stop: nothing may be recorded from now on. Go on with [`Wal::submit`] and [`Wal::poll_io`] until
-    /// [`Wal::is_closed`].
+    /// Starts a clean shutdown. Nothing may be recorded afterwards. Keep calling [`Wal::submit`] and [`Wal::poll_io`]
+    /// until [`Wal::is_closed`] is true.
     pub fn close(&mut self) {
         if self.closing == Closing::No {
             self.closing = Closing::Checkpoint;
@@ -64,7 +64,7 @@ impl Wal {
         }
     }
 
-    /// Whether the stop is complete, cleanly or because the log failed.
+    /// Returns whether the shutdown has finished, either cleanly or because the log failed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.failure.is_some() || matches!(self.closing, Closing::Mark(mark) if mark <= self.writes.released())
@@ -128,7 +128,7 @@ impl Wal {
     pub(super) fn handle_unwritten(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         if !self.writes.are_short_of_room() {
             let file = self.segment();
-            tracing::warn!(%file, "no room on the disk for a batch, although its blocks are there");
+            tracing::warn!(%file, "the disk has no space for a batch although its blocks are preallocated; free some space");
         }
         self.writes.handle_no_room(sequence, buffer);
         if self.failure.is_some() {
@@ -140,7 +140,7 @@ impl Wal {
         }
     }
 
-    /// Tries again whatever found no room on the disk. Call it now and then while [`Wal::is_full`].
+    /// Retries the operations that failed for lack of disk space. Call it periodically while [`Wal::is_full`] is true.
     pub fn retry(&mut self) {
         self.pipeline.retry();
         self.gc.retry();

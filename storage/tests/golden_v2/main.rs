@@ -261,8 +261,8 @@ fn a_version_to_come_is_refused_with_who_wrote_it_and_what_reads_it() {
     assert!(matches!(refused, WalError::UnknownVersion { version: 3, .. }), "{refused}");
     let this = Writer::this();
     let words = format!(
-        "format version 3, written by raftyard 1.7.4; this is {this}, which reads versions 1 to {FORMAT_VERSION}: \
-         start raftyard 1.7.4 or a later one"
+        "format version 3 was written by raftyard 1.7.4, but {this} reads only versions 1 to {FORMAT_VERSION}; \
+         run raftyard 1.7.4 or later"
     );
     assert_eq!(refused.to_string(), format!("wal-0/segment-0000000000000002.wal: {words}"));
     let mut to_come = MANIFEST.to_vec();

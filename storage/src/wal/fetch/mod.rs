@@ -26,7 +26,7 @@ use windows::{Request, Windows};
 /// Fetches under way at a time. After a start a core fetches for all its groups at once.
 const FETCHES_MAX: usize = 256;
 
-/// Names one fetch.
+/// Identifies one fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FetchId(pub u64);
 
@@ -37,33 +37,32 @@ pub struct Fetched {
     pub id: FetchId,
     /// The group.
     pub group: GroupId,
-    /// Entries from the first one asked for on, or the next piece of the snapshot.
+    /// The entries, starting at the first requested index, or the requested snapshot chunk.
     pub result: Result<FetchedData, FetchError>,
 }
 
-/// What was read.
+/// The data that a fetch returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchedData {
     /// Entries.
     Entries(Vec<Entry>),
-    /// A piece of the snapshot.
+    /// A chunk of the snapshot.
     Chunk(Vec<u8>),
 }
 
 /// Why a fetch failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// The log no longer has what was asked for, or never had it: it was compacted or replaced, or the group is not in
-    /// this log.
-    #[error("the log no longer holds that")]
+    /// The log does not contain the requested data. It was compacted or replaced, or the group is not in this log.
+    #[error("the log no longer contains the requested data")]
     Gone,
-    /// What was asked for is damaged on the disk.
-    #[error("entry {first} and what follows it can't be read: the disk lost it")]
+    /// The requested data is corrupt on disk.
+    #[error("the entries from index {first} on are corrupt or unreadable on disk")]
     Lost {
         /// The first entry that is lost.
         first: LogIndex,
     },
-    /// The disk refused to read. That may pass: ask again in a while. After too many refusals the result is `Lost`.
+    /// The read failed. The error may be transient, so retry later. After too many failures, the result is `Lost`.
     #[error("{0}")]
     Io(IoError),
 }
@@ -121,20 +120,20 @@ impl Source<'_> {
 }
 
 impl Wal {
-    /// Asks for entries of a group from `first` on, up to `last` at most, of about `bytes_max` bytes but at least one. The
-    /// answer comes out of [`Wal::poll_fetched`].
+    /// Requests a group's entries from `first` to at most `last`. The result has at least one entry and is limited to
+    /// about `bytes_max` bytes. [`Wal::poll_fetched`] returns it.
     pub fn fetch(&mut self, group: GroupId, first: LogIndex, last: LogIndex, bytes_max: usize) -> FetchId {
         let (fetches, mut source) = self.fetches();
         fetches.want(group, What::Entries { first, last, bytes_max }, &mut source)
     }
 
-    /// Asks for the piece of a group's snapshot at `offset`, in bytes.
+    /// Requests the chunk of a group's snapshot at byte `offset`.
     pub fn fetch_chunk(&mut self, group: GroupId, offset: u64) -> FetchId {
         let (fetches, mut source) = self.fetches();
         fetches.want(group, What::Chunk { offset }, &mut source)
     }
 
-    /// The next fetch that is done. Call it after every completion: it also begins fetches that wait.
+    /// Returns the next completed fetch. Call it after every I/O completion, because it also starts queued fetches.
     pub fn poll_fetched(&mut self) -> Option<Fetched> {
         let (fetches, mut source) = self.fetches();
         fetches.poll(&mut source)

@@ -234,7 +234,7 @@ impl Pipeline {
                     return Err(WalFailure { file, error });
                 }
                 if !std::mem::replace(&mut self.warned, true) {
-                    tracing::warn!(%file, %error, "no room on the disk for another segment");
+                    tracing::warn!(%file, %error, "the disk has no space for another segment; free some space");
                 }
                 if !reserve {
                     self.refused = true;
@@ -266,7 +266,7 @@ impl Pipeline {
     /// be closed.
     pub(crate) fn wait(&mut self, purpose: Purpose, error: IoError) {
         let made = self.made_for(purpose);
-        tracing::warn!(file = %made.path(), %error, "no descriptor for another segment");
+        tracing::warn!(file = %made.path(), %error, "no file descriptor is available for another segment; raise the open file limit (ulimit -n)");
         made.wait(true);
         // Until then the log does as on a full disk.
         self.refused |= purpose != Purpose::Reserve;

@@ -88,8 +88,8 @@ impl GarbageCollection {
 }
 
 impl Wal {
-    /// The next group with a live entry that is lost, and the first one lost. The core must stop the group's replica
-    /// and record a limit for it.
+    /// Returns the next group that has lost a live entry, and the index of the first lost entry. The core must stop the
+    /// group's replica and record a restriction for it.
     pub fn poll_lost(&mut self) -> Option<(GroupId, LogIndex)> {
         self.gc.lost.pop()
     }

@@ -247,7 +247,7 @@ impl Wal {
         }
         // The live records of this batch are lost. Their replicas are limited, and get the entries back from their
         // leaders.
-        tracing::error!(segment = rewrite.segment, offset = rewrite.at, %error, "an old segment can't be read here");
+        tracing::error!(segment = rewrite.segment, offset = rewrite.at, %error, "cannot read part of an old segment; the live records in that part are lost on this node");
         (rewrite.at, rewrite.refusals) = (rewrite.at + BLOCK, 0);
     }
 

@@ -13,27 +13,27 @@ pub(crate) struct Away {
     pub(crate) to: WalId,
 }
 
-/// What one log knows of a group that moved between the logs of its node.
+/// One log's view of a group that has moved between the logs of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MovedGroup {
     /// The group.
     pub group: GroupId,
-    /// Its replica.
+    /// The group's replica.
     pub replica: ReplicaId,
-    /// How often the group has moved on this node.
+    /// The number of times that the group has moved on this node.
     pub epoch: u32,
-    /// Where it is, as far as this log knows.
+    /// The group's location, according to this log.
     pub whereabouts: Whereabouts,
 }
 
-/// Where a group is that moved, as far as one log knows.
+/// The location of a moved group, according to one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// In this log.
+    /// The group is in this log.
     Here,
-    /// It was being copied here, and had not moved in.
+    /// The group was being copied to this log and had not moved in yet.
     Arriving,
-    /// It moved to another.
+    /// The group moved to another log.
     Away(WalId),
 }
 

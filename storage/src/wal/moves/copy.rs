@@ -19,12 +19,12 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 /// members, its item of a checkpoint.
 const GROUP_BYTES: u64 = 1024;
 
-/// Moves these groups from one log to another of the same node. Blocking; durable when it returns. Groups that are not
-/// in `from` are skipped.
+/// Moves groups from one log to another log of the same node. Groups that are not in `from` are skipped. This call
+/// blocks, and the move is durable when it returns.
 ///
 /// # Errors
-/// A disk fails, or an entry can't be read. Then each group is whole in one of the two logs, and
-/// [`Wal::settle_moves`] finds out in which at the next start.
+/// Fails if the disk fails or an entry cannot be read. Each group is then complete in one of the two logs, and
+/// [`Wal::settle_moves`] determines which log at the next startup.
 pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
     copy(disk, from, to, groups)?;
     let here = groups.iter().filter_map(|group| Some((*group, from.index.at(from.index.slot(*group)?).replica)));

@@ -27,8 +27,9 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogPosition, ReplicaId};
 
 impl Wal {
-    /// Records that a replica arrives from another log of the node, where its epoch is `epoch`. What is recorded of it
-    /// from now on counts when it has [moved in](Wal::record_moved_in). Whatever this log had of its group is dropped.
+    /// Records that a replica is arriving from another log of the node, where its epoch is `epoch`. The replica's
+    /// subsequent records take effect only once it has [moved in](Wal::record_moved_in). Any earlier data of the group
+    /// in this log is discarded.
     pub fn record_arrival(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> BatchSeq {
         let before = self.index.away.get(&group).map_or(0, |away| away.epoch);
         let before = before.max(self.epoch(group));
@@ -39,11 +40,11 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records that an arriving replica moved in. All that was recorded of it must be durable. It may answer no message
-    /// before the source log has recorded that it moved out.
+    /// Records that an arriving replica has moved in. All of its records must already be durable. The replica must not
+    /// respond to any message until the source log has recorded that it moved out.
     ///
     /// # Panics
-    /// If the replica is not arriving.
+    /// Panics if the replica is not arriving.
     pub fn record_moved_in(&mut self, group: GroupId, replica: ReplicaId) -> BatchSeq {
         let slot = self.slot(group, replica);
         let tracked = self.index.at(slot);
@@ -54,11 +55,13 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records that a replica moved out, with the epoch that it has in the other log. Also for a copy that never moved
-    /// in: then `to` is the log where it stayed, and `epoch` the one that it has there, or 1 if it never moved.
+    /// Records that a replica has moved out to the log `to`, where its epoch is `epoch`.
+    ///
+    /// This method also discards a copy that never moved in. In that case, `to` is the log in which the replica stayed,
+    /// and `epoch` is its epoch there, or 1 if it has never moved.
     ///
     /// # Panics
-    /// If the replica was not recorded.
+    /// Panics if the replica is not in this log.
     pub fn record_moved_out(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, to: WalId) -> BatchSeq {
         let slot = self.slot(group, replica);
         self.record_move(Move { group, replica, epoch, other: to, step: MoveStep::Out });
@@ -71,31 +74,31 @@ impl Wal {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_move(out, &step));
     }
 
-    /// The epoch of a group in this log: how often it has moved on this node.
+    /// Returns a group's epoch in this log, which is the number of times that it has moved on this node.
     #[must_use]
     pub fn epoch(&self, group: GroupId) -> u32 {
         self.index.slot(group).map_or(0, |slot| self.index.at(slot).epoch)
     }
 
-    /// What a replica would be opened with if all that is recorded of it were durable.
+    /// Returns the state that recovery would produce for a group if all of its records were durable.
     #[must_use]
     pub fn describe(&self, group: GroupId) -> Option<RecoveredGroup> {
         self.index.slot(group).map(|slot| RecoveredGroup::of(self.index.at(slot)))
     }
 
-    /// Whether a group's log has the entry at this position, or begins behind it.
+    /// Returns whether a group's log contains the entry at this position, or starts after it.
     #[must_use]
     pub fn holds(&self, group: GroupId, position: LogPosition) -> bool {
         let slot = self.index.slot(group);
         slot.is_some_and(|slot| self.index.at(slot).term(position.index) == Some(position.term))
     }
 
-    /// Groups whose replicas in this log were removed, without those that moved away.
+    /// Returns the groups whose replicas were removed from this log, excluding groups that moved to another log.
     pub fn removed(&self) -> impl Iterator<Item = GroupId> + '_ {
         self.index.removed.keys().copied().filter(|group| !self.index.away.contains_key(group))
     }
 
-    /// Whether no group has moved away from this log and not come back.
+    /// Returns whether every group that ever moved out of this log has moved back.
     #[must_use]
     pub fn has_all(&self) -> bool {
         self.index.away.is_empty()
@@ -107,7 +110,7 @@ impl Wal {
         self.index.away.get(&group).map(|away| away.to).filter(|to| to.0 < self.logs)
     }
 
-    /// What this log knows of the places of groups, for [`Settled::compare`].
+    /// Returns this log's view of where groups are located, for [`Settled::compare`].
     #[must_use]
     pub fn places(&self) -> Places {
         let mut places = self.index.places(self.config.wal).doubted(self.checkpoints.are_held());

@@ -19,7 +19,7 @@ use rustc_hash::FxHashMap;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// What one log of a node knows of the places of groups.
+/// One log's view of where the node's groups are located.
 #[derive(Clone, Debug)]
 pub struct Places {
     wal: WalId,
@@ -71,7 +71,7 @@ pub(super) enum Outcome {
     Removed(ReplicaId),
 }
 
-/// The result of comparing all logs of a node: where the groups are that moved between them, and which were removed.
+/// The result of comparing all logs of a node: the location of each moved group, and the groups that were removed.
 #[derive(Clone, Debug, Default)]
 pub struct Settled {
     groups: FxHashMap<GroupId, Outcome>,
@@ -176,8 +176,8 @@ impl Statements {
 }
 
 impl Settled {
-    /// Compares what all logs of a node know of the groups that moved ([`Recovered::moves`](crate::wal::Recovered)).
-    /// Unlike [`compare`](Settled::compare) it does not know which groups were removed.
+    /// Compares the moves that each log of a node has recorded ([`Recovered::moves`](crate::wal::Recovered)). Unlike
+    /// [`compare`](Settled::compare), it does not take removed groups into account.
     #[must_use]
     pub fn of(logs: &[(WalId, &[MovedGroup])]) -> Settled {
         let places = logs.iter().map(|(wal, moves)| {
@@ -194,8 +194,8 @@ impl Settled {
         Settled::compare(&places.collect::<Vec<_>>())
     }
 
-    /// Compares what all logs of a node know ([`Wal::places`](crate::wal::Wal::places)). Takes time by the number of
-    /// groups.
+    /// Compares the views of all logs of a node ([`Wal::places`](crate::wal::Wal::places)). The time taken grows with
+    /// the number of groups.
     #[must_use]
     pub fn compare(logs: &[Places]) -> Settled {
         let all = || logs.iter().flat_map(|log| log.known.iter().map(move |known| (log, *known)));

@@ -10,15 +10,18 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, ReplicaId};
 
 impl Wal {
-    /// Reconciles a log that was just opened with the other logs of its node: keeps the copies that moved in, removes
-    /// all others, and records what only other logs know of peers. `home` is the log that a group belongs to: requests
-    /// go there first, so that log must know where the group is, also if its disk lost that.
+    /// Reconciles a newly opened log with the other logs of its node. Keeps the copies that have moved in, removes all
+    /// other copies, and records peer information that only the other logs have. This call blocks, and its changes are
+    /// durable when it returns.
     ///
-    /// Returns the groups that were in this log, as another one knows, and that its disk lost. Their replicas are here
-    /// again, with an unknown log ([`DiskLoss::Amnesia`]). Blocking; durable when it returns.
+    /// `home` returns the log that a group belongs to. Requests go to that log first, so it must know the group's
+    /// location even if it lost that record.
+    ///
+    /// Returns the groups that this log lost although another log records that they moved here. Their replicas are
+    /// recreated with an unknown log ([`DiskLoss::Amnesia`]).
     ///
     /// # Errors
-    /// The disk fails.
+    /// Fails if the disk fails.
     pub fn settle_moves(
         &mut self,
         disk: &mut dyn Disk,

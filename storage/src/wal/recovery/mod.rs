@@ -23,57 +23,57 @@ use std::time::Duration;
 use walk::Walk;
 pub(crate) use walk::{Audit, Found, WINDOW_BYTES, look};
 
-/// What a log holds.
+/// The contents of a log, as found by recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The replicas, sorted by group.
     pub groups: Vec<RecoveredGroup>,
-    /// The store of each peer as last recorded, sorted by node.
+    /// The last recorded data directory id of each peer, sorted by node.
     pub peers: Vec<(NodeId, StoreId)>,
-    /// For how long after a start the replicas keep promises that they may have given before; zero if they gave none.
+    /// How long after startup the replicas must honor lease promises from before the restart. Zero if they gave none.
     pub promise: Duration,
-    /// The groups that moved between the logs of this node, sorted, as far as this log knows. A node with several logs
-    /// compares them before it uses any ([`Settled`](super::Settled)).
+    /// The groups that have moved between this node's logs according to this log, sorted. A node with several logs
+    /// compares these lists before it uses any log ([`Settled`](super::Settled)).
     pub moves: Vec<MovedGroup>,
-    /// The batches that were durable and are lost.
+    /// The batches that were durable but are now lost.
     pub damage: Vec<Damage>,
-    /// The last durable batch of the node's first log, once the logs are [`Settled`](super::Settled); 0 before.
+    /// The last durable batch of the node's first log. It is 0 until the logs are [`Settled`](super::Settled).
     pub first_log_end: BatchSeq,
-    /// What was read.
+    /// Statistics about the recovery.
     pub stats: RecoveryStats,
 }
 
-/// One replica as the log left it.
+/// The recovered state of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredGroup {
-    /// Its group.
+    /// The group.
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its last hard state.
+    /// The replica's last hard state.
     pub hard_state: HardState,
-    /// What it may no longer do, because its disk lost something.
+    /// The restriction that applies to the replica because it lost data on disk.
     pub limit: DiskLoss,
-    /// The position before its first entry.
+    /// The position immediately before the first entry.
     pub base: LogPosition,
-    /// The members at the base; none if they are not known.
+    /// The members as of the base. Empty if they are unknown.
     pub configuration: Arc<Configuration>,
-    /// Index of the entry that made them the members.
+    /// The index of the entry that established `configuration`.
     pub configuration_index: LogIndex,
-    /// Position of its last entry, or the base.
+    /// The position of the last entry, or the base if there are no entries.
     pub last: LogPosition,
-    /// First positions of runs of equal terms, above the base.
+    /// The first position of each run of entries with the same term, after the base.
     pub terms: Vec<LogPosition>,
-    /// Configurations among the entries: index, data of the entry.
+    /// The index and data of each configuration entry.
     pub configurations: Vec<(LogIndex, Bytes)>,
-    /// The state machine's snapshot that the log keeps: its position and its bytes.
+    /// The position and size in bytes of the state machine snapshot that is stored in the log.
     pub snapshot: Option<(LogPosition, u64)>,
     /// Identifies the history that the replica belongs to; zero if it is unknown.
     pub identity: u64,
 }
 
 impl RecoveredGroup {
-    /// A replica that was just created.
+    /// Returns the state of a newly created replica.
     #[must_use]
     pub fn created(group: GroupId, replica: ReplicaId, configuration: Arc<Configuration>) -> RecoveredGroup {
         RecoveredGroup::of(&Tracked::new(group, replica, configuration))
@@ -97,54 +97,54 @@ impl RecoveredGroup {
     }
 }
 
-/// Batches that were durable and are lost.
+/// A run of batches that were durable but are now corrupt or missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The segment.
     pub file: FilePath,
-    /// Where they began, in bytes.
+    /// The byte offset at which the lost batches started.
     pub offset: u64,
-    /// The first one.
+    /// The first lost batch.
     pub first: BatchSeq,
-    /// The last one.
+    /// The last lost batch.
     pub last: BatchSeq,
-    /// Whether the batch after them tells which groups they touched. If not, any group without a later record may have
-    /// lost something.
+    /// Whether the following batch identifies the affected groups. If not, any group without a later record may have
+    /// lost data.
     pub explained: bool,
 }
 
 /// What recovery read and found.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryStats {
-    /// Segments read.
+    /// The number of segments read.
     pub segments: usize,
-    /// Batches kept.
+    /// The number of batches kept.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in those batches.
     pub records: u64,
-    /// Bytes of them, padding included.
+    /// The total size of those batches in bytes, including padding.
     pub bytes: u64,
-    /// Sequence of the last batch kept, or lost at the end.
+    /// The sequence number of the last batch, whether it was kept or lost.
     pub last: BatchSeq,
-    /// D: what something in the log proves to have been durable.
+    /// The highest sequence number that the log proves to have been durable (D in FORMAT.md).
     pub durable_upto: BatchSeq,
-    /// Bytes of batches, whole ones and torn ones, whose checksum was computed. Linear in the length of the log,
-    /// whatever data it holds.
+    /// The number of bytes that were checksummed, in both intact and torn batches. It is linear in the length of the
+    /// log, regardless of the log's contents.
     pub checked_bytes: u64,
-    /// Where the log was cut, if a part of a batch stood behind the cut.
+    /// The location at which the log was truncated, if it ended in a partly written batch.
     pub tear: Option<(FilePath, u64)>,
-    /// Whether it was stopped cleanly.
+    /// Whether the log was shut down cleanly.
     pub clean: bool,
-    /// Where reading began, if not at the log's first batch.
+    /// The checkpoint at which reading started, or `None` if it started at the log's first batch.
     pub checkpoint: Option<BatchPlace>,
-    /// The first segment of the log; older ones were freed.
+    /// The first segment of the log. Older segments have been freed.
     pub first_segment: SegmentNumber,
 }
 
-/// The outcome of reading a log, and what a start needs to continue it.
+/// The result of reading a log, including the state that startup needs to continue writing it.
 #[derive(Debug)]
 pub struct Reading {
-    /// What the log holds.
+    /// The contents of the log.
     pub recovered: Recovered,
     pub(crate) index: Index,
     /// Where the last kept batch ends; `None` if no batch was kept.
@@ -183,11 +183,11 @@ pub(crate) struct LogEnd {
     pub(crate) lost: bool,
 }
 
-/// Reads the log in `Directory::Wal(wal)`.
+/// Reads the log in `Directory::Wal(wal)` without modifying it.
 ///
 /// # Errors
-/// [`WalError`] if the disk fails, if files are missing or of another version, or if a batch is invalid although its
-/// checksum holds. Lost batches are no error: [`Recovered::damage`] has them.
+/// Returns a [`WalError`] if the disk fails, if files are missing or have an unsupported version, or if a batch has a
+/// valid checksum but invalid contents. Lost batches are not an error, and are reported in [`Recovered::damage`].
 pub fn read(disk: &mut dyn Disk, wal: WalId) -> Result<Reading, WalError> {
     let files = chain::list(disk, wal)?;
     let Some(newest) = chain::newest(disk, wal, &files)? else {

@@ -15,59 +15,60 @@ use std::ops::ControlFlow;
 /// Selects what is dumped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DumpFilter {
-    /// Only this segment, also if it is no longer part of the log. Otherwise all batches of the log.
+    /// Dump only this segment, even if it is no longer part of the log. With `None`, dump all segments of the log.
     pub segment: Option<SegmentNumber>,
-    /// Only batches from this one on.
+    /// Dump only batches with this sequence number or a higher one.
     pub from: BatchSeq,
 }
 
-/// What a dump consists of, in order.
+/// One item of a dump. Items are produced in log order.
 #[derive(Debug)]
 pub enum Dumped<'a> {
-    /// A segment begins.
+    /// The start of a segment.
     Segment {
-        /// Its file.
+        /// The segment's file.
         file: FilePath,
-        /// Its header.
+        /// The segment's header.
         header: &'a SegmentHeader,
     },
-    /// A batch begins.
+    /// The start of a batch.
     Batch {
-        /// Its place.
+        /// The batch's location.
         place: BatchPlace,
-        /// Its header.
+        /// The batch's header.
         header: &'a BatchHeader,
-        /// Its length in bytes, padding included.
+        /// The batch's length in bytes, including padding.
         bytes: u64,
     },
     /// An echo of the batch.
     Echo(Echo),
     /// A record of the batch.
     Record {
-        /// Where it starts in the segment, in bytes.
+        /// The record's byte offset within the segment.
         offset: u64,
-        /// Its length in bytes.
+        /// The record's length in bytes.
         len: u64,
         /// The record.
         record: &'a Record<'a>,
     },
     /// The records or echoes of the batch are invalid from here on.
     Malformed(RecordFault),
-    /// Blocks between two batches without a whole batch in them.
+    /// Blocks between two batches that contain no intact batch.
     Gap {
-        /// Where they begin, in bytes.
+        /// The gap's byte offset.
         offset: u64,
-        /// How many bytes.
+        /// The gap's length in bytes.
         bytes: u64,
     },
-    /// A segment of the log can't be read.
+    /// A segment of the log cannot be read.
     Unreadable(&'a WalError),
 }
 
-/// Calls `each` for everything in a log, until that breaks. Blocking; one batch is in memory at a time.
+/// Calls `each` for every item in a log, until `each` returns `Break`. This call blocks, and holds one batch in memory
+/// at a time.
 ///
 /// # Errors
-/// The directory, or the one segment that is wanted, can't be read.
+/// Fails if the directory, or the segment selected by the filter, cannot be read.
 pub fn dump(
     disk: &mut dyn Disk,
     wal: WalId,

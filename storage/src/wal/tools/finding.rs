@@ -9,98 +9,101 @@ use raftyard_raft::{GroupId, LogIndex};
 /// The result of verifying a log.
 #[derive(Clone, Debug)]
 pub struct Verification {
-    /// Which log.
+    /// The id of the log.
     pub wal: WalId,
-    /// Segments read.
+    /// The number of segments read.
     pub segments: usize,
-    /// Whole batches.
+    /// The number of intact batches.
     pub batches: u64,
-    /// Records in them, each checked by its own checksum.
+    /// The number of records in those batches. Each record's own checksum was verified.
     pub records: u64,
-    /// Bytes of batches whose checksum was computed.
+    /// The number of bytes that were checksummed.
     pub checked_bytes: u64,
-    /// Groups whose live records were read.
+    /// The number of groups whose live records were read.
     pub groups: usize,
-    /// Their entries that could be read.
+    /// The number of readable entries in those groups.
     pub entries: u64,
-    /// Pieces of their snapshots that could be read.
+    /// The number of readable snapshot chunks in those groups.
     pub pieces: u64,
     /// The last batch.
     pub last: BatchSeq,
-    /// The last batch that the log proves to have been durable. A damaged batch above it can't be told from a torn one.
+    /// The last batch that the log proves to have been durable. Corruption of a later batch cannot be distinguished
+    /// from a torn write.
     pub durable_upto: BatchSeq,
-    /// Where the log ends in a torn batch, which is no damage.
+    /// The location of a torn batch at the end of the log. A torn batch is not corruption.
     pub tear: Option<(FilePath, u64)>,
-    /// What is damaged, in the order of the disk; nothing if the log is whole.
+    /// The corruption that was found, in disk order. Empty if the log is intact.
     pub findings: Vec<Finding>,
 }
 
-/// Something damaged.
+/// One instance of corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The file.
     pub file: FilePath,
-    /// Where, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// What.
+    /// The kind of corruption.
     pub fault: Fault,
-    /// The groups with records in the lost batches; `None` if that is not known.
+    /// The groups that had records in the lost batches, or `None` if they are unknown.
     pub touched: Option<Vec<GroupId>>,
-    /// The groups that lost live entries or snapshots by it, sorted.
+    /// The groups that lost live entries or snapshots as a result, sorted.
     pub lost: Vec<GroupId>,
-    /// The groups that a start limits because of it, sorted; none if a start does not read it.
+    /// The groups that the next startup will restrict as a result, sorted. Empty if startup does not read this part of
+    /// the log.
     pub limited: Vec<GroupId>,
 }
 
-/// What is wrong.
+/// A kind of corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Batches that were durable are lost. If they were the first ones of the log, only the last of them is known.
+    /// Durable batches are lost. If they were the first batches of the log, only the last one's sequence number is
+    /// known.
     Batches {
-        /// The first one.
+        /// The first lost batch.
         first: BatchSeq,
-        /// The last one.
+        /// The last lost batch.
         last: BatchSeq,
-        /// Whether the batch after them tells which groups they touched.
+        /// Whether the following batch identifies the affected groups.
         explained: bool,
     },
-    /// The checksum of a record does not hold, although that of its batch does.
+    /// A record's checksum does not match, although its batch's checksum does.
     Record {
         /// The batch.
         sequence: BatchSeq,
-        /// Why.
+        /// The reason why the record is invalid.
         fault: RecordFault,
     },
-    /// Live entries can't be read at their location.
+    /// Live entries cannot be read from their recorded location.
     Entries {
         /// The group.
         group: GroupId,
-        /// The first one.
+        /// The first unreadable entry.
         first: LogIndex,
-        /// The last one.
+        /// The last unreadable entry.
         last: LogIndex,
     },
-    /// A piece of a group's snapshot can't be read at its location.
+    /// A chunk of a group's snapshot cannot be read from its recorded location.
     Snapshot {
         /// The group.
         group: GroupId,
     },
-    /// One of the two copies of a segment's header is damaged; the other one holds.
+    /// One copy of a segment's header is corrupt. The other copy is intact.
     HeaderCopy,
-    /// A file of the log can't be read.
+    /// A file of the log cannot be read.
     File(WalError),
-    /// A start refuses the log.
+    /// Startup would fail with this error.
     Refused(WalError),
 }
 
-/// Progress of verifying.
+/// The progress of a verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerifyStep {
-    /// What is being read.
+    /// The name of the current phase.
     pub phase: &'static str,
-    /// Bytes done.
+    /// The number of bytes read so far.
     pub done: u64,
-    /// Bytes in all.
+    /// The total number of bytes.
     pub total: u64,
 }
 

@@ -11,61 +11,61 @@ use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, WalId};
 /// A summary of a log.
 #[derive(Clone, Debug)]
 pub struct Inspection {
-    /// Which log.
+    /// The id of the log.
     pub wal: WalId,
-    /// Its files: segments by number, then spare files.
+    /// The log's files: segments in ascending order, then spare files.
     pub segments: Vec<SegmentSummary>,
-    /// What a start would find, except for the groups.
+    /// The state that recovery would find, without the groups.
     pub recovered: Recovered,
     /// The groups, sorted.
     pub groups: Vec<GroupSummary>,
     /// The last two complete checkpoints, newest first.
     pub checkpoints: [Option<BatchPlace>; 2],
-    /// How many groups were removed here and not created again.
+    /// The number of groups that were removed from this log and not created again.
     pub removed: usize,
 }
 
-/// One file.
+/// A summary of one file of a log.
 #[derive(Clone, Debug)]
 pub struct SegmentSummary {
-    /// Its name.
+    /// The file's path.
     pub file: FilePath,
-    /// Its length in bytes.
+    /// The file's length in bytes.
     pub bytes: u64,
-    /// What it is to the log.
+    /// The file's role in the log.
     pub state: SegmentState,
     /// Format version and writer, if its header was read.
     pub written: Option<(u16, Writer)>,
-    /// Its whole batches that are part of the log.
+    /// The number of intact batches in the file that are part of the log.
     pub batches: u64,
-    /// Records in them.
+    /// The number of records in those batches.
     pub records: u64,
-    /// Bytes of them, padding included.
+    /// The total size of those batches in bytes, including padding.
     pub batch_bytes: u64,
-    /// Sequences of the first and the last of them.
+    /// The sequence numbers of the first and last of those batches.
     pub sequences: Option<(BatchSeq, BatchSeq)>,
     /// Bytes of live records.
     pub live_bytes: u64,
-    /// Why it can't be read.
+    /// The error, if the file cannot be read.
     pub trouble: Option<WalError>,
 }
 
-/// One group.
+/// A summary of one group in a log.
 #[derive(Clone, Debug)]
 pub struct GroupSummary {
-    /// As a start would find it.
+    /// The state that recovery would find.
     pub group: RecoveredGroup,
-    /// How many records hold its entries.
+    /// The number of records that hold the group's entries.
     pub runs: usize,
-    /// Bytes of the records that hold them, and of the pieces of its snapshot.
+    /// The total size in bytes of those records and of the group's snapshot chunks.
     pub live_bytes: u64,
 }
 
-/// Summarises a log as a start would find it, and counts what its segments hold. Blocking; reads all of it, with
-/// memory for what a start keeps of each group.
+/// Summarizes a log as recovery would find it, and counts the contents of its segments. This call blocks and reads the
+/// whole log. It uses about as much memory per group as startup does.
 ///
 /// # Errors
-/// What would keep a start from opening it; [`super::verify`] finds more then.
+/// Returns any error that would prevent startup from opening the log. [`super::verify`] can then give more detail.
 pub fn inspect(disk: &mut dyn Disk, wal: WalId) -> Result<Inspection, WalError> {
     super::read_until_stable(
         || inspect_once(disk, wal),

@@ -1,10 +1,10 @@
-//! Tools that inspect a log, also in the directory of a running node.
+//! Read-only tools that examine a log, even while a node is running on it.
 //!
-//! They only read; a [`crate::device::ReadOnlyDisk`] is enough. [`inspect`] summarises a log, [`verify`] reads all of
-//! it and finds what is damaged and which groups that concerns, [`dump`] returns batches and records in order.
+//! A [`crate::device::ReadOnlyDisk`] is sufficient for all of them. [`inspect`] summarizes a log. [`verify`] reads the
+//! whole log and reports corruption and the affected groups. [`dump`] returns batches and records in order.
 //!
-//! While a node runs, the log may end anywhere, a file may become another segment between two reads, and a batch may
-//! be whole a moment after it was read as missing. So damage counts only if two readings find it.
+//! While a node is running, the log may end at any point, a file may be recycled between two reads, and a batch may be
+//! completed just after it was found missing. Corruption is therefore reported only if two passes both find it.
 
 mod dump;
 mod finding;

@@ -4,25 +4,26 @@ use super::super::error::WalError;
 use super::super::recovery::{Files, Link, list, read_header};
 use crate::io::{Disk, FileName, FilePath, SegmentNumber, WalId};
 
-/// What a file is to its log.
+/// The role of a file in its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// Its batches are part of the log.
+    /// The segment's batches are part of the log.
     InUse,
-    /// Its batches are part of the log up to this offset, in bytes: a start cut the log there, or it ended there.
+    /// The segment's batches are part of the log only up to an offset, at which recovery truncated the log or the log
+    /// ended.
     Cut {
-        /// Where.
+        /// The byte offset.
         end: u64,
     },
-    /// Not part of the log: a start made it, and ended before its first batch.
+    /// The segment is not part of the log. A startup created it but stopped before writing a batch to it.
     Passed,
-    /// The next segment, made ahead.
+    /// The next segment, prepared in advance.
     Ahead,
-    /// Free: it waits to become a segment again.
+    /// The file is free and can be recycled as a new segment.
     Free,
-    /// Being made, or kept for a full disk.
+    /// The file is being prepared, or is held in reserve for a full disk.
     Spare,
-    /// A later segment continues it, but there is no such file.
+    /// A later segment refers to this segment, but the file does not exist.
     Missing,
 }
 

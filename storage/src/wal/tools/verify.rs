@@ -13,10 +13,11 @@ use crate::io::{BLOCK_BYTES, Directory, Disk, FilePath, IoOp, IoOutput, WalId};
 use raftyard_raft::DiskLoss;
 use raftyard_raft::GroupId;
 
-/// Reads all of a log. Blocking; memory as for a start. A damaged log is read twice.
+/// Reads a whole log and reports any corruption. This call blocks and uses about as much memory as startup does. A
+/// corrupt log is read twice.
 ///
 /// # Errors
-/// The directory can't be read, or the log is of another version. Damage is no error.
+/// Fails if the directory cannot be read or the log has an unsupported version. Corruption is not an error.
 pub fn verify(disk: &mut dyn Disk, wal: WalId, each: &mut dyn FnMut(VerifyStep)) -> Result<Verification, WalError> {
     super::read_until_stable(
         || verify_once(disk, wal, each),
