@@ -90,11 +90,14 @@ impl Stream for Incoming {
                     self.yields = true;
                     match self.callers.admit() {
                         Some(caller) => return Poll::Ready(Some(Ok(Connection { stream, caller }))),
-                        None => tracing::debug!("closed a connection: nobody who is connected can be spared"),
+                        None => tracing::debug!(
+                            "closed a new connection: the connection limit is reached and no existing connection can \
+                             be closed"
+                        ),
                     }
                 }
                 Err(error) => {
-                    tracing::debug!("a connection could not be taken: {error}");
+                    tracing::debug!("failed to accept a connection: {error}");
                     self.callers.close_one();
                     self.rests = true;
                 }

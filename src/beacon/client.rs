@@ -32,7 +32,7 @@ const PUBLISH_MAX: Duration = Duration::from_secs(30);
 /// How often a publication follows who says that another leads.
 const REDIRECTS_MAX: usize = 4;
 
-/// A connection to one beacon. Its calls block: not for code that runs on an executor.
+/// A blocking client for one beacon member. Do not call its methods from an async executor.
 #[derive(Debug)]
 pub struct Client {
     runtime: Runtime,
@@ -41,89 +41,89 @@ pub struct Client {
     channel: OperatorClient<Channel>,
 }
 
-/// Why a beacon didn't answer as asked.
+/// The reason why a [`Client`] call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The address can't be.
+    /// The address is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// A TLS file can't be used.
+    /// A TLS file is unreadable or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The system gave no events.
-    #[error("the system refused to start: {0}")]
+    /// The client's I/O runtime could not be created.
+    #[error("cannot create the I/O runtime: {0}")]
     System(#[from] io::Error),
-    /// The connection can't be.
+    /// The connection could not be set up.
     #[error("{address}: {}", causes(error))]
     Connect {
-        /// Whose.
+        /// The address of the member.
         address: Address,
-        /// What the library said.
+        /// The underlying error.
         error: std::io::Error,
     },
-    /// No answer came in time.
-    #[error("{address}: no answer in {waited:?}: is a beacon running there?")]
+    /// The member did not reply in time.
+    #[error("{address}: no reply within {waited:?}; check that a beacon is running at this address")]
     Silent {
-        /// Who was asked.
+        /// The address of the member.
         address: Address,
-        /// For how long.
+        /// How long the client waited.
         waited: Duration,
     },
     /// The call failed. Nothing was published.
     #[error("{address}: {message}")]
     Refused {
-        /// Who was asked.
+        /// The address of the member.
         address: Address,
-        /// What it said.
+        /// The reason for the failure.
         message: String,
     },
-    /// Nothing was published: nobody leads at the moment.
-    #[error("{address} knows nobody who leads: try again later")]
+    /// Nothing was published, because the member has no known leader.
+    #[error("{address} has no known leader; try again later")]
     NoLeader {
-        /// Who was asked.
+        /// The address of the member.
         address: Address,
     },
-    /// It may have been published, or not.
+    /// The outcome is unknown: the configuration may or may not have been published.
     #[error("{address}: {message}")]
     Unknown {
-        /// Who was asked.
+        /// The address of the member.
         address: Address,
-        /// What it said.
+        /// The reason why the outcome is unknown.
         message: String,
     },
 }
 
-/// What a beacon says of itself.
+/// The status of a remote member, as returned by [`Client::status`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StatusReport {
-    /// Who it is.
+    /// The member's id.
     pub id: String,
     /// `leader`, `candidate` or `follower`.
     pub role: &'static str,
-    /// The highest term that it knows.
+    /// The highest term that the member has seen.
     pub term: i32,
-    /// Who leads, if known.
+    /// The leader's id, if known.
     pub leader: Option<String>,
-    /// Where the leader is reached, if known.
+    /// The leader's address, if known.
     pub leader_url: Option<String>,
-    /// How new its configuration is.
+    /// The stamp of the member's current configuration.
     pub stamp: Stamp,
-    /// The bytes of its configuration.
+    /// The size of the member's current configuration, in bytes.
     pub configuration_bytes: u64,
-    /// What keeps it from voting and leading.
+    /// The problem, if any, that prevents the member from voting and from becoming leader.
     pub trouble: Option<String>,
-    /// How often each kind of message was refused.
+    /// The number of rejected messages, by reason.
     pub refused: BTreeMap<String, u64>,
 }
 
-/// The next configuration after one that was seen.
+/// A configuration returned by [`Client::watch_next`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Watched {
-    /// What counts, or counted since.
+    /// The next configuration. A newer configuration may already have replaced it.
     pub configuration: Configuration,
-    /// How many came and went between, as far as versions tell: the beacon that was asked doesn't have them any more, or
-    /// never had them.
+    /// The number of configurations that were skipped, estimated from the version numbers. The member has either
+    /// discarded them or never received them.
     pub missed: u64,
 }
 
@@ -150,10 +150,10 @@ impl Failure {
 }
 
 impl Client {
-    /// Prepares a connection to the beacon at `url`, `host:port`. It is made with the first call.
+    /// Creates a client for the member at `url`, given as `host:port`. The client connects on its first call.
     ///
     /// # Errors
-    /// The address or a TLS file can't be.
+    /// Fails if the address is invalid, or if a TLS file is unreadable or invalid.
     pub fn new(url: &str, tls: Option<&TlsFiles>) -> Result<Client, ClientError> {
         let tls = tls.map(Tls::read).transpose()?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -162,20 +162,21 @@ impl Client {
         Ok(Client { runtime, address, tls, channel })
     }
 
-    /// What the beacon says of itself.
+    /// Returns the member's status.
     ///
     /// # Errors
-    /// It doesn't answer.
+    /// Fails if the member is unreachable or does not reply in time.
     pub fn status(&mut self) -> Result<StatusReport, ClientError> {
         let mut channel = self.channel.clone();
         let status = self.call(ANSWER_MAX, async move { channel.status(StatusRequest {}).await });
         report(status.map_err(|failure| self.error(&failure))?).ok_or_else(|| self.refused(IMPOSSIBLE))
     }
 
-    /// Publishes a configuration, at the leader, wherever this beacon says that is.
+    /// Publishes a configuration. If this member is not the leader, the client sends the request to the leader.
     ///
     /// # Errors
-    /// It was not published, or may not have been.
+    /// After [`ClientError::Unknown`], the configuration may or may not have been published. After any other error, it
+    /// was not published.
     pub fn publish(&mut self, configuration: impl Into<Bytes>) -> Result<Stamp, ClientError> {
         self.submit(configuration.into(), None).map_err(|error| match error {
             ReplaceError::Publish(error) => error,
@@ -184,11 +185,13 @@ impl Client {
         })
     }
 
-    /// As [`publish`](Client::publish), and only if the configuration with the stamp `replaces` still counts at the leader: so
-    /// nobody undoes what they didn't see.
+    /// Publishes a configuration only if the leader's current configuration still has the stamp `replaces`.
+    ///
+    /// Use this compare-and-swap instead of [`publish`](Client::publish) to avoid overwriting a concurrent change.
     ///
     /// # Errors
-    /// Another configuration counts; or it was not published for another reason, or may not have been.
+    /// Returns [`ReplaceError::Outdated`] if the current configuration has a different stamp. The errors of `publish`
+    /// also apply.
     pub fn replace(
         &mut self,
         replaces: Stamp,
@@ -206,7 +209,9 @@ impl Client {
                     continue;
                 }
                 Err(failure) if failure.is_harmless() => return Err(self.error(&failure).into()),
-                Err(Failure::Silent(waited)) => return Err(self.unknown(&format!("no answer in {waited:?}")).into()),
+                Err(Failure::Silent(waited)) => {
+                    return Err(self.unknown(&format!("no reply within {waited:?}")).into());
+                }
                 Err(Failure::Status(status)) => return Err(self.unknown(&in_words(&status)).into()),
             };
             let address = self.address.clone();
@@ -254,19 +259,25 @@ impl Client {
         })
     }
 
-    /// Waits for a configuration that is newer than `seen`, and returns the newest. `None`: there is none yet, ask again.
+    /// Waits for a configuration that is newer than `seen`, and returns the newest configuration.
+    ///
+    /// Returns `None` if no newer configuration arrived before the request expired. Call the method again to keep
+    /// waiting.
     ///
     /// # Errors
-    /// The beacon doesn't answer.
+    /// Fails if the member is unreachable or does not reply in time.
     pub fn watch(&mut self, seen: Stamp) -> Result<Option<Configuration>, ClientError> {
         self.wait_for_newer(seen, false)
     }
 
-    /// Waits for the next configuration after `seen`: the oldest one that the beacon still has. `None`: there is none yet, ask
-    /// again. After the default stamp comes the one that counts now.
+    /// Waits for a configuration that is newer than `seen`, and returns the oldest such configuration that the member
+    /// still has. If `seen` is the default stamp, returns the current configuration.
+    ///
+    /// Returns `None` if no newer configuration arrived before the request expired. Call the method again to keep
+    /// waiting.
     ///
     /// # Errors
-    /// The beacon doesn't answer.
+    /// Fails if the member is unreachable or does not reply in time.
     pub fn watch_next(&mut self, seen: Stamp) -> Result<Option<Watched>, ClientError> {
         let next = self.wait_for_newer(seen, true)?;
         Ok(next.map(|configuration| {
@@ -306,13 +317,15 @@ impl Client {
 
     /// Something was sent to be published, and nobody said what became of it.
     fn unknown(&self, why: &str) -> ClientError {
-        let message =
-            format!("{why}: it may have been published, or may still be; look what counts before trying again");
+        let message = format!(
+            "{why}: the configuration may have been published, or may still be published; check the current \
+                 configuration before you retry"
+        );
         ClientError::Unknown { address: self.address.clone(), message }
     }
 }
 
-const IMPOSSIBLE: &str = "its answer can't be";
+const IMPOSSIBLE: &str = "the reply is invalid";
 
 fn in_words(status: &Status) -> String {
     // A connection that failed has its reason at the bottom.

@@ -7,136 +7,149 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The configuration of a beacon. [`BeaconConfig::new`] fills in everything but who and where it is.
+/// The settings of one beacon member. [`BeaconConfig::new`] takes the id and address and provides the defaults.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeaconConfig {
-    /// This member.
+    /// This member's id.
     pub id: MemberId,
-    /// Where the others reach it: what [`leader_url`](super::Beacon::leader_url) says of it.
+    /// The address at which the other members reach this member. [`leader_url`](super::Beacon::leader_url) returns this
+    /// address while this member is the leader.
     pub address: Address,
-    /// All members, the same on each of them. Without this member's own entry it is added. Nobody else is believed.
+    /// The id and address of every member. The list must be the same on all members. This member is added automatically
+    /// if it is missing. Messages from unlisted members are rejected.
     pub members: BTreeMap<MemberId, Address>,
-    /// Where it listens. `None`: nowhere; then its [services](super::Beacon::services) must be part of another server
-    /// that answers at `address`.
+    /// The address to listen on. Default: the result of [`Address::listen`] for `address`.
+    ///
+    /// With `None`, the beacon opens no port. You must then add its [services](super::Beacon::services) to your own
+    /// gRPC server at `address`.
     pub listen: Option<SocketAddr>,
-    /// What must never be lost: it holds the member's votes. On a disk. Made if it is missing.
+    /// The directory that stores the member's votes and the current configuration. It must be on persistent storage and
+    /// must never be lost. It is created if it does not exist. Default: `raftyard-beacon-ID`.
     pub data_dir: PathBuf,
-    /// The name under which the other members' service is called. Every beacon answers under both.
+    /// The gRPC service name that this member uses to call the other members. Every beacon serves both names. Default:
+    /// [`ServiceName::Raft`].
     pub service: ServiceName,
-    /// Encrypts, and believes only who has a certificate. `None`: plain text, as the Go package speaks it.
+    /// The files for mutual TLS. If set, traffic is encrypted and every caller must present a valid certificate.
+    /// Default: `None`, which means plaintext, as in the Go package.
     pub tls: Option<TlsFiles>,
-    /// Time between two heartbeats.
+    /// The interval between heartbeats. Must be at most a third of `election_timeout_min`. Default: 150 ms.
     pub heartbeat_interval: Duration,
-    /// A member looks for a new leader at the earliest after this much silence.
+    /// The minimum time without contact from a leader before a member starts an election. Default: 1.5 s.
     pub election_timeout_min: Duration,
-    /// And at the latest after this much.
+    /// The maximum time without contact from a leader before a member starts an election. Must be greater than
+    /// `election_timeout_min`. Default: 3 s.
     pub election_timeout_max: Duration,
-    /// A publication that no majority has taken after this long is answered `Unknown`.
+    /// How long a publication waits for a majority before it fails with
+    /// [`PublishError::Unknown`](super::PublishError::Unknown). Default: 5 s.
     pub publish_timeout: Duration,
-    /// Bytes of the largest configuration that is published here. What counts already may be larger. Every heartbeat carries it:
-    /// keep it small.
+    /// The maximum size, in bytes, of a configuration that this member publishes. The member still accepts a larger
+    /// configuration from another leader. Keep configurations small, because every heartbeat carries the whole
+    /// configuration. Default: 1 MiB.
     pub configuration_bytes_max: usize,
-    /// Publications that may wait for the one before them.
+    /// The maximum number of publications that can be queued. Default: 64.
     pub publishes_max: usize,
 }
 
-/// The service's two names.
+/// The gRPC service name that members use to call each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServiceName {
     /// `raft.Raft`.
     #[default]
     Raft,
-    /// `rafts.Raft`, the package's twin.
+    /// `rafts.Raft`, the name used by the `rafts` variant of the Go package.
     Rafts,
 }
 
 /// PEM files for mutual TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// This member's certificate, for the host in its `address`, with what leads to the authority.
+    /// This member's certificate, followed by any intermediate certificates. It must be valid for the host in the
+    /// member's `address`.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// The authority that signed every member's certificate.
+    /// The certificate of the CA that signed every member's certificate.
     pub authority: PathBuf,
 }
 
-/// A value that can't be.
+/// An invalid value in a [`BeaconConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BeaconConfigError {
-    /// More members than make sense: each heartbeat goes to all.
-    #[error("members: {members} are too many, at most {} are allowed", BeaconConfig::MEMBERS_MAX)]
+    /// There are more than [`BeaconConfig::MEMBERS_MAX`] members.
+    #[error("members: {members} members are listed, but the maximum is {}", BeaconConfig::MEMBERS_MAX)]
     Members {
-        /// How many there are.
+        /// The number of members.
         members: usize,
     },
-    /// Two members at one place.
+    /// Two members have the same address.
     #[error("members: {first} and {second} both have the address {address}")]
     SameAddress {
-        /// One of them.
+        /// The first member.
         first: MemberId,
-        /// The other.
+        /// The second member.
         second: MemberId,
-        /// What they share.
+        /// The address that both members have.
         address: Address,
     },
-    /// No place for its state.
-    #[error("data_dir is empty: name a directory")]
+    /// `data_dir` is an empty path.
+    #[error("data_dir is empty: specify a directory")]
     DataDirEmpty,
-    /// A time that can't be.
-    #[error("{field} = {value:?}: allowed are 1ms to {:?}", BeaconConfig::DURATION_MAX)]
+    /// A duration is out of range.
+    #[error("{field} = {value:?}: must be between 1ms and {:?}", BeaconConfig::DURATION_MAX)]
     Duration {
-        /// Its name.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: Duration,
     },
-    /// The heartbeat leaves no room for a lost one.
+    /// The heartbeat interval is too long for the election timeout.
     #[error(
-        "heartbeat_interval = {interval:?}: at most a third of election_timeout_min ({election:?}), or one lost heartbeat \
-         costs the leadership"
+        "heartbeat_interval = {interval:?}: must be at most a third of election_timeout_min ({election:?}); \
+         otherwise one lost heartbeat can depose the leader"
     )]
     Heartbeat {
-        /// The interval.
+        /// The value of `heartbeat_interval`.
         interval: Duration,
-        /// The shortest election time-out.
+        /// The value of `election_timeout_min`.
         election: Duration,
     },
-    /// The election time-outs are no range.
+    /// The maximum election timeout is not greater than the minimum.
     #[error(
-        "election_timeout_max = {max:?}: must be above election_timeout_min ({min:?}), or members campaign at once"
+        "election_timeout_max = {max:?}: must be greater than election_timeout_min ({min:?}); otherwise all members \
+         start elections at the same time"
     )]
     Election {
-        /// The shortest.
+        /// The value of `election_timeout_min`.
         min: Duration,
-        /// The longest.
+        /// The value of `election_timeout_max`.
         max: Duration,
     },
-    /// A number out of its range.
-    #[error("{field} = {value}: allowed are 1 to {max}")]
+    /// A number is out of range.
+    #[error("{field} = {value}: must be between 1 and {max}")]
     Range {
-        /// Its name.
+        /// The name of the field.
         field: &'static str,
-        /// Its value.
+        /// The rejected value.
         value: usize,
-        /// The highest allowed.
+        /// The maximum allowed value.
         max: usize,
     },
 }
 
 impl BeaconConfig {
-    /// Most members.
+    /// The maximum number of members.
     pub const MEMBERS_MAX: usize = 32;
-    /// Longest of the times.
+    /// The maximum value of each interval and timeout.
     pub const DURATION_MAX: Duration = Duration::from_secs(60 * 60);
-    /// Highest `configuration_bytes_max`: gRPC servers of other makes take messages up to 4 MiB.
+    /// The maximum value of `configuration_bytes_max`. It keeps messages below 4 MiB, the default limit of other gRPC
+    /// implementations.
     pub const CONFIGURATION_BYTES_MAX: usize = (4 << 20) - (64 << 10);
-    /// Highest `publishes_max`.
+    /// The maximum value of `publishes_max`.
     pub const PUBLISHES_MAX: usize = 1024;
-    /// Where nobody names a port.
+    /// The default port.
     pub const PORT: u16 = 19877;
 
-    /// A cluster of one member, with the defaults: add the others to `members`.
+    /// Returns the default settings for a cluster with one member. Add the other members to `members`.
     #[must_use]
     pub fn new(id: MemberId, address: Address) -> BeaconConfig {
         BeaconConfig {
@@ -156,10 +169,10 @@ impl BeaconConfig {
         }
     }
 
-    /// Checks every value.
+    /// Checks that every setting is valid.
     ///
     /// # Errors
-    /// The first that can't be, named, with what is allowed.
+    /// Returns the first invalid setting. The error names the field and the allowed values.
     pub fn validate(&self) -> Result<(), BeaconConfigError> {
         if self.data_dir.as_os_str().is_empty() {
             return Err(BeaconConfigError::DataDirEmpty);

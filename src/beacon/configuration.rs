@@ -8,27 +8,28 @@ use std::str::FromStr;
 /// cluster. What is above is left for the elections after such a number ([`protocol`](super::protocol) counts them).
 const NUMBER_MAX: i32 = i32::MAX - (1 << 20);
 
-/// A term: at most one member leads it.
+/// An election term. Each term has at most one leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(i32);
 
-/// Counts what was published. A new leader goes on from the version that it has.
+/// A counter that increases with each publication. A new leader continues from the version that it has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(i32);
 
 macro_rules! number {
     ($name:ident, $last:expr) => {
         impl $name {
-            /// The highest that is believed.
+            /// The highest value that a member accepts.
             pub const MAX: $name = $name(NUMBER_MAX);
 
-            /// The number as the wire has it; `None` if it is negative or too high to go on from.
+            /// Converts a number from a protocol message. Returns `None` if it is negative or greater than
+            /// [`Self::MAX`].
             #[must_use]
             pub fn new(number: i32) -> Option<$name> {
                 (0..=$last).contains(&number).then_some($name(number))
             }
 
-            /// The number as the wire has it.
+            /// Returns the number as it appears in protocol messages.
             #[must_use]
             pub fn get(self) -> i32 {
                 self.0
@@ -51,12 +52,12 @@ macro_rules! number {
 number!(Term, i32::MAX - 1);
 number!(Version, NUMBER_MAX);
 
-/// How new a configuration is. On one member this never goes back.
+/// The term and version of a configuration. A higher stamp is newer, and a member's stamp never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Stamp {
-    /// The term of the leader that sent it, which counts first.
+    /// The term of the leader that sent the configuration. Stamps are ordered by term first.
     pub term: Term,
-    /// Its version.
+    /// The version of the configuration.
     pub version: Version,
 }
 
@@ -66,11 +67,11 @@ impl Stamp {
     }
 }
 
-/// Not a stamp.
+/// The text is not a valid [`Stamp`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a stamp is a term and a version, such as 3.7, not {text:?}")]
+#[error("invalid stamp {text:?}: expected TERM.VERSION, such as 3.7")]
 pub struct StampError {
-    /// What was given.
+    /// The rejected text.
     pub text: String,
 }
 
@@ -95,13 +96,13 @@ impl fmt::Display for Stamp {
     }
 }
 
-/// What was published, or `{}` and a newline before anything was.
+/// A published configuration. Before the first publication, its content is `{}` followed by a newline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// How new it is. A new leader stamps the configuration that it has with its own term, so the same bytes may come
-    /// again with a higher stamp.
+    /// The configuration's term and version. A new leader stamps its current configuration with its own term, so the
+    /// same bytes may be delivered again with a higher stamp.
     pub stamp: Stamp,
-    /// What was published, opaque to a beacon.
+    /// The published content. The beacon does not interpret it.
     pub bytes: Bytes,
 }
 

@@ -126,7 +126,7 @@ impl Driver {
             Output::Vote(to, request) => self.peers.vote(&to, request),
             Output::Taken(configuration) => {
                 let Configuration { stamp, bytes } = &configuration;
-                tracing::info!(term = %stamp.term, version = %stamp.version, bytes = bytes.len(), "configuration");
+                tracing::info!(term = %stamp.term, version = %stamp.version, bytes = bytes.len(), "accepted a new configuration");
                 // Nobody may have subscribed.
                 let _ = self.taken.send(configuration);
             }
@@ -173,7 +173,7 @@ impl Driver {
         let now = Instant::now();
         if self.complaints.get(&refusal).is_none_or(|last| now.duration_since(*last) >= COMPLAINT_INTERVAL) {
             self.complaints.insert(refusal, now);
-            tracing::warn!(?who, "refused a message: {refusal}");
+            tracing::warn!(?who, "rejected a message: {}", refusal.explanation());
         }
     }
 
@@ -181,10 +181,10 @@ impl Driver {
         let new = picture(self.member.protocol(), &self.addresses);
         self.status.send_if_modified(|old| {
             if new.role == Role::Leader && (old.role, old.term) != (new.role, new.term) {
-                tracing::info!(term = %new.term, "leads");
+                tracing::info!(term = %new.term, "became the leader");
             } else if (&old.leader, old.term) != (&new.leader, new.term) {
                 let leader = new.leader.as_ref().map_or("nobody", MemberId::as_str);
-                tracing::info!(term = %new.term, leader, "follows");
+                tracing::info!(term = %new.term, leader, "the leader or term changed");
             }
             let is_new = *old != new;
             *old = new;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
 
-/// Something that can be set: by an environment variable, or under its key in a file.
+/// A beacon setting, which is read from an environment variable or from a key in a configuration file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Its name in a file.
+    /// The setting's key in a configuration file.
     pub key: &'static str,
-    /// Its environment variable.
+    /// The setting's environment variable.
     pub variable: &'static str,
 }
 
@@ -43,70 +43,72 @@ const ELECTION_MAX: Setting = setting("election_timeout_max_ms", "RAFTYARD_BEACO
 const PUBLISH: Setting = setting("publish_timeout_ms", "RAFTYARD_BEACON_PUBLISH_TIMEOUT_MS");
 const BYTES_MAX: Setting = setting("configuration_bytes_max", "RAFTYARD_BEACON_CONFIGURATION_BYTES_MAX");
 
-/// A setting that is missing or can't be.
+/// A setting is missing or invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnvironmentError {
-    /// It is needed.
+    /// A required setting is missing.
     #[error("{setting} is missing: {needed}")]
     Missing {
-        /// What is missing.
+        /// The missing setting.
         setting: Setting,
-        /// What it should say.
+        /// A description of the required value.
         needed: &'static str,
     },
-    /// It is no text.
-    #[error("{setting} is no UTF-8")]
+    /// The value is not valid UTF-8.
+    #[error("{setting} is not valid UTF-8")]
     NotText {
-        /// Which one.
+        /// The invalid setting.
         setting: Setting,
     },
-    /// It is none of what it could be.
+    /// The value cannot be parsed or is not allowed.
     #[error("{setting} = {value:?}: {expected}")]
     Value {
-        /// Which one.
+        /// The invalid setting.
         setting: Setting,
-        /// What it says.
+        /// The rejected value.
         value: String,
-        /// What it could say.
+        /// A description of the allowed values.
         expected: &'static str,
     },
-    /// It should be an id.
+    /// The value is not a valid member id.
     #[error("{setting}: {error}")]
     Id {
-        /// Which one.
+        /// The invalid setting.
         setting: Setting,
-        /// What is wrong with it.
+        /// The parse error.
         error: MemberIdError,
     },
-    /// It should be an address.
+    /// The value is not a valid address.
     #[error("{setting}: {error}")]
     Address {
-        /// Which one.
+        /// The invalid setting.
         setting: Setting,
-        /// What is wrong with it.
+        /// The parse error.
         error: AddressError,
     },
-    /// A member is named twice.
-    #[error("{setting}: member {id} is named twice")]
+    /// A member is listed twice.
+    #[error("{setting}: member {id} is listed twice")]
     Twice {
-        /// Which one.
+        /// The invalid setting.
         setting: Setting,
-        /// Who is.
+        /// The duplicated member id.
         id: MemberId,
     },
-    /// A value can't be together with the others.
+    /// The resulting [`BeaconConfig`] is invalid.
     #[error(transparent)]
     Config(#[from] BeaconConfigError),
 }
 
 type Result<T> = std::result::Result<T, EnvironmentError>;
 
-/// What a variable says that people and their tools have set. An empty one is not set, and neither is one that Kubernetes sets for a
-/// Service of that name, such as `tcp://10.96.0.12:19877` where a port should be. Quotes around it were meant for a shell that never
-/// saw it, as in a file for `docker run --env-file`.
+/// Normalizes the value of the environment variable `name`. Returns `None` if the variable should be treated as unset.
+///
+/// A variable is treated as unset if it is empty, or if it is a `*_PORT` variable that Kubernetes generated for a
+/// Service, such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because tools such as `docker run
+/// --env-file` pass them through.
 ///
 /// # Errors
-/// It is no UTF-8.
+/// Returns the original value if it is not valid UTF-8.
 pub fn variable_text(name: &str, value: OsString) -> std::result::Result<Option<String>, OsString> {
     let value = value.into_string()?;
     let value = value.trim();
@@ -118,10 +120,10 @@ pub fn variable_text(name: &str, value: OsString) -> std::result::Result<Option<
 }
 
 impl Setting {
-    /// What its variable says, given what the system has there ([`variable_text`]).
+    /// Normalizes the raw value of this setting's environment variable, as [`variable_text`] does.
     ///
     /// # Errors
-    /// It is no UTF-8.
+    /// Fails if the value is not valid UTF-8.
     pub fn text(self, value: Option<OsString>) -> Result<Option<String>> {
         let text = value.map_or(Ok(None), |value| variable_text(self.variable, value));
         text.map_err(|_| EnvironmentError::NotText { setting: self })
@@ -129,7 +131,7 @@ impl Setting {
 }
 
 impl BeaconConfig {
-    /// Everything that can be set. docs/beacon.md explains them.
+    /// All settings. docs/beacon.md describes each of them.
     pub const SETTINGS: [Setting; 17] = [
         ID,
         ADDRESS,
@@ -150,18 +152,18 @@ impl BeaconConfig {
         BYTES_MAX,
     ];
 
-    /// The configuration that the environment describes.
+    /// Reads the settings from environment variables.
     ///
     /// # Errors
-    /// A variable that is missing or can't be, named.
+    /// Fails if a variable is missing or invalid. The error names the variable.
     pub fn from_env() -> Result<BeaconConfig> {
         BeaconConfig::from_settings(variable)
     }
 
-    /// The configuration that these settings describe. An empty value is as good as none.
+    /// Reads the settings by calling `look_up` for each of them. An empty value is treated as unset.
     ///
     /// # Errors
-    /// A setting that is missing or can't be, named; or what `look_up` says.
+    /// Fails if a setting is missing or invalid, or if `look_up` fails. The error names the setting.
     pub fn from_settings(look_up: impl Fn(Setting) -> Result<Option<String>>) -> Result<BeaconConfig> {
         let settings = Settings(look_up);
         let members = settings.cluster()?;
@@ -170,14 +172,15 @@ impl BeaconConfig {
         let address = members.get(&id).unwrap_or(&own).clone();
         let mut config = BeaconConfig::new(id, address);
         config.members.extend(members);
-        config.listen = Some(settings.parsed(LISTEN, "an address such as 0.0.0.0:19877")?.unwrap_or(own.listen()));
+        config.listen =
+            Some(settings.parsed(LISTEN, "expected an address such as 0.0.0.0:19877")?.unwrap_or(own.listen()));
         if let Some(directory) = settings.text(DATA_DIR)? {
             config.data_dir = directory.into();
         }
         config.service = match settings.text(SERVICE)?.as_deref() {
             None | Some("raft") => ServiceName::Raft,
             Some("rafts") => ServiceName::Rafts,
-            Some(other) => return Err(value(SERVICE, other, "allowed are raft and rafts")),
+            Some(other) => return Err(value(SERVICE, other, "must be raft or rafts")),
         };
         config.tls = settings.tls()?;
         for (setting, time) in [
@@ -186,11 +189,11 @@ impl BeaconConfig {
             (ELECTION_MAX, &mut config.election_timeout_max),
             (PUBLISH, &mut config.publish_timeout),
         ] {
-            if let Some(milliseconds) = settings.parsed(setting, "a number of milliseconds")? {
+            if let Some(milliseconds) = settings.parsed(setting, "expected a number of milliseconds")? {
                 *time = Duration::from_millis(milliseconds);
             }
         }
-        if let Some(bytes) = settings.parsed(BYTES_MAX, "a number of bytes")? {
+        if let Some(bytes) = settings.parsed(BYTES_MAX, "expected a number of bytes")? {
             config.configuration_bytes_max = bytes;
         }
         config.validate()?;
@@ -199,10 +202,11 @@ impl BeaconConfig {
 }
 
 impl TlsFiles {
-    /// The files that the environment names, for who asks a cluster that uses TLS.
+    /// Reads the paths of the TLS files from environment variables, for a client of a cluster that uses TLS. Returns
+    /// `None` if none of the three variables is set.
     ///
     /// # Errors
-    /// Some of the three are missing.
+    /// Fails if only some of the three variables are set.
     pub fn from_env() -> Result<Option<TlsFiles>> {
         Settings(variable).tls()
     }
@@ -237,15 +241,18 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         match text.to_ascii_lowercase().as_str() {
             "true" => Ok(true),
             "false" => Ok(false),
-            _ => Err(value(setting, &text, "allowed are true and false")),
+            _ => Err(value(setting, &text, "must be true or false")),
         }
     }
 
     /// Who and where this member is, outside Kubernetes.
     fn broker(&self) -> Result<(MemberId, Address)> {
-        let id = self.needed(ID, "this member's id, such as 1; or set K8S=true in a StatefulSet")?;
+        let id = self.needed(ID, "set it to this member's id, such as 1, or set K8S=true in a StatefulSet")?;
         let id = id.parse().map_err(|error| EnvironmentError::Id { setting: ID, error })?;
-        let address = self.needed(ADDRESS, "where the other members reach this one, such as 10.0.0.7:19877")?;
+        let address = self.needed(
+            ADDRESS,
+            "set it to the address at which the other members reach this member, such as 10.0.0.7:19877",
+        )?;
         let address = address.parse().map_err(|error| EnvironmentError::Address { setting: ADDRESS, error })?;
         Ok((id, address))
     }
@@ -254,7 +261,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
     /// that of its domain.
     fn pod(&self, members: &BTreeMap<MemberId, Address>) -> Result<(MemberId, Address)> {
         let host = self.needed(HOSTNAME, "Kubernetes sets it to the pod's name")?;
-        let expected = "a StatefulSet's pod has a name that ends in a dash and a number, such as my-app-0";
+        let expected = "expected the name of a StatefulSet pod, which ends in a dash and a number, such as my-app-0";
         let pod = host.split('.').next().unwrap_or_default();
         let (_, ordinal) = pod.rsplit_once('-').ok_or_else(|| value(HOSTNAME, &host, expected))?;
         if ordinal.is_empty() || !ordinal.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -263,9 +270,9 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         let id = ordinal.parse().map_err(|error| EnvironmentError::Id { setting: HOSTNAME, error })?;
         // The others go by the list.
         let listed = members.get(&id).map_or(BeaconConfig::PORT, Address::port);
-        let port = self.parsed(PORT, "a port, 1 to 65535")?.unwrap_or(listed);
+        let port = self.parsed(PORT, "expected a port between 1 and 65535")?.unwrap_or(listed);
         if port == 0 {
-            return Err(value(PORT, "0", "a port, 1 to 65535"));
+            return Err(value(PORT, "0", "expected a port between 1 and 65535"));
         }
         let address =
             Address::new(&host, port).map_err(|error| EnvironmentError::Address { setting: HOSTNAME, error })?;
@@ -277,7 +284,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         let mut members = BTreeMap::new();
         let Some(text) = self.text(CLUSTER)? else { return Ok(members) };
         for entry in text.split(',').map(str::trim) {
-            let expected = "a list such as 1=10.0.0.7:19877,2=10.0.0.8:19877";
+            let expected = "expected a list such as 1=10.0.0.7:19877,2=10.0.0.8:19877";
             let (id, place) = entry.split_once('=').ok_or_else(|| value(CLUSTER, &text, expected))?;
             let id: MemberId = id.parse().map_err(|error| EnvironmentError::Id { setting: CLUSTER, error })?;
             let address = place.parse().or_else(|error| {
@@ -297,7 +304,9 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         if files.iter().map(|file| self.text(*file)).collect::<Result<Vec<_>>>()?.iter().all(Option::is_none) {
             return Ok(None);
         }
-        let file = |setting| self.needed(setting, "TLS needs a certificate, its key and the authority").map(Into::into);
+        let file = |setting| {
+            self.needed(setting, "TLS requires a certificate, its private key and the CA certificate").map(Into::into)
+        };
         Ok(Some(TlsFiles { certificate: file(TLS_CERTIFICATE)?, key: file(TLS_KEY)?, authority: file(TLS_AUTHORITY)? }))
     }
 }
@@ -392,7 +401,7 @@ mod tests {
             (with("NODE_ADDRESS", "here"), "\"here\""),
             (with("CLUSTER", "here"), "CLUSTER"),
             (with("CLUSTER", "1=a:1,"), "CLUSTER"),
-            (with("CLUSTER", "1=a:1,1=b:1"), "member 1 is named twice"),
+            (with("CLUSTER", "1=a:1,1=b:1"), "member 1 is listed twice"),
             (with("CLUSTER", "2=a"), "\"a\""),
             (with("CLUSTER", "2=a:1:b"), "\"a:1:b\""),
             (with("CLUSTER", "2=a:1,3=a:1"), "both have the address a:1"),

@@ -35,7 +35,10 @@ use tokio::time::Instant;
 /// How long calls under way may take to end when the beacon does.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
-/// One member of a cluster that agrees on a leader and on one configuration. Dropping it ends it, and waits for that.
+/// One member of a cluster that agrees on a leader and on one configuration.
+///
+/// Dropping a `Beacon` shuts the member down and waits for its thread to exit. The [module
+/// documentation](crate::beacon) has an example.
 #[derive(Debug)]
 pub struct Beacon {
     id: MemberId,
@@ -47,64 +50,66 @@ pub struct Beacon {
     thread: Option<JoinHandle<Result<(), StoreError>>>,
 }
 
-/// Why a beacon didn't start.
+/// The reason why a beacon failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartBeaconError {
-    /// A variable is missing or can't be.
+    /// An environment variable is missing or invalid.
     #[error(transparent)]
     Environment(#[from] EnvironmentError),
-    /// A value of the configuration can't be.
+    /// A setting is invalid.
     #[error(transparent)]
     Config(#[from] BeaconConfigError),
-    /// Its data directory can't be used.
+    /// The data directory cannot be used.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A TLS file can't be used.
+    /// A TLS file is unreadable or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// What the TLS files hold is refused.
-    #[error("TLS: the certificate, its key and the authority don't go together: {}", causes(error))]
+    /// The TLS library rejected the contents of the TLS files.
+    #[error("TLS: the certificate, private key and CA certificate are invalid or do not match: {}", causes(error))]
     TlsRefused {
-        /// What the library said.
+        /// The error from the TLS library.
         error: io::Error,
     },
-    /// Nobody could reach it.
+    /// The listen address could not be bound.
     #[error("listen = {listen}: {error}")]
     Listen {
-        /// Where it should listen.
+        /// The listen address.
         listen: SocketAddr,
-        /// What the system said.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// The system gave no thread, no events or no random numbers.
-    #[error("the system refused to start a thread: {0}")]
+    /// The operating system could not provide a thread, an event loop or random numbers.
+    #[error("cannot start the beacon's thread: {0}")]
     System(#[from] io::Error),
 }
 
-/// A beacon ended because of its disk. What it promised last may not be kept, so it said nothing more.
+/// The beacon stopped because of a disk error. It stops sending messages at that point, because its latest state may
+/// not be durable.
 #[derive(Debug, thiserror::Error)]
-#[error("the beacon of member {id} ended: {error}")]
+#[error("beacon member {id} stopped: {error}")]
 pub struct BeaconLost {
-    /// Whose it was.
+    /// The member's id.
     pub id: MemberId,
-    /// What happened.
+    /// The disk error.
     pub error: StoreError,
 }
 
 impl Beacon {
-    /// Starts the member that the environment describes (docs/beacon.md lists the variables).
+    /// Starts a member with settings from environment variables. docs/beacon.md lists the variables.
     ///
     /// # Errors
-    /// Why it can't start; a variable is named.
+    /// Fails if a variable is missing or invalid, or for the same reasons as [`start`](Beacon::start).
     pub fn from_env() -> Result<Beacon, StartBeaconError> {
         Beacon::start(BeaconConfig::from_env()?)
     }
 
-    /// Starts a member on a thread of its own, which belongs to no core whatever thread this is called from. Several may
-    /// run in one process.
+    /// Starts a member on a dedicated thread. The thread does not inherit the calling thread's CPU affinity. One
+    /// process can run several members.
     ///
     /// # Errors
-    /// Why it can't start. Nothing of it runs then.
+    /// Fails if a setting is invalid, or if the data directory, the TLS files or the listen address cannot be used.
+    /// Nothing is left running after an error.
     pub fn start(config: BeaconConfig) -> Result<Beacon, StartBeaconError> {
         config.validate()?;
         let tls = config.tls.as_ref().map(Tls::read).transpose()?;
@@ -162,36 +167,40 @@ impl Beacon {
         Ok(Beacon { id, listen, mailbox, taken: beacon_taken, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// What this member is.
+    /// Returns this member's current role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.mailbox.status.borrow().role
     }
 
-    /// Where the leader is reached, on the leader itself, too. `None`: unknown at the moment.
+    /// Returns the leader's address, or `None` if no leader is currently known. The leader returns its own address.
     #[must_use]
     pub fn leader_url(&self) -> Option<String> {
         self.mailbox.status.borrow().leader_url.clone()
     }
 
-    /// All that this member knows.
+    /// Returns this member's current status.
     #[must_use]
     pub fn status(&self) -> BeaconStatus {
         self.mailbox.status.borrow().clone()
     }
 
-    /// Publishes a configuration, on the leader. The answer is its stamp, when a majority has it on disk.
+    /// Publishes a configuration. Only the leader can publish.
+    ///
+    /// The result resolves to the new stamp once a majority has stored the configuration on disk.
     pub fn publish(&self, configuration: impl Into<Bytes>) -> Publish {
         self.mailbox.publish(configuration.into())
     }
 
-    /// Publishes a configuration in the place of the one that was read with the stamp `replaces`, on the leader. If another
-    /// counts by then, nothing is published: so nobody undoes what they didn't see.
+    /// Publishes a configuration only if the current configuration still has the stamp `replaces`. Only the leader can
+    /// publish.
+    ///
+    /// Use this compare-and-swap instead of [`publish`](Beacon::publish) to avoid overwriting a concurrent change.
     pub fn replace(&self, replaces: Stamp, configuration: impl Into<Bytes>) -> Replace {
         self.mailbox.replace(replaces, configuration.into())
     }
 
-    /// Every configuration from now on, beginning with the one that counts.
+    /// Subscribes to configurations. The subscription yields the current configuration first, then each later one.
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
         // A beacon that has ended has no sender any more; its subscribers are told so at once.
@@ -208,28 +217,29 @@ impl Beacon {
         self.mailbox.holds_places.store(true, Ordering::Relaxed);
     }
 
-    /// The services, to be added to a server that this program has anyway.
+    /// Returns the beacon's gRPC services, so that you can add them to your own server.
     #[must_use]
     pub fn services(&self) -> Services {
         BeaconService::new(&self.mailbox).into()
     }
 
-    /// Where it listens.
+    /// Returns the address that the beacon listens on, or `None` if it has no port of its own.
     #[must_use]
     pub fn listen_address(&self) -> Option<SocketAddr> {
         self.listen
     }
 
-    /// Whether it ended by itself, because of its disk; [`shutdown`](Beacon::shutdown) says why.
+    /// Returns whether the beacon has stopped because of a disk error. [`shutdown`](Beacon::shutdown) returns that
+    /// error.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Ends it, and waits for that. What waits to be published is answered.
+    /// Shuts the member down and waits for its thread to exit. Pending publications resolve with an error.
     ///
     /// # Errors
-    /// It had ended already, because of its disk.
+    /// Fails if the beacon had already stopped because of a disk error.
     pub fn shutdown(mut self) -> Result<(), BeaconLost> {
         self.end()
     }
@@ -300,7 +310,7 @@ fn run(
 fn leave_core() {
     let process = rustix::process::getpid();
     if let Err(error) = sched_getaffinity(Some(process)).and_then(|cpus| sched_setaffinity(None, &cpus)) {
-        tracing::debug!("the beacon's thread stays on the CPUs that it has: {error}");
+        tracing::debug!("cannot reset the CPU affinity of the beacon's thread: {error}");
     }
 }
 

@@ -41,78 +41,88 @@ pub(super) enum MemberAnswer {
     Vote(Term, ReqVoteReturn),
 }
 
-/// Why a configuration was not published, or may not have been.
+/// The reason why a publication failed.
+///
+/// After [`Unknown`](Self::Unknown) and [`Lost`](Self::Lost), the configuration may or may not have been published.
+/// After any other error, it was not published.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// It was not: only the leader publishes.
+    /// This member is not the leader.
     #[error("{}", not_leader(leader_url.as_deref()))]
     NotLeader {
-        /// Where the leader is, if known.
+        /// The leader's address, if known.
         leader_url: Option<String>,
     },
-    /// It was not: empty bytes stand for no configuration, and members of another make would forget theirs.
-    #[error("the configuration is empty: publish {{}} for one that says nothing")]
+    /// The configuration is empty. In the protocol, empty bytes mean "no configuration", and members that run the Go
+    /// package would discard their configuration.
+    #[error("the configuration is empty: publish {{}} to clear the configuration")]
     Empty,
-    /// It was not: it is too large.
-    #[error("the configuration has {bytes} bytes, and {max} are allowed (configuration_bytes_max)")]
+    /// The configuration is larger than `configuration_bytes_max`.
+    #[error("the configuration has {bytes} bytes, but the maximum is {max} (configuration_bytes_max)")]
     TooLarge {
-        /// Its bytes.
+        /// The size of the configuration, in bytes.
         bytes: usize,
-        /// The most that are allowed.
+        /// The maximum size, in bytes.
         max: usize,
     },
-    /// It was not: too many others wait, or it waited too long behind them.
-    #[error("too many configurations wait to be published: try again later")]
+    /// The publication queue is full, or the publication timed out while it was queued.
+    #[error("too many configurations are waiting to be published; try again later")]
     Overloaded,
-    /// It was not: there are no more versions.
-    #[error("the last version was published: no other can follow")]
+    /// The version number has reached its maximum.
+    #[error("the version number has reached its maximum, so no more configurations can be published")]
     Exhausted,
-    /// It may have been, or may still be: a majority did not say in time that it has it. Look what counts
-    /// ([`status`](super::Beacon::status)) before publishing again.
-    #[error("{stamp} was not confirmed by a majority in time: it may count later, or be overtaken")]
+    /// A majority did not confirm the configuration in time. It may have been published, or may still be published.
+    /// Check the current configuration with [`status`](super::Beacon::status) before you publish again.
+    #[error(
+        "{stamp} was not confirmed by a majority in time; it may still take effect, so check the current \
+         configuration before you retry"
+    )]
     Unknown {
-        /// The stamp it has if it counts.
+        /// The stamp that the configuration has if it takes effect.
         stamp: Stamp,
     },
-    /// It was not: the beacon has ended.
-    #[error("the beacon has ended")]
+    /// The beacon had already stopped.
+    #[error("the beacon has stopped")]
     Ended,
-    /// The beacon ended before it answered: it may have been published.
-    #[error("the beacon ended meanwhile: the configuration may count or not")]
+    /// The beacon stopped while the publication was in progress. The configuration may have been published.
+    #[error("the beacon stopped during the publication; the configuration may or may not have been published")]
     Lost,
 }
 
-/// Why a configuration did not replace another, or may not have. `E` is what can become of any publication.
+/// The reason why a conditional publication failed. `E` is the error type of an unconditional publication.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplaceError<E = PublishError> {
-    /// It was not published: another one counts. Read that, and decide anew.
-    #[error("{current} counts by now, and not what this should replace: read it, and publish again")]
+    /// Nothing was published, because the current configuration has a different stamp. Read it and try again.
+    #[error("the current configuration is {current}, not the one you asked to replace; read it and publish again")]
     Outdated {
-        /// What counts at the leader.
+        /// The stamp of the leader's current configuration.
         current: Stamp,
     },
-    /// It was not published: the leader runs a version of Raftyard that can't compare.
+    /// Nothing was published, because the leader runs an older Raftyard version without conditional publication.
     #[error(
-        "the leader runs an earlier version, which can't tell what counts: update it first, or publish without that"
+        "the leader runs an earlier version that does not support conditional publication; upgrade the leader, or \
+         publish unconditionally"
     )]
     Unsupported,
-    /// As for every publication.
+    /// An error that any publication can return.
     #[error(transparent)]
     Publish(#[from] E),
 }
 
 fn not_leader(leader_url: Option<&str>) -> String {
     match leader_url {
-        Some(url) => format!("this member doesn't lead: publish at {url}"),
-        None => "this member doesn't lead, and knows nobody who does: try again later".to_owned(),
+        Some(url) => format!("this member is not the leader; publish at {url}"),
+        None => "this member is not the leader and has no known leader; try again later".to_owned(),
     }
 }
 
-/// The answer to a publication: a future for any executor, with a blocking form.
+/// The pending result of [`Beacon::publish`](super::Beacon::publish). Await it on any executor, or call `wait` to
+/// block.
 pub type Publish = Pending<Result<Stamp, PublishError>>;
 
-/// The answer to a publication that names what it replaces: a future for any executor, with a blocking form.
+/// The pending result of [`Beacon::replace`](super::Beacon::replace). Await it on any executor, or call `wait` to
+/// block.
 pub type Replace = Pending<Result<Stamp, ReplaceError>>;
 
 /// Sends mail, and sees the beacon's status.

@@ -6,23 +6,27 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The id of a member: what `BROKER_ID` says, or the ordinal of a Kubernetes pod. Text, since the wire has text.
+/// The id of a member: the value of `BROKER_ID`, or the ordinal of a Kubernetes pod. It is a string, as in the
+/// protocol.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(Arc<str>);
 
-/// Not an id.
+/// The text is not a valid [`MemberId`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an id has 1 to {} letters, digits, dots, dashes or underscores, not {text:?}", MemberId::BYTES_MAX)]
+#[error(
+    "invalid member id {text:?}: expected 1 to {} letters, digits, dots, dashes or underscores",
+    MemberId::BYTES_MAX
+)]
 pub struct MemberIdError {
-    /// What was given, shortened.
+    /// The rejected text, truncated if it is long.
     pub text: String,
 }
 
 impl MemberId {
-    /// Longest id.
+    /// The maximum length of an id, in bytes.
     pub const BYTES_MAX: usize = 64;
 
-    /// The id as text.
+    /// Returns the id as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -59,26 +63,26 @@ impl fmt::Debug for MemberId {
     }
 }
 
-/// Where a member is reached: a host, which may be a name, and a port. Printed as the wire and users have it, `host:port`.
+/// A member's address: a host name or IP address, and a port. The text form is `host:port`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
     host: Arc<str>,
     port: u16,
 }
 
-/// Not an address.
+/// The text is not a valid [`Address`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an address is host:port, such as 10.0.0.7:19877, [::1]:19877 or node-1.example:19877, not {text:?}")]
+#[error("invalid address {text:?}: expected host:port, such as 10.0.0.7:19877, [::1]:19877 or node-1.example:19877")]
 pub struct AddressError {
-    /// What was given.
+    /// The rejected text.
     pub text: String,
 }
 
 impl Address {
-    /// The address of a host, as it would stand in front of the colon.
+    /// Creates an address from a host and a port. Write an IPv6 host in brackets.
     ///
     /// # Errors
-    /// The host is none.
+    /// Fails if the host is invalid or the port is zero.
     pub fn new(host: &str, port: u16) -> Result<Address, AddressError> {
         let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_host = match bare {
@@ -94,20 +98,22 @@ impl Address {
         Ok(Address { host: host.into(), port })
     }
 
-    /// The host, an IPv6 address in brackets.
+    /// Returns the host. An IPv6 address includes its brackets.
     #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// The port, not zero.
+    /// Returns the port, which is never zero.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where somebody listens who is to be reached here: everywhere, since the host may be a name or another machine's; on
-    /// loopback alone if that is where the others are.
+    /// Returns the socket address to bind in order to be reachable at this address.
+    ///
+    /// For a loopback host, the result is a loopback address. For any other host, it is the wildcard address, because
+    /// the host may be a name or an address that is not assigned to a local interface.
     #[must_use]
     pub fn listen(&self) -> SocketAddr {
         let host = self.host.trim_matches(['[', ']']);

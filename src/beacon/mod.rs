@@ -1,7 +1,10 @@
-//! A beacon: a handful of members that agree on a leader and on one small configuration.
+//! A beacon: leader election and one small replicated configuration for a handful of processes.
 //!
-//! Each asks three things: what am I ([`Beacon::role`]), where is the leader ([`Beacon::leader_url`]), what is the
-//! configuration now ([`Beacon::subscribe`]). The leader alone changes it ([`Beacon::publish`]).
+//! Each member can query its own role ([`Beacon::role`]) and the leader's address ([`Beacon::leader_url`]), and can
+//! follow the configuration as it changes ([`Beacon::subscribe`]). Only the leader can change the configuration
+//! ([`Beacon::publish`]).
+//!
+//! # Examples
 //!
 //! ```no_run
 //! use raftyard::beacon::{Beacon, BeaconConfig, Role};
@@ -23,9 +26,10 @@
 //! # }
 //! ```
 //!
-//! It speaks the wire of a small Go package, which docs/beacon.md compares it with. It has nothing to do with the groups
-//! that a [`Node`](crate::Node) hosts, and is kept off their cores. Only the [`Directory`] knows of nodes: through a beacon they
-//! find each other.
+//! A beacon is wire-compatible with the Go package `aberic/raft`, and docs/beacon.md lists the differences.
+//!
+//! A beacon is independent of the Raft groups that a [`Node`](crate::Node) hosts, and it runs on a separate thread. The
+//! only link between the two is [`Directory`], which lets nodes discover each other's addresses through a beacon.
 
 mod accept;
 mod callers;

@@ -29,7 +29,7 @@ impl OperatorEndpoint {
     /// Nodes that find each other through this beacon would lose each other.
     fn refuse(&self, config: &[u8]) -> Option<Response<PublishReply>> {
         let is_refused = self.0.holds_places.load(Ordering::Relaxed) && std::str::from_utf8(config).is_err();
-        let why = "nodes tell their places in the configuration, so it has to be text (UTF-8)";
+        let why = "the configuration must be text (UTF-8), because nodes announce their addresses in it";
         is_refused.then(|| Response::new(PublishReply { outcome: Some(Outcome::Refused(why.to_owned())) }))
     }
 }
@@ -64,7 +64,7 @@ impl Operator for OperatorEndpoint {
     async fn replace(&self, request: Request<ReplaceRequest>) -> Result<Response<PublishReply>, Status> {
         let ReplaceRequest { config, replaces } = request.into_inner();
         let replaces = replaces.and_then(|stamp| Stamp::new(stamp.term, stamp.version));
-        let replaces = replaces.ok_or_else(|| Status::invalid_argument("no such term or version"))?;
+        let replaces = replaces.ok_or_else(|| Status::invalid_argument("the term or version is out of range"))?;
         if let Some(refusal) = self.refuse(&config) {
             return Ok(refusal);
         }
@@ -73,12 +73,13 @@ impl Operator for OperatorEndpoint {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<WatchReply>, Status> {
         let WatchRequest { term, version, each } = request.into_inner();
-        let seen = Stamp::new(term, version).ok_or_else(|| Status::invalid_argument("no such term or version"))?;
+        let seen =
+            Stamp::new(term, version).ok_or_else(|| Status::invalid_argument("the term or version is out of range"))?;
         let mut status = self.0.status.clone();
         let newer = status.wait_for(|status| status.configuration.stamp > seen);
         let newest = match tokio::time::timeout(WATCH_MAX, newer).await {
             Ok(Ok(status)) => status.configuration.stamp,
-            Ok(Err(_)) => return Err(Status::unavailable("the beacon has ended")),
+            Ok(Err(_)) => return Err(Status::unavailable("the beacon has stopped")),
             Err(_) => self.0.status.borrow().configuration.stamp,
         };
         let next = if each { self.0.history.next(seen) } else { None };

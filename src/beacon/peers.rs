@@ -68,7 +68,8 @@ impl Peers {
             match endpoint(&link.address, Some(tls), self.call_timeout) {
                 Ok(endpoint) => link.channel = endpoint.connect_lazy(),
                 Err(error) => {
-                    tracing::warn!(member = %link.address, "it is still shown the former certificate: {error}")
+                    tracing::warn!(member = %link.address, "cannot switch to the new certificate for this member, so the previous certificate stays in \
+                         use: {error}")
                 }
             }
         }
@@ -111,7 +112,7 @@ impl Peers {
                 // The beacon may be gone by now.
                 Ok(Ok(answer)) => drop(mailbox.send(Mail::Answered(to, wrap(answer))).await),
                 Ok(Err(status)) => tracing::debug!(member = %to, %status, "a call failed"),
-                Err(_) => tracing::debug!(member = %to, "a call was not answered in time"),
+                Err(_) => tracing::debug!(member = %to, "a call timed out"),
             }
         });
     }

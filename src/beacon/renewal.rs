@@ -23,12 +23,15 @@ pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<
         match Tls::read(&files) {
             Ok(tls) if tls != held => match tls.check() {
                 Ok(()) => {
-                    tracing::info!("the TLS files were renewed");
+                    tracing::info!("reloaded the TLS files");
                     held = tls.clone();
                     renewed.send_replace(Some(tls));
                 }
                 // Perhaps one of them is new already, and the next not yet.
-                Err(error) => tracing::warn!("the new TLS files don't go together: {}", causes(&error)),
+                Err(error) => tracing::warn!(
+                    "the new TLS files are invalid or do not match, so the previous ones stay in use: {}",
+                    causes(&error)
+                ),
             },
             Ok(_) => {}
             Err(error) => tracing::warn!("{error}"),
@@ -76,7 +79,7 @@ impl Server {
                         // The one before goes on until its connections have ended.
                         Ok(renewed) => port = renewed,
                         Err(error) => {
-                            tracing::error!("the beacon's server ended: {error}");
+                            tracing::error!("the beacon's gRPC server stopped: {error}");
                             return;
                         }
                     }
@@ -84,7 +87,7 @@ impl Server {
                 }
             };
             if let Ok(Err(error)) = served {
-                tracing::error!("the beacon's server ended: {}", causes(&error));
+                tracing::error!("the beacon's gRPC server stopped: {}", causes(&error));
             }
             return;
         }

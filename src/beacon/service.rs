@@ -38,7 +38,7 @@ const VOTE: &str = "/raft.Raft/requestVote";
 /// An empty message, framed for gRPC: not compressed, no bytes.
 const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
 
-/// All services of a beacon, told apart by path.
+/// All gRPC services of a beacon in one service, which routes each request by its path.
 #[derive(Clone, Debug)]
 pub struct BeaconService {
     raft: RaftServer<RaftEndpoint>,
@@ -82,7 +82,7 @@ fn with_configuration(mut answer: http::Response<Body>) -> http::Response<Body> 
     let Some(Watching(history, stamp)) = answer.extensions_mut().remove() else { return answer };
     match WatchBody::new(history, stamp) {
         Some(body) => answer.map(|_| Body::new(body)),
-        None => Status::aborted("the configuration was replaced meanwhile").into_http(),
+        None => Status::aborted("the configuration was replaced during the request; try again").into_http(),
     }
 }
 
@@ -155,24 +155,28 @@ macro_rules! named {
     };
 }
 
-named!(RaftService, "raft.Raft", "The members' service, as `tonic`'s router takes it.");
-named!(RaftsService, "rafts.Raft", "The members' service under the twin's name, as `tonic`'s router takes it.");
+named!(RaftService, "raft.Raft", "The `raft.Raft` service that members use to call each other, for a `tonic` router.");
+named!(
+    RaftsService,
+    "rafts.Raft",
+    "The same service as [`RaftService`] under the name `rafts.Raft`, for a `tonic` router."
+);
 named!(
     OperatorService,
     "raftyard.beacon.Operator",
-    "What `raftyard beacon status` asks, as `tonic`'s router takes it."
+    "The service that [`Client`](super::Client) and the `raftyard beacon` commands call, for a `tonic` router."
 );
 
-/// A beacon's services, to be added to a server.
+/// A beacon's gRPC services, which you can add to your own server.
 #[derive(Clone, Debug)]
 pub struct Services {
-    /// The members' service.
+    /// The `raft.Raft` service that members use to call each other.
     pub raft: RaftService,
-    /// The same under its other name: needed if a member calls it so.
+    /// The same service under the name `rafts.Raft`. It is required if any member uses that name.
     pub rafts: RaftsService,
-    /// For the command line's tools.
+    /// The service for [`Client`](super::Client) and the command-line tools.
     pub operator: OperatorService,
-    /// All three in one, for a server that serves nothing else.
+    /// All three services combined, for a server that serves nothing else.
     pub all: BeaconService,
 }
 
@@ -197,7 +201,7 @@ impl Raft for RaftEndpoint {
         match self.0.heartbeat(request.into_inner()).await {
             Some(Ok(answer)) => Ok(Response::new(answer)),
             Some(Err(error)) => Err(Status::invalid_argument(error.to_string())),
-            None => Err(Status::unavailable("the beacon has ended")),
+            None => Err(Status::unavailable("the beacon has stopped")),
         }
     }
 

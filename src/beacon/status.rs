@@ -5,23 +5,23 @@ use super::member::MemberId;
 use super::protocol::{Role, Trouble};
 use std::collections::BTreeMap;
 
-/// A picture of one member.
+/// The status of one member at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeaconStatus {
-    /// Who it is.
+    /// The member's id.
     pub id: MemberId,
-    /// What it is.
+    /// The member's role.
     pub role: Role,
-    /// The highest term that it knows.
+    /// The highest term that the member has seen.
     pub term: Term,
-    /// Who leads, as far as this member has heard lately.
+    /// The leader's id, if the member has had recent contact with a leader.
     pub leader: Option<MemberId>,
-    /// Where the leader is reached.
+    /// The leader's address, if known.
     pub leader_url: Option<String>,
-    /// The configuration that counts here.
+    /// The member's current configuration.
     pub configuration: Configuration,
-    /// What keeps the member from voting and leading.
+    /// The problem, if any, that prevents the member from voting and from becoming leader.
     pub trouble: Option<Trouble>,
-    /// How often each kind of message was refused, in words.
+    /// The number of rejected messages, by reason.
     pub refused: BTreeMap<String, u64>,
 }

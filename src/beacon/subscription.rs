@@ -6,7 +6,9 @@ use tokio::sync::broadcast::{self, error::RecvError};
 /// Configurations that may wait for one subscriber. A slower one misses the oldest.
 pub(super) const BACKLOG_MAX: usize = 64;
 
-/// Each configuration once, in order, beginning with the one that counts now. Stamps only rise.
+/// A stream of configurations, created by [`Beacon::subscribe`](super::Beacon::subscribe).
+///
+/// It yields the current configuration first, then each later configuration once, in ascending stamp order.
 #[derive(Debug)]
 pub struct Subscription {
     current: Option<Configuration>,
@@ -23,7 +25,9 @@ impl Subscription {
         Subscription { current, seen: Stamp::default(), newer, missed: 0 }
     }
 
-    /// The next configuration; `None` when the beacon has ended. On any executor; dropping the future loses nothing.
+    /// Waits for the next configuration. Returns `None` once the beacon has stopped.
+    ///
+    /// The future runs on any executor and is cancel safe: dropping it does not lose a configuration.
     pub async fn next(&mut self) -> Option<Configuration> {
         loop {
             let received = match self.current.take() {
@@ -36,7 +40,7 @@ impl Subscription {
         }
     }
 
-    /// As [`next`](Subscription::next), and blocks this thread until then. Not for code that runs on an executor.
+    /// The blocking form of [`next`](Subscription::next). Do not call it from an async executor.
     pub fn wait(&mut self) -> Option<Configuration> {
         loop {
             let received = match self.current.take() {
@@ -49,7 +53,8 @@ impl Subscription {
         }
     }
 
-    /// How many configurations came and went while more than the backlog waited here. The newest is never missed.
+    /// Returns the number of configurations that were skipped because this subscriber fell too far behind. The newest
+    /// configuration is never skipped.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed

@@ -8,13 +8,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tonic::transport::{Certificate, ClientTlsConfig, Error, Identity, Server, ServerTlsConfig};
 
-/// A PEM file that can't be used.
+/// A PEM file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("TLS: {}: {error}", path.display())]
 pub struct TlsError {
-    /// The file.
+    /// The path of the file.
     pub path: PathBuf,
-    /// What is wrong with it.
+    /// The reason why the file cannot be used.
     pub error: io::Error,
 }
 
@@ -68,7 +68,7 @@ fn read(path: &Path, label: &str) -> Result<Vec<u8>, TlsError> {
     let bytes = fs::read(path).map_err(failed)?;
     let end = format!("{label}-----");
     if !String::from_utf8_lossy(&bytes).lines().any(|line| line.starts_with("-----BEGIN ") && line.ends_with(&end)) {
-        return Err(failed(io::Error::other(format!("it is no PEM file with a {}", label.to_lowercase()))));
+        return Err(failed(io::Error::other(format!("expected a PEM file that contains a {}", label.to_lowercase()))));
     }
     Ok(bytes)
 }

@@ -59,7 +59,9 @@ impl Body for WatchBody {
         }
         if self.sent < self.length {
             let Some(bytes) = self.history.bytes(self.stamp) else {
-                return Poll::Ready(Some(Err(Status::aborted("the configuration was replaced while it was read"))));
+                return Poll::Ready(Some(Err(Status::aborted(
+                    "the configuration was replaced while it was being read; try again",
+                ))));
             };
             let chunk = &bytes[self.sent..self.length.min(self.sent + CHUNK_BYTES)];
             self.sent += chunk.len();

@@ -180,10 +180,10 @@ fn judge_logs(processes: &Processes) -> usize {
             line.split_whitespace().find_map(|word| word.strip_prefix(name)?.parse().ok())
         };
         for line in log.lines() {
-            if line.contains(": leads ") {
+            if line.contains(": became the leader ") {
                 let term = field(line, "term=").expect("it names its term");
                 assert_eq!(*leaders.entry(term).or_insert(place), place, "term {term} has two leaders:\n{log}");
-            } else if line.contains(": configuration ") {
+            } else if line.contains(": accepted a new configuration ") {
                 let stamp = (field(line, "term=").expect("its term"), field(line, "version=").expect("its version"));
                 assert!(stamp > newest, "member {} went from {newest:?} to {stamp:?}", place + 1);
                 newest = stamp;
@@ -257,7 +257,7 @@ fn the_command_line_refuses_in_one_line_that_says_what_is_wrong() {
     for (arguments, variables, expected, words) in [
         (&[][..], &[][..], 1, "BROKER_ID"),
         (&[], &pod, 1, "HOSTNAME"),
-        (&["--config", file.to_str().expect("text")], &[], 1, "addres is no setting"),
+        (&["--config", file.to_str().expect("text")], &[], 1, "unknown setting addres"),
         (&["--config", "nowhere.toml"], &[], 1, "nowhere.toml"),
         (&["status", "--url", "here"], &[], 2, "\"here\""),
         (&["status", "--url", &nobody], &[], 1, "refused"),

@@ -63,7 +63,10 @@ fn whoever_names_what_it_replaces_undoes_nothing_else() {
     };
     let refused = tool(read);
     let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(refused.status.code() == Some(1) && words.contains(&format!("{current} counts by now")), "{words}");
+    assert!(
+        refused.status.code() == Some(1) && words.contains(&format!("the current configuration is {current}")),
+        "{words}"
+    );
     assert!(tool(current).status.success());
     assert_eq!(cluster.beacon(leader).status().configuration.bytes, "color: green\n");
     // Reading tells the stamp, in words that are understood, too.

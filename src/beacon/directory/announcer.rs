@@ -31,7 +31,10 @@ enum AnnounceError {
     Client(#[from] ClientError),
     #[error(transparent)]
     Replace(#[from] ReplaceError<ClientError>),
-    #[error("the configuration is no text ({0}), so no line can be added: publish one that is")]
+    #[error(
+        "cannot add this node's address, because the beacon's configuration is not text ({0}); publish a UTF-8 \
+         configuration"
+    )]
     NotText(#[from] std::str::Utf8Error),
 }
 
@@ -97,9 +100,9 @@ impl Announcer {
     fn complain(&mut self, error: &AnnounceError) {
         self.failures += 1;
         if self.failures % (10 * FAILURES_QUIET) == FAILURES_QUIET {
-            tracing::warn!("the other nodes can't be told where this one is: {error}");
+            tracing::warn!("cannot announce this node's address to the other nodes: {error}");
         } else {
-            tracing::debug!("where this node is could not be told yet: {error}");
+            tracing::debug!("this node's address is not announced yet: {error}");
         }
     }
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 /// How often the directory looks whether something changed.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The places of a cluster's nodes, for [`Node::open_with`](crate::Node::open_with). What it doesn't know yet is found out
-/// while the node runs.
+/// An address resolver for [`Node::open_with`](crate::Node::open_with). It takes node addresses from a fixed list or
+/// discovers them through a beacon, and it resolves host names in the background while the node runs.
 #[derive(Debug)]
 pub struct Directory {
     known: Arc<Known>,
@@ -52,23 +52,26 @@ impl Entry {
 }
 
 impl Directory {
-    /// A directory of nodes whose places are known.
+    /// Creates a directory from a fixed list of node addresses.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// Fails if the background thread cannot be started.
     pub fn fixed(places: BTreeMap<NodeId, Place>) -> io::Result<Directory> {
         Directory::start(places, None)
     }
 
-    /// Tells this node's place to the others through a beacon, and finds them there as soon as they did the same. `nodes` are
-    /// all that are believed; `tls` is what the beacon was started with.
+    /// Creates a directory that announces this node's [`Place`] through a beacon and discovers the other nodes in the
+    /// same way.
     ///
-    /// The places are lines of the beacon's configuration. All else in it stays as it is, so it can hold something else
-    /// besides, if that is YAML, too, or any text in which lines that begin with `#` do no harm. When the beacon has ended, what was
-    /// found by then still counts.
+    /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was
+    /// started with.
+    ///
+    /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can
+    /// therefore also hold your own content, provided that it is YAML or another text format that tolerates lines
+    /// starting with `#`. If the beacon stops, the directory keeps the addresses that it has already discovered.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// Fails if the background thread cannot be started.
     pub fn join(
         beacon: &Arc<Beacon>,
         tls: Option<TlsFiles>,
@@ -90,8 +93,8 @@ impl Directory {
         Ok(Directory { known, _stop: stop })
     }
 
-    /// Sets the places of further nodes, such as those that were added to a running cluster. They replace all that the last
-    /// call gave. A place from the list or from the beacon wins over one given here.
+    /// Sets the addresses of additional nodes, such as nodes that were added to a running cluster. Each call replaces
+    /// the addresses from the previous call. An address from the fixed list or from the beacon takes precedence.
     pub fn set_others(&self, places: BTreeMap<NodeId, Place>) {
         let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, entry| !entry.is_other || places.get(node) == Some(&entry.place));
@@ -100,7 +103,7 @@ impl Directory {
         }
     }
 
-    /// Where a node is, as it is written, if known.
+    /// Returns a node's [`Place`], if known. Host names in it are not resolved.
     #[must_use]
     pub fn place(&self, node: NodeId) -> Option<Place> {
         self.known.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|entry| entry.place.clone())
@@ -163,8 +166,8 @@ impl Known {
                 Ok(found) if found.len() == entry.ips.len() && found.iter().all(|ip| entry.ips.contains(ip)) => {}
                 Ok(found) if !found.is_empty() => entry.ips = found,
                 // It keeps the last ones, and is asked for again with the next connection.
-                Ok(_) => tracing::debug!(%node, %address, "the name has no address"),
-                Err(error) => tracing::debug!(%node, %address, "the name was not found: {error}"),
+                Ok(_) => tracing::debug!(%node, %address, "the host name resolved to no addresses"),
+                Err(error) => tracing::debug!(%node, %address, "failed to resolve the host name: {error}"),
             }
         }
     }

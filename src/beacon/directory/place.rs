@@ -6,25 +6,25 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-/// Where a node is. As text, `10.0.0.1:16379 cores=2 clients=10.0.0.1:6379`.
+/// A node's addresses and core count. The text form is `10.0.0.1:16379 cores=2 clients=10.0.0.1:6379`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// Where its first core listens for other nodes; each further core listens one port higher.
+    /// The address on which the node's first core listens for other nodes. Each further core uses the next port.
     pub address: Address,
-    /// How many cores it has, if known.
+    /// The node's number of cores, if known.
     pub cores: Option<u16>,
-    /// Where its users reach it, if it has a port for them.
+    /// The address at which clients reach the node, if it serves clients.
     pub clients: Option<Address>,
 }
 
-/// Not a place.
+/// The text is not a valid [`Place`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
-    /// Some address in it is none.
+    /// One of the addresses is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
-    /// The number of cores is none.
-    #[error("cores = {0:?}: a number from 1 on")]
+    /// The number of cores is invalid.
+    #[error("cores = {0:?}: must be a number greater than zero")]
     Cores(String),
 }
 

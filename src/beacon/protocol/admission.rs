@@ -13,14 +13,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// What keeps a member from voting and leading.
+/// A problem that prevents a member from voting and from becoming leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
-    /// The first start of a member waits for every other; these have not answered yet.
+    /// On its first startup, a member needs a reply from every other member. The listed members have not replied yet.
     Waiting(Vec<MemberId>),
-    /// This member remembers that the id belonged to another data directory, which is lost or elsewhere.
+    /// Another member has recorded a different data directory for this member's id. The original directory was lost or
+    /// is not the one in use.
     Forgetful {
-        /// Who remembers it.
+        /// The member that reported the mismatch.
         by: MemberId,
     },
 }
@@ -32,14 +33,16 @@ impl fmt::Display for Trouble {
                 let others = others.iter().map(MemberId::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
-                    "the first start needs an answer of every member, and waits for {others}: start them, and list "
+                    "the first startup needs a reply from every member and is waiting for {others}; start those \
+                     members, and "
                 )?;
-                write!(f, "this member there, too")
+                write!(f, "make sure that their member lists include this member")
             }
             Trouble::Forgetful { by } => write!(
                 f,
-                "member {by} remembers another data directory of this member: bring that back, or remove this member and \
-                 add one with a new id. Until then it follows, and neither votes nor leads"
+                "member {by} has recorded a different data directory for this member. Use the original directory, or \
+                 remove this member and add one with a new id. Until then, this member follows the leader but cannot \
+                 vote or lead"
             ),
         }
     }

@@ -11,19 +11,20 @@ use std::time::Duration;
 /// Why a heartbeat gets no answer but an error: whoever sent it leads nobody here.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeartbeatError {
-    #[error("leaderId is empty: a heartbeat names its leader")]
+    #[error("leaderId is empty: a heartbeat must name its leader")]
     NoLeader,
-    #[error("{0:?} is no member: add it to CLUSTER on every member, or correct the sender's id")]
+    #[error("{0:?} is not a member: add it to CLUSTER on every member, or correct the sender's id")]
     Stranger(String),
-    #[error("two members are called {0:?}: give one another id")]
+    #[error("two members have the id {0:?}: give one of them a different id")]
     OwnId(String),
     #[error(
-        "member {0:?} has another data directory than it had: give it back, or replace the member by one with a new id"
+        "the data directory of member {0:?} has changed: use the original directory, or replace the member with one \
+         that has a new id"
     )]
     OtherStore(String),
-    #[error("term = {term}, version = {version}: allowed are 0 to {}", Term::MAX)]
+    #[error("term = {term}, version = {version}: both must be between 0 and {}", Term::MAX)]
     Number { term: i32, version: i32 },
-    #[error("the configuration has {bytes} bytes, and no member takes more than {max}")]
+    #[error("the configuration has {bytes} bytes, but the maximum is {max}")]
     TooLarge { bytes: usize, max: usize },
 }
 

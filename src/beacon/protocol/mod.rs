@@ -95,14 +95,14 @@ enum State {
     Leading(Leading),
 }
 
-/// What a member is, with the numbers that users of the Go package know.
+/// The role of a member. The numeric values match those of the Go package.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads: it alone publishes.
+    /// The member is the leader. Only the leader can publish.
     Leader = 0,
-    /// It hears no leader, and asks whether it may become one.
+    /// The member has no contact with a leader and is trying to get elected.
     Candidate = 1,
-    /// It follows, or waits to hear a leader.
+    /// The member follows a leader, or is waiting for a leader to contact it.
     Follower = 2,
 }
 

@@ -38,8 +38,27 @@ impl Refusal {
         use Refusal::{HeartbeatRefused, NotAdmitted, OldConfiguration, OldTerm, VoteGiven};
         matches!(self, OldTerm | NotAdmitted | VoteGiven | OldConfiguration | HeartbeatRefused)
     }
+
+    /// The cause and, where there is one, the remedy, for the log.
+    pub(crate) fn explanation(self) -> &'static str {
+        match self {
+            Refusal::Malformed => "the message is malformed",
+            Refusal::Stranger => "the sender is not a member; make the member lists the same on all members",
+            Refusal::OwnId => "the sender has this member's id; give each member a different id",
+            Refusal::OtherStore => "the sender's data directory has changed; replace it with a member with a new id",
+            Refusal::NumberTooHigh => "its term or version is too high",
+            Refusal::OldTerm => "its term is outdated",
+            Refusal::NotAdmitted => "this member cannot vote until all members have replied to its first startup",
+            Refusal::VoteGiven => "this member has already voted in this term",
+            Refusal::OldConfiguration => "the candidate's configuration is older than this member's",
+            Refusal::SecondLeader => "the term already has a different leader",
+            Refusal::Contradicted => "the leader's configuration is older than one that it sent before",
+            Refusal::HeartbeatRefused => "another member rejected this leader's heartbeat",
+        }
+    }
 }
 
+/// These texts are the keys of the `refused` counters in status replies, so they must not change.
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {

@@ -19,25 +19,25 @@ const MAGIC: &[u8; 8] = b"rybeacon";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 16;
 
-/// What is wrong with a state file.
+/// The reason why a beacon's state file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateDamage {
-    /// It doesn't begin as one.
-    #[error("it is no state of a beacon")]
+    /// The file does not start with the expected magic number.
+    #[error("the file is not a beacon state file")]
     Magic,
-    /// A newer program wrote it.
-    #[error("its format has version {found}, not {VERSION}")]
+    /// A newer version of Raftyard wrote the file.
+    #[error("the file has format version {found}, but version {VERSION} was expected")]
     Version {
-        /// The version it says.
+        /// The format version in the file.
         found: u32,
     },
-    /// Its checksum is wrong.
-    #[error("it is damaged (checksum)")]
+    /// The checksum does not match.
+    #[error("the file is corrupt (checksum mismatch)")]
     Checksum,
-    /// Its checksum is right, and what it says can't be.
-    #[error("it is damaged ({field} can't be)")]
+    /// The checksum matches, but a field has an invalid value.
+    #[error("the file is corrupt ({field} is invalid)")]
     Value {
-        /// What can't be.
+        /// The name of the invalid field.
         field: &'static str,
     },
 }

@@ -29,48 +29,50 @@ const OLDER: &str = "older";
 /// Configurations that are kept after they were replaced.
 const OLDER_MAX: usize = 4;
 
-/// Why a beacon can't use its data directory.
+/// The reason why a beacon cannot use its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// It can't be made or taken.
+    /// The directory cannot be created or locked.
     #[error(transparent)]
     Directory(#[from] PreflightError),
-    /// A file in it can't be read or written.
+    /// A file in the directory cannot be read or written.
     #[error("{}: {error}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The error from the operating system.
         error: io::Error,
     },
-    /// The state is damaged.
+    /// The state file is corrupt.
     #[error(
-        "{}: {damage}. It held this member's vote, so it can't be made anew: remove the member, and add \
-         one with a new id and an empty directory. The last configurations are in {}",
+        "{}: {damage}. The file held this member's vote, so it cannot be recreated safely. Remove the member, then \
+         add a member with a new id and an empty data directory. The most recent configurations are in {}",
         path.display(), path.with_file_name(OLDER).display()
     )]
     Damaged {
-        /// The file.
+        /// The path of the state file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The kind of corruption.
         damage: StateDamage,
     },
-    /// A newer program wrote the state.
-    #[error("{}: its format has version {found}, which this program can't read: start the newer one", path.display())]
+    /// A newer version of Raftyard wrote the state file.
+    #[error("{}: the file has format version {found}, which this version of Raftyard cannot read; run the newer version \
+         that wrote it", path.display())]
     Newer {
-        /// The file.
+        /// The path of the state file.
         path: PathBuf,
-        /// The version it says.
+        /// The format version in the file.
         found: u32,
     },
-    /// The directory is another member's.
-    #[error("data_dir = {}: it belongs to member {found}, and this one is {expected}", path.display())]
+    /// The directory belongs to a different member.
+    #[error("data_dir = {}: the directory belongs to member {found}, but this is member {expected}; correct the id or \
+         the directory", path.display())]
     OtherMember {
-        /// The directory.
+        /// The path of the directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The member id that is stored in the directory.
         found: String,
-        /// Who wants it.
+        /// The id of the member that tried to open the directory.
         expected: MemberId,
     },
 }

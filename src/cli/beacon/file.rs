@@ -12,9 +12,9 @@ use toml::Table;
 pub(crate) enum FileError {
     #[error(transparent)]
     File(#[from] TomlFileError),
-    #[error("{}: {key} is no setting; there are {}", path.display(), keys())]
+    #[error("{}: unknown setting {key}; the valid settings are {}", path.display(), keys())]
     Key { path: PathBuf, key: String },
-    #[error("{}: {key} should be text, a number, true or false{}", path.display(), list(key))]
+    #[error("{}: {key} must be a string, a number, true or false{}", path.display(), list(key))]
     Kind { path: PathBuf, key: String },
     #[error("{}: {error}", path.display())]
     Setting { path: PathBuf, error: EnvironmentError },
@@ -84,8 +84,8 @@ mod tests {
     fn a_bad_file_is_refused_in_one_line_that_names_file_and_key() {
         for (text, words) in [
             ("id = ", "line 1"),
-            ("idd = 1", "idd is no setting"),
-            ("id = [1]", "id should be text"),
+            ("idd = 1", "unknown setting idd"),
+            ("id = [1]", "id must be a string"),
             ("cluster = 1.5", "a table of ids and addresses"),
             ("id = 1", "address"),
             ("id = 1\naddress = \"a\"", "\"a\""),

@@ -25,7 +25,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct BeaconArgs {
-    /// A TOML file with the settings; environment variables win over it.
+    /// Read settings from this TOML file. Environment variables override the file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(subcommand)]
@@ -34,25 +34,26 @@ pub(crate) struct BeaconArgs {
 
 #[derive(Debug, Subcommand)]
 enum BeaconCommand {
-    /// Says what a running member is, who leads, and how new its configuration is.
+    /// Show a running member's role, its leader, and the stamp of its configuration.
     Status(At),
-    /// Publishes a file, at the leader, wherever that is.
+    /// Publish a file as the new configuration. The request is sent to the leader automatically.
     Publish {
-        /// The file; `-` reads standard input.
+        /// The file to publish, or `-` for standard input.
         file: PathBuf,
-        /// Only if this configuration still counts, such as 3.7: its term and its version, as `watch` and `status` tell them.
+        /// Publish only if the current configuration has this term and version, such as 3.7. `watch` and `status` show
+        /// them.
         #[arg(long, value_name = "TERM.VERSION")]
         replaces: Option<Stamp>,
         #[command(flatten)]
         at: At,
     },
-    /// Prints the configuration that counts, and each newer one; or keeps a file up to date, or runs a command with each.
+    /// Follow the configuration: print each new version, write it to a file, or pass it to a command.
     Watch(WatchArgs),
 }
 
 #[derive(Debug, Args)]
 struct At {
-    /// Any member's address.
+    /// The address of any member.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:19877")]
     url: String,
 }
@@ -76,9 +77,9 @@ pub(crate) enum BeaconCommandError {
     Watch(#[from] WatchError),
     #[error("{}: {error}", path.display())]
     Read { path: PathBuf, error: io::Error },
-    #[error("standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Output(io::Error),
-    #[error("signals can't be heard: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
 }
 
@@ -128,7 +129,7 @@ fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
     let data_dir = config.data_dir.clone();
     let beacon = Beacon::start(config)?;
     let mut told = beacon.status();
-    voice.say(format!("member {} runs; its votes are in {}\n", told.id, data_dir.display()));
+    voice.say(format!("member {} is running; its data directory is {}\n", told.id, data_dir.display()));
     let mut configurations = beacon.subscribe();
     let other = voice.clone();
     std::thread::spawn(move || {
@@ -138,7 +139,10 @@ fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
     });
     while !signals.should_end() && !beacon.has_ended() {
         if signals.take_reload() {
-            voice.say("SIGHUP: new certificates are used within seconds; other settings need a restart\n");
+            voice.say(
+                "SIGHUP ignored: certificates are reloaded automatically within seconds, and other settings need a \
+                 restart\n",
+            );
         }
         let status = beacon.status();
         if (status.role, &status.leader_url) != (told.role, &told.leader_url) {

@@ -19,16 +19,17 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {
-    /// Ends after the first.
+    /// Exit after the first configuration.
     #[arg(long)]
     once: bool,
-    /// Keeps this file up to date, replaced in one step, instead of printing.
+    /// Write each configuration to this file instead of printing it. The file is replaced atomically.
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Any members' addresses: when one doesn't answer the next is asked.
+    /// Addresses of one or more members. If a member does not reply, the next one is tried.
     #[arg(long = "url", value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19877")]
     urls: Vec<String>,
-    /// Runs a command with each new one on its standard input, one at a time, instead of printing.
+    /// Run this command for each configuration instead of printing it. The command gets the configuration on standard
+    /// input, and only one runs at a time.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -40,7 +41,7 @@ pub(crate) enum WatchError {
     File { path: PathBuf, error: io::Error },
     #[error("{}: {error}", command.display())]
     Start { command: OsString, error: io::Error },
-    #[error("{} failed with {stamp}: {status}", command.display())]
+    #[error("{} failed for the configuration with {stamp}: {status}", command.display())]
     Failed { command: OsString, stamp: Stamp, status: ExitStatus },
 }
 
@@ -142,7 +143,7 @@ fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandE
             Ok(Some(next)) => next,
             Err(error) => {
                 if !std::mem::replace(&mut is_cut_off, true) {
-                    complain(&format!("raftyard beacon: {error}; it is asked again until it answers"));
+                    complain(&format!("raftyard beacon: {error}; retrying until a member replies"));
                 }
                 std::thread::sleep(RETRY_INTERVAL);
                 continue;
@@ -151,7 +152,7 @@ fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandE
         is_cut_off = false;
         seen = configuration.stamp;
         if missed > 0 && !args.command.is_empty() {
-            complain(&format!("raftyard beacon: missed before {seen}: {missed}"));
+            complain(&format!("raftyard beacon: configurations missed before {seen}: {missed}"));
         }
         // A new leader stamps what there is anew: that is no news here.
         if done.as_ref() == Some(&configuration.bytes) {
@@ -183,7 +184,7 @@ fn hand_over(configuration: &Configuration, args: &WatchArgs, is_first: bool) ->
             if is_first {
                 return Err(error);
             }
-            complain(&format!("raftyard beacon: {error}; it is tried again"));
+            complain(&format!("raftyard beacon: {error}; retrying"));
             std::thread::sleep(10 * RETRY_INTERVAL);
             replaced = replace(path, &configuration.bytes);
         }
@@ -200,7 +201,7 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&path).ok();
     if old.as_ref().is_some_and(|old| !old.is_file()) {
-        return Err(io::Error::other("it is there, and no file"));
+        return Err(io::Error::other("the path exists and is not a regular file"));
     }
     if old.is_some() && fs::read(&path).is_ok_and(|old| old == bytes) {
         return Ok(());
