@@ -66,7 +66,7 @@ fn refusals_are_one_line_and_leave_everything_alone() {
     for (flags, words, code) in [
         (&["--dir", "missing"][..], "--dir missing: ", 1),
         (&["--dir", "file"], "--dir file: ", 1),
-        (&["--dir", "/dev/shm"], "--dir /dev/shm: it is in memory (tmpfs)", 1),
+        (&["--dir", "/dev/shm"], "--dir /dev/shm: the directory is in memory (tmpfs)", 1),
         // Nobody may make a file there, whoever asks.
         (&["--dir", "/proc/self"], "--dir /proc/self: ", 1),
         (&["--seconds", "1"], "--seconds", 2),

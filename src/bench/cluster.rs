@@ -47,7 +47,7 @@ pub(crate) enum ClusterError {
     #[error("--tls: {0}")]
     Certificates(#[from] crate::serve::tls::certs::CertsError),
     /// A node refused to start.
-    #[error("node {node} does not start: {source}")]
+    #[error("node {node} failed to start: {source}")]
     Open {
         /// Which.
         node: NodeId,
@@ -55,7 +55,7 @@ pub(crate) enum ClusterError {
         source: OpenError,
     },
     /// A group was not created.
-    #[error("group {group} was not created on node {node}: {source}")]
+    #[error("cannot create group {group} on node {node}: {source}")]
     Create {
         /// Which group.
         group: GroupId,

@@ -21,7 +21,8 @@ struct MadeParents(Vec<PathBuf>);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
     /// It holds something.
-    #[error("--data-dir {}: exists and is not empty; it would be removed at the end, so name a new one", .0.display())]
+    #[error("--data-dir {}: the directory is not empty; specify a new directory, because the benchmark deletes it \
+         afterwards", .0.display())]
     NotEmpty(PathBuf),
     /// The system refused.
     #[error("--data-dir {}: {source}", path.display())]

@@ -53,25 +53,25 @@ pub(crate) enum BenchError {
     #[error(transparent)]
     Target(#[from] TargetError),
     /// The range of sizes is empty.
-    #[error("--value-bytes-max {max} is below --value-bytes {min}; raise the one or lower the other")]
+    #[error("--value-bytes-max {max} is less than --value-bytes {min}; raise --value-bytes-max or lower --value-bytes")]
     ValueRange { min: u32, max: u32 },
     /// Flags contradict each other.
     #[error("{0}")]
     Contradiction(&'static str),
     /// The page would replace a JSON report.
-    #[error("--html {}: would overwrite the JSON report; name another file", .0.display())]
+    #[error("--html {}: this would overwrite the JSON report; specify another file", .0.display())]
     SameFile(PathBuf),
     /// An earlier run can't be read.
-    #[error("{}: {source}; name a file that a finished `raftyard bench --json` wrote", path.display())]
+    #[error("{}: {source}; specify a file written by a completed `raftyard bench --json` run", path.display())]
     Input { path: PathBuf, source: std::io::Error },
     /// Reads missed writes.
-    #[error("NOT VERIFIED: {0} reads missed a write that was acknowledged before them, or gave what nobody wrote")]
+    #[error("NOT VERIFIED: {0} reads returned a stale value, or a value that was never written")]
     StaleReads(u64),
     /// Signals can't be listened to.
-    #[error("signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
     /// The report could not be written.
-    #[error("{flag} {}: {source}; name a place that can be written", path.display())]
+    #[error("{flag} {}: {source}; specify a writable path", path.display())]
     Output {
         /// The flag that named it.
         flag: &'static str,
@@ -81,13 +81,15 @@ pub(crate) enum BenchError {
         source: std::io::Error,
     },
     /// The table could not be written.
-    #[error("standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
     /// Nothing was acknowledged in the window.
-    #[error("no operation was acknowledged within the measured time; the table says what was answered instead")]
+    #[error("no operation was acknowledged during the measurement; the table lists the errors that were returned")]
     NothingAcknowledged,
     /// The cluster did not keep its word.
-    #[error("NOT VERIFIED: {unequal} faults of unequal replicas, {broken} of operations lost, doubled or misreported")]
+    #[error(
+        "NOT VERIFIED: {unequal} mismatches between replicas, and {broken} operations lost, duplicated or misreported"
+    )]
     Unverified {
         /// Replicas that differ.
         unequal: u64,
@@ -95,7 +97,7 @@ pub(crate) enum BenchError {
         broken: u64,
     },
     /// A signal came.
-    #[error("interrupted; what it made is removed")]
+    #[error("interrupted; the benchmark's data was removed")]
     Interrupted,
 }
 

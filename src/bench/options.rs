@@ -31,21 +31,21 @@ pub(crate) struct BenchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
-    /// Shows earlier runs side by side, and compares them with the first if their floors agree.
+    /// Show earlier runs side by side. Each run is compared with the first if their hardware baselines are similar.
     Report(ReportArgs),
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ReportArgs {
-    /// Up to 9 files that `raftyard bench --json` wrote
+    /// Up to 9 files written by `raftyard bench --json`
     #[arg(value_name = "JSON", required = true, num_args = 1..=RUNS_MAX, action = clap::ArgAction::Set)]
     pub(super) runs: Vec<PathBuf>,
 
-    /// Write one self-contained page with charts to this file, too
+    /// Also write a self-contained HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     pub(super) html: Option<PathBuf>,
 
-    /// By how much the floors of two runs may differ for them to be compared
+    /// Maximum difference between the hardware baselines of two runs that are compared
     #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT, value_parser = whole(0..=u32::MAX))]
     pub(super) floor_tolerance: u32,
 }
@@ -54,28 +54,28 @@ pub(super) struct ReportArgs {
 #[derive(Clone, Debug, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BenchArgs {
-    /// Nodes of the cluster, all in this process; every group has a replica on each
+    /// Number of nodes, all in this process. Every group has a replica on each node
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = whole::<u16>(1..=NODES_MAX as u16))]
     pub(super) nodes: u16,
 
-    /// Cores (threads with a log of their own) a node has
+    /// Number of cores per node. Each core is a thread with its own log
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole::<u16>(1..=64))]
     pub(super) cores_per_node: u16,
 
-    /// Raft groups
+    /// Number of Raft groups
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = whole::<u32>(1..=1_000_000))]
     pub(super) groups: u32,
 
-    /// Bytes of every value; the first 8 name the operation
+    /// Size of each value. The first 8 bytes identify the operation
     #[arg(long, value_name = "BYTES", default_value_t = 128,
           value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes: u32,
 
-    /// Draw the size of each value uniformly from --value-bytes up to this
+    /// Choose each value's size uniformly between --value-bytes and this size
     #[arg(long, value_name = "BYTES", value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes_max: Option<u32>,
 
-    /// Share of the operations that are linearizable reads
+    /// Percentage of operations that are linearizable reads
     #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = whole::<u32>(0..=100))]
     #[serde(rename = "reads_percent")]
     pub(super) reads: u32,
@@ -89,21 +89,22 @@ pub(crate) struct BenchArgs {
           default_value_if("zipf_exponent", IsPresent, "zipfian"))]
     pub(super) popularity: Popularity,
 
-    /// The skew of zipfian popularity [default: 0.99]
+    /// Exponent of the zipfian distribution [default: 0.99]
     #[arg(long, value_name = "S", value_parser = exponent)]
     pub(super) zipf_exponent: Option<f64>,
 
-    /// Operations under way at any time; in an open loop the most, and 4096 unless given
+    /// Number of operations in flight. In an open loop this is a maximum, and the default is 4096
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = whole::<u32>(1..=65_536),
           default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
 
-    /// Open loop: operations a second, whatever the cluster does; latency counts from the intended start
+    /// Run an open loop at this many operations per second. Latency is measured from each operation's scheduled start
     #[arg(long, value_name = "N", group = "open_loop",
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
-    /// Open loop: find the knee, by a search or among these rates, then measure at half of its rate
+    /// Find the highest sustainable open-loop rate (the knee), by searching or by trying these rates, then measure at
+    /// half that rate
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
@@ -122,64 +123,65 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "duration_s", with = "seconds")]
     pub(super) duration: Duration,
 
-    /// How long to load before measuring; verified like the rest
+    /// How long to apply load before measuring. Warm-up operations are verified too
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = duration)]
     #[serde(rename = "warmup_s", with = "seconds")]
     pub(super) warmup: Duration,
 
-    /// Don't pause the load halfway to measure the floor
+    /// Do not pause the load halfway through to measure the hardware baseline
     #[arg(long)]
     pub(super) no_pause: bool,
 
-    /// Measure the stages of every write, or of one in N; 0 is off, and --html alone takes 16
+    /// Break down the latency of every write, or of one write in N, by stage. 0 disables this. With --html, the default
+    /// is 16
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
           value_parser = whole(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
 
-    /// TLS between the nodes in this process, with certificates made for the run
+    /// Use TLS between the in-process nodes, with temporary certificates
     #[cfg_attr(feature = "serve", arg(long, conflicts_with = "target"))]
     #[cfg_attr(not(feature = "serve"), arg(skip))]
     pub(super) tls: bool,
 
-    /// Load running `raftyard serve` nodes instead; one address is enough to find them all
+    /// Benchmark running `raftyard serve` nodes instead. One address is enough to discover all nodes
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',',
           conflicts_with_all = ["nodes", "cores_per_node", "groups", "durability", "read_mode", "stages"])]
     pub(super) target: Vec<String>,
 
-    /// Pipelined connections to each node of the target
+    /// Number of pipelined connections to each target node
     #[arg(long, value_name = "N", default_value_t = 4, requires = "target",
           value_parser = whole::<u16>(1..=256))]
     pub(super) connections: u16,
 
-    /// A file with the target's password on its first line
+    /// Read the target's password from the first line of this file
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) password_file: Option<PathBuf>,
 
-    /// Speak TLS to the target, and trust this certificate, or the ca.crt in this directory
+    /// Connect to the target with TLS and trust this CA: a certificate file, or a directory that contains ca.crt
     #[cfg_attr(feature = "serve", arg(long, value_name = "PATH"))]
     #[cfg_attr(not(feature = "serve"), arg(skip))]
     #[serde(skip)]
     pub(super) tls_ca: Option<PathBuf>,
 
-    /// Directory for the nodes' data: made, and removed at the end; refused if it exists and isn't empty
-    /// [default: a new one in the current directory]
+    /// Directory for the nodes' data. It must be new or empty, and it is deleted afterwards [default: a new directory
+    /// inside the current one]
     #[arg(long, value_name = "DIR")]
     #[serde(serialize_with = "lossy")]
     pub(super) data_dir: Option<PathBuf>,
 
-    /// Whether an acknowledged operation is on the disks
+    /// Whether writes are made durable before they are acknowledged
     #[arg(long, value_enum, default_value_t = DurabilityArg::Sync)]
     pub(super) durability: DurabilityArg,
 
-    /// Write the report to this file as JSON, too
+    /// Also write the report to this file as JSON
     #[arg(long, value_name = "FILE")]
     #[serde(serialize_with = "lossy")]
     pub(super) json: Option<PathBuf>,
 
-    /// Write one self-contained page with charts to this file
+    /// Also write a self-contained HTML report with charts to this file
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) html: Option<PathBuf>,
@@ -193,7 +195,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "TEXT")]
     pub(super) label: Option<String>,
 
-    /// Seed of the groups and bytes that the load chooses
+    /// Random seed for the choice of groups and values
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole(0..=u64::MAX))]
     pub(super) seed: u64,
 }
@@ -202,9 +204,9 @@ pub(crate) struct BenchArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Arrivals {
-    /// Equal gaps
+    /// Equal intervals
     Fixed,
-    /// Exponential gaps, as of many independent clients
+    /// Exponentially distributed intervals, as with many independent clients
     Poisson,
 }
 
@@ -212,9 +214,9 @@ pub(crate) enum Arrivals {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Popularity {
-    /// All groups alike
+    /// Every group is equally likely
     Uniform,
-    /// The k-th group in proportion to 1 / k^S
+    /// The k-th group is chosen with a probability proportional to 1 / k^S
     Zipfian,
 }
 
@@ -234,9 +236,9 @@ pub(crate) enum ReadModeArg {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum DurabilityArg {
-    /// Every write is synced before it is acknowledged
+    /// Every write is fsynced before it is acknowledged
     Sync,
-    /// Writes are not synced: a power failure loses acknowledged operations
+    /// Writes are not fsynced, so a power failure loses acknowledged operations
     None,
     /// Running nodes don't tell
     #[value(skip)]
@@ -248,8 +250,8 @@ impl DurabilityArg {
     /// What the table says of it.
     pub(super) fn described(self) -> &'static str {
         match self {
-            DurabilityArg::Sync => "sync (acknowledged means on the disks of a majority)",
-            DurabilityArg::Unknown => "unknown (the nodes don't tell)",
+            DurabilityArg::Sync => "sync (acknowledged writes are durable on a majority)",
+            DurabilityArg::Unknown => "unknown (the nodes do not report it)",
             DurabilityArg::None => "NONE (a power failure loses acknowledged operations)",
         }
     }
@@ -267,11 +269,11 @@ impl BenchArgs {
     /// Why the run would not be what its flags say.
     pub(super) fn contradiction(&self) -> Option<&'static str> {
         if self.zipf_exponent.is_some() && self.popularity == Popularity::Uniform {
-            Some("--zipf-exponent has no effect with --popularity uniform; leave one of them out")
+            Some("--zipf-exponent has no effect with --popularity uniform; remove one of them")
         } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
             Some("--read-mode follower needs a follower; raise --nodes")
         } else if self.target.is_empty() && (self.tls_ca.is_some() || self.password_file.is_some()) {
-            Some("--tls-ca and --password-file are for running nodes; name these with --target")
+            Some("--tls-ca and --password-file apply only to running nodes; specify the nodes with --target")
         } else {
             None
         }
@@ -314,7 +316,7 @@ fn exponent(text: &str) -> Result<f64, &'static str> {
 
 fn positive_duration(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("must be longer than nothing".to_owned()),
+        Duration::ZERO => Err("must be greater than zero".to_owned()),
         duration => Ok(duration),
     }
 }
@@ -327,12 +329,12 @@ fn duration(text: &str) -> Result<Duration, String> {
         "ms" => 1,
         "s" => 1_000,
         "m" => 60_000,
-        _ => return Err("needs a whole number and a unit: ms, s or m".to_owned()),
+        _ => return Err("must be a whole number followed by a unit: ms, s or m".to_owned()),
     };
     let millis = number.parse::<u64>().ok().and_then(|n| n.checked_mul(millis_a_unit));
     match millis {
         Some(millis) if millis <= 86_400_000 => Ok(Duration::from_millis(millis)),
-        _ => Err("must be a number, and at most a day".to_owned()),
+        _ => Err("must be a whole number, and at most 24 hours".to_owned()),
     }
 }
 

@@ -24,7 +24,7 @@ pub(super) fn free_runs(nodes: u16, cores: u16) -> io::Result<Vec<SocketAddr>> {
     if cores >= BLOCK {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
-            format!("{cores} ports in a row: at most {}", BLOCK - 1),
+            format!("{cores} consecutive ports were requested, but the maximum is {}", BLOCK - 1),
         ));
     }
     let mut blocks = BLOCKS.lock().unwrap_or_else(PoisonError::into_inner);

@@ -98,7 +98,9 @@ impl Run<'_> {
         measured.environment.insert("target_version".to_owned(), topology.version.clone());
         let verified = Verified { stale_reads: Some(client.backend.stale_reads()), ..Verified::default() };
         let mut report = Report::new(self.config.clone(), measured, &client.history, verified);
-        report.notes.extend(client.backend.last_error.map(|error| format!("the last error of a node: {error:.200}")));
+        report
+            .notes
+            .extend(client.backend.last_error.map(|error| format!("the last error returned by a node: {error:.200}")));
         report.notes.extend(finished.as_ref().err().map(ToString::to_string));
         Ok(Ended { report, verdict: Verdict::default(), failure: finished.err() })
     }
@@ -115,7 +117,7 @@ impl Run<'_> {
 
         let mut meter = FloorMeter::new(directory, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {
-            run.progress.phase("measuring the floor", 1);
+            run.progress.phase("measuring the baseline", 1);
             meter.measure(run.interrupt)
         };
         let (mut load, mut amid) = (Measurement::default(), None);

@@ -158,25 +158,32 @@ impl fmt::Display for Fault {
         write!(f, "group {}: ", self.group)?;
         match self.kind {
             FaultKind::Differ { one, other, position } => {
-                write!(f, "nodes {one} and {other} differ from applied operation {position} on")
+                write!(f, "nodes {one} and {other} diverge at applied operation {position}")
             }
             FaultKind::OutOfOrder { node, index } => write!(f, "node {node} applied index {index} out of order"),
             FaultKind::Lost { id: OperationId(id), node } => {
-                write!(f, "operation {id} was acknowledged and is missing on node {node}")
+                write!(f, "operation {id} was acknowledged but is missing on node {node}")
             }
             FaultKind::Twice { id: OperationId(id), node, index } => {
                 write!(f, "operation {id} was applied a second time on node {node}, at index {index}")
             }
             FaultKind::Redirect { id: OperationId(id), node, answered, applied } => {
-                write!(f, "operation {id} was answered index {answered}, and node {node} applied it at {applied}")
+                write!(
+                    f,
+                    "operation {id} was acknowledged with index {answered}, but node {node} applied it at index \
+                     {applied}"
+                )
             }
             FaultKind::AppliedThoughNot { id: OperationId(id), node } => {
-                write!(f, "operation {id} was answered as not proposed, and node {node} applied it")
+                write!(f, "operation {id} was reported as not proposed, but node {node} applied it")
             }
             FaultKind::Foreign { id: OperationId(id), node, index } => {
-                write!(f, "node {node} applied {id} at index {index}, which nobody proposed to this group")
+                write!(
+                    f,
+                    "node {node} applied operation {id} at index {index}, but it was never proposed to this group"
+                )
             }
-            FaultKind::Unanswered { id: OperationId(id) } => write!(f, "operation {id} was never answered"),
+            FaultKind::Unanswered { id: OperationId(id) } => write!(f, "operation {id} never received a reply"),
         }
     }
 }

@@ -22,5 +22,5 @@ pub(super) fn man(program: Command, directory: Option<&Path>) -> io::Result<()> 
     };
     std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(program, directory))
-        .map_err(|error| io::Error::other(format!("can't write to {directory:?}: {error}; name another directory")))
+        .map_err(|error| io::Error::other(format!("cannot write to {directory:?}: {error}; specify another directory")))
 }

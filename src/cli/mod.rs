@@ -47,7 +47,7 @@ const EXIT_DAMAGED: u8 = 4;
 /// Exit code: interrupted by a signal, as shells count it (128 + SIGINT).
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Hosts thousands of durable Raft groups on one node.
+/// A thread-per-core multi-Raft runtime that hosts thousands of durable Raft groups per node.
 #[derive(Debug, Parser)]
 #[command(name = "raftyard", version, arg_required_else_help = true)]
 struct Cli {
@@ -57,36 +57,36 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Loads a cluster in this process or running nodes, verifies the answers, and prints what it measured.
+    /// Benchmark an in-process cluster or running nodes, verify the replies, and print the results.
     Bench(Box<BenchCommand>),
-    /// Runs a member of a cluster that agrees on a leader and on one small configuration; asks running ones.
+    /// Run or query a beacon: a small cluster that agrees on a leader and on one configuration.
     #[cfg(feature = "beacon")]
     Beacon(beacon::BeaconArgs),
-    /// Runs a node of a replicated key-value store that speaks the Redis Cluster protocol.
+    /// Run a node of a replicated key-value store that speaks the Redis Cluster protocol.
     #[cfg(feature = "serve")]
     Serve(ServeArgs),
-    /// Shows how a node of `serve` is doing; fails if it is not ready.
+    /// Show the status of a `serve` node. Exits with an error if the node is not ready.
     #[cfg(feature = "serve")]
     Status(admin::command::StatusArgs),
     #[cfg(feature = "serve")]
     #[command(flatten)]
     Operator(OperatorCommand),
-    /// Makes a certificate authority and certificates for nodes.
+    /// Create a certificate authority and TLS certificates for nodes.
     #[cfg(feature = "serve")]
     Certs(certs::CertsArgs),
-    /// Tools for logs and their disks.
+    /// Inspect and verify write-ahead logs, and measure disks.
     #[command(subcommand)]
     Wal(Wal),
-    /// Prints the script with which a shell completes commands and flags.
+    /// Print a shell completion script.
     #[cfg(feature = "serve")]
     Completions {
-        /// The shell.
+        /// The shell to generate the script for.
         shell: clap_complete::Shell,
     },
-    /// Prints the man page, or writes the pages of all commands.
+    /// Print the man page, or write the man pages of all commands to a directory.
     #[cfg(feature = "serve")]
     Man {
-        /// Where to write them, such as /usr/local/share/man/man1.
+        /// The output directory, such as /usr/local/share/man/man1.
         directory: Option<std::path::PathBuf>,
     },
 }
@@ -174,7 +174,7 @@ fn one_line(error: &clap::Error) -> String {
     let what = paragraphs.next().unwrap_or_default().replacen("error:", "raftyard:", 1);
     let similar = |tip: &&str| tip.contains("similar");
     let advice = paragraphs.find_map(|paragraph| paragraph.trim_start().strip_prefix("tip:").filter(similar));
-    let line = format!("{what}; {}", advice.unwrap_or("--help tells more"));
+    let line = format!("{what}; {}", advice.unwrap_or("see --help for usage"));
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

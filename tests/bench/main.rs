@@ -254,7 +254,7 @@ fn what_was_not_measured_does_not_pass_for_zero() {
     report["acknowledged"] = 0.into();
     std::fs::write(scratch.path().join("b.json"), report.to_string()).expect("written");
     let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "b.json"]).stdout).expect("text");
-    assert!(!table.contains("B / A") && table.contains("B had no operation"), "{table}");
+    assert!(!table.contains("B / A") && table.contains("no operation was acknowledged in B"), "{table}");
 }
 
 #[cfg(feature = "serve")]

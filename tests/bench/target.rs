@@ -111,7 +111,7 @@ fn groups_that_fail_at_the_end_cost_neither_the_report_nor_the_cleanup() {
     let output =
         run(scratch().path(), &["--target", &address, "--rate", "100", "--duration", "400ms", "--warmup", "0s"]);
     let table = String::from_utf8_lossy(&output.stdout);
-    assert!(table.contains("operations/s") && table.contains("5 groups stopped answering"), "{table}");
+    assert!(table.contains("operations/s") && table.contains("5 groups stopped responding"), "{table}");
     assert!(table.contains("CLUSTERDOWN no leader"), "{table}");
     assert_eq!((output.status.code(), keys.lock().expect("not poisoned").len()), (Some(1), 0));
 }

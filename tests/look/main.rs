@@ -100,17 +100,18 @@ fn a_stopped_node_s_directory_is_looked_at_and_left_alone() {
     let dir = data_dir();
     let before = content(dir.path());
     let text = succeeded(&wal(&["inspect", "--groups"], dir.path()));
-    for words in ["node 1 of cluster 1", "wal-0", "segment-0000000000000001.wal", "in use", "limited groups", "none"] {
+    for words in ["node 1 of cluster 1", "wal-0", "segment-0000000000000001.wal", "in use", "restricted groups", "none"]
+    {
         assert!(text.contains(words), "{words} in\n{text}");
     }
-    assert!(!text.contains("a node runs") && !text.contains("DAMAGED"), "{text}");
+    assert!(!text.contains("a node is running") && !text.contains("DAMAGED") && !text.contains("CORRUPT"), "{text}");
     let found = json(&wal(&["inspect", "--json", "--groups"], dir.path()));
     assert_eq!((number(&found, "/manifest/node"), number(&found, "/logs/0/groups_count")), (1, 3));
     assert_eq!(found.pointer("/logs/0/clean"), Some(&Value::Bool(true)), "{found:#}");
     // A leader's empty entry and ten commands.
     assert_eq!((number(&found, "/logs/0/groups/2/group"), number(&found, "/logs/0/groups/2/last/index")), (3, 11));
 
-    assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: whole"));
+    assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
     let verified = json(&wal(&["verify", "--json", "--wal"], &dir.path().join("wal-0")));
     assert_eq!((verified.pointer("/whole"), number(&verified, "/logs/0/entries")), (Some(&Value::Bool(true)), 33));
     assert_eq!(verified.pointer("/manifest"), Some(&Value::Null), "the log alone was asked for");
@@ -158,8 +159,13 @@ fn a_running_node_s_directory_can_be_looked_at() {
         let stopping = Stopping(&stop);
         for _ in 0..5 {
             let text = succeeded(&wal(&["inspect"], dir.path()));
-            assert!(text.contains("a node runs on it") && !text.contains("DAMAGED"), "{text}");
-            assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: whole"));
+            assert!(
+                text.contains("a node is running on this directory")
+                    && !text.contains("DAMAGED")
+                    && !text.contains("CORRUPT"),
+                "{text}"
+            );
+            assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
             let dumped = succeeded(&wal(&["dump", "--json"], dir.path()));
             assert!(
                 dumped.lines().all(|line| serde_json::from_str::<Value>(line).is_ok_and(|line| line["kind"] != "gap"))
@@ -169,7 +175,7 @@ fn a_running_node_s_directory_can_be_looked_at() {
     });
     assert_eq!(before, others().collect::<Vec<_>>(), "no file of the tools' own");
     node.shutdown().expect("it served on");
-    assert!(!succeeded(&wal(&["inspect"], dir.path())).contains("a node runs"));
+    assert!(!succeeded(&wal(&["inspect"], dir.path())).contains("a node is running"));
 }
 
 /// The file below `dir` that holds `words`, and the first byte of them in it.
@@ -190,7 +196,7 @@ fn a_flipped_byte_is_found_with_its_batch_and_groups() {
     let output = wal(&["verify", "--json"], dir.path());
     assert_eq!(output.status.code(), Some(4));
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(stderr, "raftyard wal verify: damaged places: 1, in logs: 1\n");
+    assert_eq!(stderr, "raftyard wal verify: found corruption (locations: 1, affected logs: 1)\n");
     let found = json(&output);
     let finding = &found["logs"][0]["findings"][0];
     let name = file.file_name().expect("a file").to_string_lossy();
@@ -209,12 +215,15 @@ fn a_flipped_byte_is_found_with_its_batch_and_groups() {
     assert!(first == last && has(first - 1) && !has(first) && has(first + 1), "{dumped}");
     assert!(dumped.contains(&format!("gap offset {offset} bytes 4096")), "{dumped}");
     let text = String::from_utf8_lossy(&wal(&["verify"], dir.path()).stdout).into_owned();
-    for words in [&format!("{name} at byte {offset}: batch {first} was durable and is lost"), "groups: 2;"] {
+    for words in [
+        &format!("{name} at byte {offset}: batch {first} was durable but is now corrupt or missing"),
+        "groups that lost entries: 2;",
+    ] {
         assert!(text.contains(words), "{words} in\n{text}");
     }
     let text = String::from_utf8_lossy(&wal(&["inspect"], dir.path()).stdout).into_owned();
-    assert!(text.contains("limited groups"), "{text}");
+    assert!(text.contains("restricted groups"), "{text}");
 
     damaged.write_all_at(b"g", at).expect("written");
-    assert!(succeeded(&wal(&["verify"], dir.path())).contains("whole"));
+    assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
 }

@@ -40,13 +40,13 @@ fn a_directory_that_is_none() {
         let line = complaint(&[command], &dir.path().join("nowhere"));
         assert!(line.contains("nowhere: No such file or directory"), "{line}");
         assert!(complaint(&[command], dir.path()).contains("no manifest"));
-        assert!(complaint(&[command, "--wal"], dir.path()).contains("is called wal-<id>"));
+        assert!(complaint(&[command, "--wal"], dir.path()).contains("must be named wal-<id>"));
         std::fs::write(dir.path().join("file"), b"").expect("written");
-        assert!(complaint(&[command], &dir.path().join("file")).contains("no directory"));
+        assert!(complaint(&[command], &dir.path().join("file")).contains("not a directory"));
     }
     assert_eq!(std::fs::read_dir(dir.path()).expect("there").count(), 1, "nothing was made");
     std::fs::write(dir.path().join("manifest"), b"RYMANIFS, but not really").expect("written");
-    assert!(complaint(&["verify"], dir.path()).contains("manifest: damaged"));
+    assert!(complaint(&["verify"], dir.path()).contains("manifest: the file is corrupt"));
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_version_to_come_is_no_damage() {
     let dir = directory("v2-manifest.bin", &[(2, bytes)]);
     for command in ["inspect", "verify", "dump"] {
         let line = complaint(&[command, "--wal"], &dir.path().join("wal-0"));
-        assert!(line.contains("format version 3, written by raftyard 0.1.0"), "{line}");
+        assert!(line.contains("format version 3 was written by raftyard 0.1.0"), "{line}");
     }
 }
 

@@ -17,13 +17,13 @@ const FIGURES: [(&str, Figure); 14] = [
     ("p99, us", |run| Some(run.latency_us.p99)),
     ("p99.9, us", |run| Some(run.latency_us.p999)),
     ("max, us", |run| Some(run.latency_us.max)),
-    ("CPU an operation, us", |run| run.cpu_us_per_op),
-    ("client's CPU, us", |run| run.client_cpu_us_per_op),
-    ("resident bytes a replica", |run| run.rss_bytes_per_replica),
-    ("floor: write p50, us", |run| Some(run.floor.pooled.own.durable_write_us.p50)),
-    ("floor: trip p50, us", |run| Some(run.floor.pooled.own.loopback_rtt_us.p50)),
-    ("p50 / floor", |run| run.p50_over_floor),
-    ("p99 / contended floor", |run| run.p99_over_contended_floor),
+    ("CPU per operation, us", |run| run.cpu_us_per_op),
+    ("client CPU, us", |run| run.client_cpu_us_per_op),
+    ("resident bytes per replica", |run| run.rss_bytes_per_replica),
+    ("baseline write p50, us", |run| Some(run.floor.pooled.own.durable_write_us.p50)),
+    ("baseline RTT p50, us", |run| Some(run.floor.pooled.own.loopback_rtt_us.p50)),
+    ("p50 / baseline", |run| run.p50_over_floor),
+    ("p99 / contended baseline", |run| run.p99_over_contended_floor),
     ("steal, %", |run| run.steal_percent),
 ];
 
@@ -46,7 +46,7 @@ impl Comparison<'_> {
     pub(super) fn refusal(self, index: usize) -> Option<String> {
         if let Some(empty) = [0, index].into_iter().find(|run| index > 0 && self.runs[*run].acknowledged == 0) {
             return Some(format!(
-                "{} is not compared with A: {} had no operation acknowledged.",
+                "{} is not compared with A: no operation was acknowledged in {}.",
                 letter(index),
                 letter(empty)
             ));
@@ -59,8 +59,9 @@ impl Comparison<'_> {
             let ([other, first], run) = (medians.map(figure), letter(index));
             (spread > tolerance.into()).then(|| {
                 format!(
-                    "{run} is not compared with A: their floors differ by {spread:.0} %, more than {tolerance} % \
-                     ({way}write + trip: {other} against {first} us). Measure both again on one quiet machine."
+                    "{run} is not compared with A: their hardware baselines differ by {spread:.0} %, more than \
+                     {tolerance} % ({way}write + RTT: {other} us versus {first} us). Repeat both runs on the same \
+                     idle host."
                 )
             })
         })
@@ -119,7 +120,9 @@ mod tests {
         let rows = comparison.figure_rows();
         assert_eq!(rows[0].1, ["A", "B", "C", "D", "C / A"]);
         assert_eq!(rows[1].1, ["2,000", "2,000", "3,000", "2,000", "1.50"]);
-        assert!(comparison.warnings()[1].starts_with("D is not compared with A: their floors differ by 30 %"));
+        assert!(
+            comparison.warnings()[1].starts_with("D is not compared with A: their hardware baselines differ by 30 %")
+        );
         assert!(Comparison { tolerance_percent: 31, ..comparison }.warnings().is_empty());
     }
 }

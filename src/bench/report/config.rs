@@ -19,7 +19,7 @@ impl Config {
         let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.described()));
         if !self.pinned && self.args.target.is_empty() {
             let (cores, machine) = (self.args.cores(), self.machine_cores);
-            text += &format!("unpinned: the cluster has {cores} cores in all, this machine has {machine}\n");
+            text += &format!("unpinned: the cluster has {cores} cores in total, but this host has {machine} CPUs\n");
         }
         text
     }
@@ -43,8 +43,8 @@ impl Config {
                 (None, Some(_)) => format!("open loop at half the knee ({arrivals})"),
                 (None, None) => format!("concurrency {}", args.concurrency),
             }),
-            (args.rate.is_some() || args.sweep.is_some()).then(|| format!("at most {} at a time", args.concurrency)),
-            (args.stages > 0).then(|| format!("stages of 1 in {}", args.stages)),
+            (args.rate.is_some() || args.sweep.is_some()).then(|| format!("at most {} in flight", args.concurrency)),
+            (args.stages > 0).then(|| format!("stages traced for 1 write in {}", args.stages)),
             Some(format!("{} s, seed {}", args.duration.as_secs_f64(), args.seed)),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")

@@ -26,31 +26,31 @@ struct Chart {
 const CHARTS: [Chart; 5] = [
     Chart {
         title: "Latency by percentile",
-        caption: "Both axes are logarithmic. Dashed: the floor, write + round trip at p50.",
+        caption: "Both axes are logarithmic. Dashed: the hardware baseline (p50 of a durable write plus a round trip).",
         scales: (Scale::Percentile, Scale::Latency),
         lines: percentiles,
     },
     Chart {
         title: "Latency by rate",
-        caption: "The sweep, by operations offered a second. Solid: p50. Dashed: p99.",
+        caption: "Latency at each offered rate of the sweep, in operations per second. Solid: p50. Dashed: p99.",
         scales: (Scale::Linear, Scale::Latency),
         lines: |run| [over_rate(run, |step| step.p50_us), over_rate(run, |step| step.p99_us)],
     },
     Chart {
         title: "Latency over time",
-        caption: "By measured second. Solid: p50. Dashed: p99.",
+        caption: "Latency in each second of the measurement. Solid: p50. Dashed: p99.",
         scales: (Scale::Linear, Scale::Latency),
         lines: |run| [over_time(run, |point| point.p50_us), over_time(run, |point| point.p99_us)],
     },
     Chart {
         title: "Throughput",
-        caption: "Operations acknowledged a second, by measured second.",
+        caption: "Operations acknowledged in each second of the measurement.",
         scales: (Scale::Linear, Scale::Linear),
         lines: |run| [over_time(run, |point| Some(point.ops_per_s)), Vec::new()],
     },
     Chart {
         title: "CPU",
-        caption: "CPUs that the benchmark's process kept busy, by measured second.",
+        caption: "CPUs used by the benchmark process in each second of the measurement.",
         scales: (Scale::Linear, Scale::Linear),
         lines: |run| [over_time(run, |point| Some(point.cpus)), Vec::new()],
     },
@@ -79,7 +79,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     };
     page += &section("Stages", &each(stages));
     page += &section("Sweep", &each(|run| table(&run.sweep_rows())));
-    page += &section("Floor", &each(|run| table(&run.floor_rows()) + &table(&run.ratio_rows())));
+    page += &section("Hardware baseline", &each(|run| table(&run.floor_rows()) + &table(&run.ratio_rows())));
     page += &section("Operations", &each(operations));
     page += &section("Environment", &each(environment));
     page + "</main></body></html>\n"
@@ -122,7 +122,7 @@ fn over_rate(run: &Report, value: fn(&Step) -> f64) -> Points {
 
 fn stages(run: &Report) -> String {
     let (Some(stages), Some(traced)) = (&run.stages, &run.traced) else {
-        return "<small>Not measured. That takes --stages, writes, and a cluster in the process.</small>".to_owned();
+        return "<small>Not measured. Stages require --stages, a workload with writes, and an in-process cluster.</small>".to_owned();
     };
     let bar = |what: &str, value: fn(&Stage) -> f64| {
         let mut html = format!("<small>{what}: {} us</small><div class='bar'>", figure(value(&traced.total_us)));
@@ -133,14 +133,15 @@ fn stages(run: &Report) -> String {
         html + "</div>"
     };
     let mut html =
-        bar("Mean", |stage| stage.latency.mean) + &bar("Tail mean, of the slowest 1 %", |stage| stage.tail_mean);
+        bar("Mean", |stage| stage.latency.mean) + &bar("Tail mean (slowest 1 % of writes)", |stage| stage.tail_mean);
     html += "<p class='legend'>";
     for (colour, name) in STAGES.iter().enumerate() {
         html += &format!("<span><i class='c{colour}'></i>{}</span>", name.replace('_', " "));
     }
     html += &format!("</p>{}", table(&run.stage_rows()));
-    html + "<small>Means add up to the total; percentiles don't. The leader writes its log during replication, so only \
-        the time by which that takes longer is a stage.</small>"
+    html + "<small>The means add up to the total, but the percentiles do not. The leader writes its log concurrently \
+         with replication, so the log write stage counts only the time by which that write outlasts \
+         replication.</small>"
 }
 
 fn operations(run: &Report) -> String {

@@ -42,7 +42,7 @@ impl Report {
         for (name, stage) in stages.chain([("total", &traced.total_us)]) {
             rows.push(line(&name.replace('_', " "), &stage.latency, Some(stage.tail_mean)));
         }
-        rows.push(line("log write with overlap", &traced.leader_write_us, None));
+        rows.push(line("log write incl. overlap", &traced.leader_write_us, None));
         rows
     }
 
@@ -66,7 +66,7 @@ impl Report {
             let moments = floor.moments().map(|moment| moment.and_then(value));
             row(name, [value(&floor.pooled), p99].into_iter().chain(moments).map(cell))
         };
-        let mut rows = vec![row("floor, in this run", ["p50", "p99", "p50 before", "amid", "after"])];
+        let mut rows = vec![row("baseline in this run", ["p50", "p99", "p50 before", "during", "after"])];
         for (kind, name) in FLOORS.iter().enumerate() {
             let names = [
                 format!("{name}, us"),
@@ -90,10 +90,10 @@ impl Report {
         let p99 = [self.p99_over_contended_floor, Some(latency.p99), floor.contended.map(Pair::p99)];
         vec![
             row(
-                if at_knee { "at half the knee's rate" } else { "against the floor" },
-                ["ratio", "run, us", "floor, us"],
+                if at_knee { "at half the knee's rate" } else { "relative to the baseline" },
+                ["ratio", "run, us", "base, us"],
             ),
-            row("p50 / (write + trip)", [self.p50_over_floor, Some(latency.p50), Some(floor.own.p50())].map(cell)),
+            row("p50 / (write + RTT)", [self.p50_over_floor, Some(latency.p50), Some(floor.own.p50())].map(cell)),
             row(&format!("p99 / (same, {})", self.writers()), p99.map(cell)),
         ]
     }
@@ -111,12 +111,12 @@ impl Report {
             ("offered", self.open_loop.map(|open| open.offered)),
             ("unfinished", self.open_loop.map(|open| open.unfinished)),
             ("acknowledged", Some(self.acknowledged)),
-            ("with warm-up", Some(self.acknowledged_in_all)),
+            ("including warm-up", Some(self.acknowledged_in_all)),
             ("unknown", Some(self.unknown)),
             ("stale reads", self.verified.stale_reads),
         ];
         let counts = counts.into_iter().filter_map(|(name, count)| Some(row(name, [thousands(count?)])));
-        let errors = self.errors.iter().map(|(kind, count)| row(&format!("answered {kind}"), [thousands(*count)]));
+        let errors = self.errors.iter().map(|(kind, count)| row(&format!("error {kind}"), [thousands(*count)]));
         let check =
             |name, held: Option<bool>| row(name, [held.map_or("unchecked", |held| if held { "yes" } else { "NO" })]);
         let checks = [
@@ -130,7 +130,7 @@ impl Report {
         let own = [
             ("durability", self.config.args.durability.described().to_owned()),
             ("version", self.raftyard_version.clone()),
-            ("machine cores", self.config.machine_cores.to_string()),
+            ("host CPUs", self.config.machine_cores.to_string()),
         ];
         let others = self.environment.iter().map(|(name, fact)| (name.as_str(), fact.clone()));
         own.into_iter().chain(others).map(|(name, fact)| (name.replace('_', " "), fact)).collect()
@@ -145,26 +145,38 @@ impl Report {
         let incomplete = self.traced.as_ref().map_or(0, |traced| traced.incomplete);
         let omitted = self.omitted_max_us.unwrap_or(0.0);
         let warnings: [(bool, &str); _] = [
-            (broken || verified.stale_reads > Some(0), "NOT VERIFIED: the cluster broke a promise"),
-            (args.durability == DurabilityArg::None, "writes were not synced, though those of the floor were"),
-            (self.environment.get("build").is_some_and(|it| it == "debug"), "a debug build; measure with --release"),
-            (!args.target.is_empty(), "floor, steal, CPU and environment are those of the client's machine"),
-            (unfinished > 0, &format!("{} operations unfinished: latencies are lower bounds", thousands(unfinished))),
+            (broken || verified.stale_reads > Some(0), "NOT VERIFIED: the cluster violated a consistency guarantee"),
+            (
+                args.durability == DurabilityArg::None,
+                "the benchmark's writes were not fsynced, but the baseline's writes were",
+            ),
+            (
+                self.environment.get("build").is_some_and(|it| it == "debug"),
+                "this is a debug build; build with --release for meaningful results",
+            ),
+            (!args.target.is_empty(), "the baseline, steal time, CPU and environment describe the client's host"),
+            (
+                unfinished > 0,
+                &format!("{} operations did not finish, so the latencies are lower bounds", thousands(unfinished)),
+            ),
             (
                 omitted > self.latency_us.max,
                 &format!(
-                    "not in the percentiles: an operation that failed or ended late waited {} ms",
+                    "the percentiles exclude an operation that failed or finished late after {} ms",
                     figure(omitted / 1e3)
                 ),
             ),
             (incomplete > 0, &format!("{} sampled writes are missing from the stages", thousands(incomplete))),
-            (drift > TOLERANCE_PERCENT.into(), &format!("the floor moved by {drift:.0} % during the run")),
+            (
+                drift > TOLERANCE_PERCENT.into(),
+                &format!("the hardware baseline changed by {drift:.0} % during the run"),
+            ),
             (
                 steal >= STEAL_PERCENT_MAX,
-                &format!("the host took {steal:.1} % of the CPU time: the tail may be its own"),
+                &format!("the hypervisor stole {steal:.1} % of the CPU time, which may have inflated the tail latency"),
             ),
-            (sweep.is_some_and(|it| !it.saturated), "no knee: the highest rate was sustained; sweep higher"),
-            (sweep.is_some_and(|it| it.knee_ops_per_s.is_none()), "no knee: no rate was sustained; sweep lower"),
+            (sweep.is_some_and(|it| !it.saturated), "no knee: even the highest rate was sustained; sweep higher rates"),
+            (sweep.is_some_and(|it| it.knee_ops_per_s.is_none()), "no knee: no rate was sustained; sweep lower rates"),
         ];
         warnings
             .into_iter()

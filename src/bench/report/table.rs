@@ -15,10 +15,10 @@ pub(in crate::bench) fn of_run(report: &Report) -> String {
     let mut summary = vec![row("operations/s", [figure(report.throughput_ops_per_s)])];
     summary.extend(report.latency_rows());
     let costs = [
-        ("CPU an operation, us", report.cpu_us_per_op),
-        ("client's CPU, us", report.client_cpu_us_per_op),
+        ("CPU per operation, us", report.cpu_us_per_op),
+        ("client CPU, us", report.client_cpu_us_per_op),
         ("steal, %", report.steal_percent),
-        ("resident bytes a replica", report.rss_bytes_per_replica),
+        ("resident bytes per replica", report.rss_bytes_per_replica),
     ];
     summary.extend(costs.into_iter().filter_map(|(name, cost)| Some(row(name, [figure(cost?)]))));
     let facts = report.facts().into_iter().map(|(name, fact)| row(&name, [format!("{fact:WIDTH$}")])).collect();
@@ -63,12 +63,12 @@ mod tests {
         for words in ["operations/s", "2,000", "p99.99", "sync (", "durable 4 KiB write", "105", "4.00", "not_leader"] {
             assert!(table.contains(words), "{words} in\n{table}");
         }
-        assert!(!table.contains("NO") && !table.contains("moved"));
+        assert!(!table.contains("NO") && !table.contains("baseline changed"));
         assert!(table.lines().all(|line| line.len() <= RULE_WIDTH), "{table}");
         report.verified.replicas_equal = Some(false);
         report.floor.before = Some(report.floor.pooled.clone());
         report.floor.after.insert(report.floor.pooled.clone()).own.durable_write_us.p50 += 100.0;
         let table = of_run(&report);
-        assert!(table.contains("NOT VERIFIED") && table.contains("the floor moved by 50 %"), "{table}");
+        assert!(table.contains("NOT VERIFIED") && table.contains("the hardware baseline changed by 50 %"), "{table}");
     }
 }

@@ -84,12 +84,12 @@ pub(super) fn call<T>(
     bytes.clear();
     loop {
         match socket.read(&mut chunk) {
-            Ok(0) => return Err(io::Error::other("it closed the connection")),
+            Ok(0) => return Err(io::Error::other("the server closed the connection")),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(io::ErrorKind::TimedOut.into()),
             read => bytes.extend_from_slice(&chunk[..read?]),
         }
         match resp::decode(&mut &bytes[..])? {
-            Some(Reply::Error(error)) => return Err(io::Error::other(format!("it replies {error:?}"))),
+            Some(Reply::Error(error)) => return Err(io::Error::other(format!("the server replied {error:?}"))),
             Some(reply) => return take(reply),
             None => {}
         }

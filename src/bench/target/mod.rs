@@ -31,18 +31,20 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
     #[error(
-        "--target {seed}: {source}; give the client port of a `raftyard serve`, and any --password-file or --tls-ca that it needs"
+        "--target {seed}: {source}; specify the client port of a `raftyard serve` node, and --password-file or \
+         --tls-ca if the node requires them"
     )]
     Ask { seed: String, source: std::io::Error },
     #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
     NoLeaders,
-    #[error("--password-file {path:?}: {source}; name a file with the password on its first line")]
+    #[error("--password-file {path:?}: {source}; specify a file with the password on its first line")]
     Password { path: std::path::PathBuf, source: std::io::Error },
     #[cfg(feature = "serve")]
     #[error("--tls-ca: {0}")]
     Tls(#[from] crate::serve::tls::TlsError),
     #[error(
-        "--target: {groups} groups stopped answering, and keys {prefix}* may be left; check the nodes and run again"
+        "--target: {groups} groups stopped responding, so keys matching {prefix}* may be left behind; check the \
+         nodes and run again"
     )]
     Unavailable { groups: usize, prefix: String },
 }

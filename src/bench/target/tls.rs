@@ -19,7 +19,8 @@ impl TlsStream {
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
         let mut tls = ClientConnection::new(Arc::clone(config), server_name(host)?).map_err(io::Error::other)?;
         while tls.is_handshaking() {
-            tls.complete_io(&mut socket).map_err(|error| io::Error::other(format!("no TLS handshake: {error}")))?;
+            tls.complete_io(&mut socket)
+                .map_err(|error| io::Error::other(format!("the TLS handshake failed: {error}")))?;
         }
         Ok(TlsStream { socket, tls })
     }

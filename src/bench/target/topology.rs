@@ -89,7 +89,7 @@ impl Topology {
         if self.nodes.len() == NODES_MAX {
             return Err(foreign());
         }
-        let unresolved = |error| io::Error::other(format!("it names the node {name:?}: {error}"));
+        let unresolved = |error| io::Error::other(format!("cannot resolve the node address {name:?}: {error}"));
         let addresses = name.to_socket_addrs().map_err(unresolved)?.collect();
         self.nodes.push((name.to_owned(), addresses));
         Ok(self.nodes.len() as u16 - 1)
@@ -123,7 +123,7 @@ fn ask(seed: &str, access: &Access) -> io::Result<Topology> {
 }
 
 fn foreign() -> io::Error {
-    io::Error::other("it is another kind of server")
+    io::Error::other("the server is not a Raftyard node")
 }
 
 #[cfg(test)]

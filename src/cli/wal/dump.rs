@@ -20,19 +20,19 @@ mod line;
 pub(crate) struct DumpArgs {
     #[command(flatten)]
     target: Target,
-    /// Only what is said of this group.
+    /// Print only the records of this group.
     #[arg(long, value_name = "GROUP")]
     group: Option<u64>,
-    /// Only batches from this sequence on.
+    /// Print only batches with this sequence number or a higher one.
     #[arg(long, value_name = "SEQUENCE", default_value_t = 0)]
     from_seq: u64,
-    /// Only this segment, whether or not it still counts.
+    /// Print only this segment, even if it is no longer part of the log.
     #[arg(long, value_name = "NUMBER")]
     segment: Option<u64>,
-    /// Each entry on a line of its own, with so many bytes of its data [default: 32].
+    /// Print each entry on a separate line, with up to this many bytes of its data [default: 32].
     #[arg(long, value_name = "BYTES", num_args = 0..=1, require_equals = true, default_missing_value = "32")]
     entries: Option<usize>,
-    /// Writes JSON, one object a line.
+    /// Print JSON, one object per line.
     #[arg(long)]
     json: bool,
 }

@@ -20,10 +20,10 @@ use std::fmt::Write;
 pub(crate) struct InspectArgs {
     #[command(flatten)]
     target: Target,
-    /// Lists the groups.
+    /// Also list the groups.
     #[arg(long)]
     groups: bool,
-    /// Writes JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -55,16 +55,20 @@ pub(super) fn describe(found: &Found) -> String {
         let (node, cluster, store) = (manifest.node, manifest.cluster, manifest.store);
         let _ = write!(text, ": node {node} of cluster {cluster}, store {store}, logs: {}", manifest.wals.len());
         if manifest.forgetful {
-            text.push_str("\nforgetful: a log lost batches and nothing says whose; groups are only joined here");
+            text.push_str(
+                "\nforgetful: a log lost batches of unknown groups, so this node can only join existing groups, not \
+                 create them",
+            );
         }
         if manifest.unsettled {
             text.push_str(
-                "\nunsettled: its groups are being given to another number of cores; the next start goes on with it",
+                "\nunsettled: a change of the number of cores was interrupted or is in progress; the next startup \
+                 completes it",
             );
         }
     }
     if found.live {
-        text.push_str("\na node runs on it and writes on: what is read may end anywhere");
+        text.push_str("\na node is running on this directory, so the output may not include its latest writes");
     }
     text + "\n"
 }
@@ -119,23 +123,23 @@ fn log_text(log: &Inspection, with_groups: bool) -> String {
     line("last batch", format!("{}, durable up to {}", stats.last, stats.durable_upto));
     let ended = match (stats.clean, stats.tear) {
         (true, _) => "cleanly".to_owned(),
-        (false, Some((file, offset))) => format!("not cleanly, in a torn batch: {}", at(file, offset)),
-        (false, None) => "not cleanly, or not yet".to_owned(),
+        (false, Some((file, offset))) => format!("not cleanly; the last batch is torn: {}", at(file, offset)),
+        (false, None) => "not cleanly, or still running".to_owned(),
     };
-    line("ended", ended);
+    line("shut down", ended);
     line("checkpoints", log.checkpoints.iter().flatten().map(place).reduce(|a, b| a + "; " + &b).unwrap_or_else(none));
     line("first segment", stats.first_segment.0.max(1).to_string());
-    line("a start reads", format!("{} batches, {} bytes", thousands(stats.batches), thousands(stats.bytes)));
-    line("groups", format!("{}, removed for good {}", thousands(log.groups.len() as u64), log.removed));
-    line("limited groups", groups(&limited));
-    line("peers known", peers(log).count().to_string());
-    line("promises kept for", format!("{:?}", log.recovered.promise));
+    line("recovery reads", format!("{} batches, {} bytes", thousands(stats.batches), thousands(stats.bytes)));
+    line("groups", format!("{}, and {} permanently removed", thousands(log.groups.len() as u64), log.removed));
+    line("restricted groups", groups(&limited));
+    line("known peers", peers(log).count().to_string());
+    line("startup lease wait", format!("{:?}", log.recovered.promise));
     for damage in &log.recovered.damage {
         let words = format!("{}: batches {} to {} are lost", at(damage.file, damage.offset), damage.first, damage.last);
-        line("DAMAGED", words);
+        line("CORRUPT", words);
     }
     for (file, trouble) in log.segments.iter().filter_map(|file| Some((file.file, file.trouble.as_ref()?))) {
-        line("DAMAGED", format!("{file}: {trouble}"));
+        line("CORRUPT", format!("{file}: {trouble}"));
     }
     if with_groups {
         text.push('\n');

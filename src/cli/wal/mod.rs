@@ -19,13 +19,13 @@ use target::TargetError;
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Wal {
-    /// How each log stands: its segments, its last batch, its checkpoints, its groups.
+    /// Summarize each log: its segments, last batch, checkpoints and groups.
     Inspect(inspect::InspectArgs),
-    /// Reads every byte of each log and says what is damaged and whose it was. Exit code 0: whole, 4: damaged.
+    /// Read each log completely, and report any corruption and the affected groups. Exit code 0: intact; 4: corrupt.
     Verify(verify::VerifyArgs),
-    /// Prints batches and records in order, one line each.
+    /// Print batches and records in order, one per line.
     Dump(dump::DumpArgs),
-    /// Measures how fast a directory's disk makes writes durable, in every way a log can write, and says which to choose.
+    /// Measure durable-write latency on a directory's disk in every write mode, and recommend settings.
     Probe(probe::ProbeArgs),
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum WalCommandError {
         source: WalError,
     },
     /// One segment of one of several logs was asked for.
-    #[error("{} has {logs} logs: --segment needs one, named with --wal", root.display())]
+    #[error("{} has {logs} logs, but --segment needs a single log: specify that log's directory with --wal", root.display())]
     WhichLog {
         /// The data directory.
         root: PathBuf,
@@ -64,7 +64,7 @@ pub(crate) enum WalCommandError {
         logs: usize,
     },
     /// Something is damaged.
-    #[error("damaged places: {places}, in logs: {logs}")]
+    #[error("found corruption (locations: {places}, affected logs: {logs})")]
     Damaged {
         /// How many findings.
         places: usize,
@@ -75,7 +75,7 @@ pub(crate) enum WalCommandError {
     #[error(transparent)]
     Probe(#[from] ProbeError),
     /// What was found could not be written.
-    #[error("standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 pub(super) struct Target {
     /// A node's data directory.
     directory: PathBuf,
-    /// DIRECTORY is that of one log, wal-<id>; no manifest is needed.
+    /// Treat DIRECTORY as the directory of a single log (wal-<id>). No manifest is needed.
     #[arg(long)]
     wal: bool,
 }
@@ -29,14 +29,15 @@ pub(crate) enum TargetError {
         source: std::io::Error,
     },
     /// Something else.
-    #[error("{}: no directory", path.display())]
+    #[error("{}: not a directory", path.display())]
     NoDirectory {
         /// What was named.
         path: PathBuf,
     },
     /// No data directory.
     #[error(
-        "{}: it has no manifest, so no node ever served with it; for the directory of one log (wal-<id>) use --wal",
+        "{}: no manifest was found, so this is not an initialized data directory; to read the directory of a single \
+         log (wal-<id>), use --wal",
         path.display()
     )]
     NoManifest {
@@ -44,7 +45,7 @@ pub(crate) enum TargetError {
         path: PathBuf,
     },
     /// Not the directory of a log.
-    #[error("{}: the directory of a log is called wal-<id>, id a number up to 65535", path.display())]
+    #[error("{}: a log directory must be named wal-<id>, where id is a number up to 65535", path.display())]
     NoLog {
         /// What was named.
         path: PathBuf,

@@ -19,7 +19,7 @@ use std::time::Instant;
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     target: Target,
-    /// Writes JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -79,10 +79,10 @@ impl Bar {
 }
 
 fn log_text(log: &Verification) -> String {
-    let verdict = if log.findings.is_empty() { "whole" } else { "DAMAGED" };
+    let verdict = if log.findings.is_empty() { "intact" } else { "CORRUPT" };
     let mut text = format!(
-        "wal-{}: {verdict}. Read: {} segments, {} batches, {} records, {} bytes; {} entries and {} snapshot pieces of \
-         {} groups. Last batch {}, durable up to {}.\n",
+        "wal-{}: {verdict}. Read: {} segments, {} batches, {} records, {} bytes; {} entries and {} snapshot chunks \
+         of {} groups. Last batch {}, durable up to {}.\n",
         log.wal.0,
         thousands(log.segments as u64),
         thousands(log.batches),
@@ -95,7 +95,11 @@ fn log_text(log: &Verification) -> String {
         log.durable_upto
     );
     if let Some((file, offset)) = log.tear {
-        let _ = writeln!(text, "{}: the log ends in a torn batch, which is no damage", at(file, offset));
+        let _ = writeln!(
+            text,
+            "{}: the log ends in a torn batch, which is normal after a crash and is not corruption",
+            at(file, offset)
+        );
     }
     log.findings.iter().for_each(|finding| text.push_str(&finding_text(finding)));
     text
@@ -104,26 +108,31 @@ fn log_text(log: &Verification) -> String {
 fn finding_text(finding: &Finding) -> String {
     let mut text = format!("{}: {}", at(finding.file, finding.offset), fault_text(&finding.fault));
     if let Fault::Batches { .. } = finding.fault {
-        let touched = finding.touched.as_ref().map_or_else(|| "not known".to_owned(), |touched| groups(touched));
-        let _ = write!(text, "; groups in it: {touched}");
+        let touched = finding.touched.as_ref().map_or_else(|| "unknown".to_owned(), |touched| groups(touched));
+        let _ = write!(text, "; groups with records there: {touched}");
     }
     if let Fault::Batches { .. } | Fault::Record { .. } | Fault::File(_) = finding.fault {
         let (lost, limited) = (groups(&finding.lost), groups(&finding.limited));
-        let _ = write!(text, "; entries lost of groups: {lost}; groups that a start limits: {limited}");
+        let _ =
+            write!(text, "; groups that lost entries: {lost}; groups that the next startup will restrict: {limited}");
     }
     text + "\n"
 }
 
 fn fault_text(fault: &Fault) -> String {
     match fault {
-        Fault::Batches { first, last, .. } if first == last => format!("batch {first} was durable and is lost"),
-        Fault::Batches { first, last, .. } => format!("batches {first} to {last} were durable and are lost"),
-        Fault::Record { sequence, fault } => format!("a record of batch {sequence} is damaged: {fault}"),
-        Fault::Entries { group, first, last } => format!("entries {first} to {last} of group {group} are not there"),
-        Fault::Snapshot { group } => format!("a piece of the snapshot of group {group} is not there"),
-        Fault::HeaderCopy => "a copy of the segment's header is damaged; the other one holds".to_owned(),
+        Fault::Batches { first, last, .. } if first == last => {
+            format!("batch {first} was durable but is now corrupt or missing")
+        }
+        Fault::Batches { first, last, .. } => {
+            format!("batches {first} to {last} were durable but are now corrupt or missing")
+        }
+        Fault::Record { sequence, fault } => format!("a record in batch {sequence} is corrupt: {fault}"),
+        Fault::Entries { group, first, last } => format!("entries {first} to {last} of group {group} are missing"),
+        Fault::Snapshot { group } => format!("a snapshot chunk of group {group} is missing"),
+        Fault::HeaderCopy => "one copy of the segment header is corrupt; the other copy is intact".to_owned(),
         Fault::File(error) => error.to_string(),
-        Fault::Refused(error) => format!("a start refuses this log: {error}"),
+        Fault::Refused(error) => format!("a node cannot start with this log: {error}"),
     }
 }
 

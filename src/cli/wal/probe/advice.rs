@@ -109,16 +109,16 @@ fn ratio(cells: &[Measured], busy: bool, toggle: fn(&mut Cell) -> &mut bool) -> 
 
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "To set (NodeConfig):")?;
+        writeln!(f, "Recommended settings (NodeConfig):")?;
         writeln!(f, "  durability = Sync, write_mode = {}, wal_depth = {}", self.write_mode, self.wal_depth)?;
         for mode in &self.modes {
             writeln!(
                 f,
-                "  {}: a 4 KiB write takes {:.0} us; where other programs want the CPUs {:.0}, the mean {:.0}, p99 {:.0}.",
+                "  {}: a 4 KiB write takes {:.0} us (p50). With busy CPUs: p50 {:.0} us, mean {:.0} us, p99 {:.0} us.",
                 mode.write_mode, mode.quiet_p50_us, mode.busy_p50_us, mode.busy_mean_us, mode.busy_p99_us
             )?;
         }
-        write!(f, "  A command that comes while 64 KiB are written waits about")?;
+        write!(f, "  A command that arrives during a 64 KiB write waits about")?;
         for (place, (depth, wait)) in self.waits_us.iter().enumerate() {
             let between = if place == 0 { "" } else { "," };
             write!(f, "{between} {wait:.0} us at depth {depth}")?;
@@ -127,17 +127,21 @@ impl fmt::Display for Advice {
         if let [Some(quiet), Some(busy)] = self.polled_by_asleep {
             writeln!(
                 f,
-                "  Polling for completions takes {quiet:.2} x the time of sleeping ({busy:.2} x where the machine is busy) \
-                 and a whole CPU;\n  a node sleeps, and there is no setting for it."
+                "  Polling for completions takes {quiet:.2} x as long as sleeping ({busy:.2} x with busy CPUs) and \
+                 uses a whole CPU.\n  A node always sleeps; this is not configurable."
             )?;
         }
         match self.registered_by_not {
             [Some(quiet), Some(busy)] => writeln!(
                 f,
-                "  Registered files and buffers take {quiet:.2} x the time ({busy:.2} x busy); there is no setting for it."
+                "  With registered files and buffers, a write takes {quiet:.2} x as long ({busy:.2} x with busy \
+                 CPUs); this is not configurable."
             ),
             _ => {
-                writeln!(f, "  Registered buffers could not be measured: too little memory may be locked (ulimit -l).")
+                writeln!(
+                    f,
+                    "  Registered buffers were not measured, because the locked memory limit is too low (ulimit -l)."
+                )
             }
         }
     }
@@ -188,7 +192,7 @@ mod tests {
         let time = |cell: &Cell| if cell.polled { 80.0 } else { 100.0 } * if cell.registered { 0.5 } else { 1.0 };
         let all = cells(time);
         let text = Advice::from(&all).to_string();
-        assert!(text.contains("takes 0.80 x") && text.contains("take 0.50 x"), "{text}");
+        assert!(text.contains("takes 0.80 x") && text.contains("takes 0.50 x"), "{text}");
         let unregistered = all.into_iter().filter(|measured| !measured.cell.registered).collect::<Vec<_>>();
         assert!(Advice::from(&unregistered).to_string().contains("ulimit -l"));
     }

@@ -32,7 +32,7 @@ pub(crate) struct ProbeArgs {
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 
-    /// How long to measure in all; with less time the high percentiles are vague
+    /// Total measurement time in seconds. Shorter runs make the high percentiles less accurate
     #[arg(long, value_name = "S", default_value_t = 25, value_parser = clap::value_parser!(u64).range(2..=3600))]
     seconds: u64,
 
@@ -56,19 +56,19 @@ pub(crate) enum ProbeError {
         source: RawFileError,
     },
     /// The device failed while it was measured.
-    #[error("writing failed: {0}")]
+    #[error("a write failed: {0}")]
     Write(std::io::Error),
     /// Signals can't be listened to.
-    #[error("signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
     /// The machine can't be kept busy.
-    #[error("a thread can't be started: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
     /// The report could not be written.
-    #[error("standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
     /// A signal came.
-    #[error("interrupted; nothing of it is left")]
+    #[error("interrupted; the temporary file was removed")]
     Interrupted,
 }
 

@@ -22,13 +22,14 @@ impl fmt::Display for Table<'_> {
             let load = report.load_before;
             writeln!(
                 f,
-                "the load was {load:.1} before it began: what follows as quiet is not; measure again without it"
+                "the load average was {load:.1} before the probe, so the quiet results are unreliable; measure again \
+                 on an idle host"
             )?;
         }
         let rule = "-".repeat(NAME_WIDTH + 6 * WIDTH);
         for busy in [false, true] {
             writeln!(f, "{rule}")?;
-            let title = if busy { "a spinning thread a CPU" } else { "quiet" };
+            let title = if busy { "all CPUs busy" } else { "quiet" };
             let (asleep, polled) = ("asleep", "polled");
             writeln!(f, "{title:NAME_WIDTH$}{asleep:>width$}{polled:>width$}", width = 3 * WIDTH)?;
             let heads = ["p50 us", "p99 us", "writes/s"];
