@@ -98,7 +98,7 @@ async function check(page, [first, second, third]) {
   await look(page, "no-majority", "no majority");
   assert.deepEqual(faults, []);
   await first.kill();
-  await look(page, "gone", "does not answer");
+  await look(page, "gone", "is not responding");
 }
 
 async function main() {

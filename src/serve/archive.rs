@@ -62,7 +62,7 @@ impl Manifest {
         let manifest: Manifest = serde_json::from_reader(io::BufReader::new(from.take(MANIFEST_BYTES_MAX)))?;
         match manifest.format == FORMAT && (1..=usize::from(SLOTS)).contains(&manifest.groups.len()) {
             true => Ok(manifest),
-            false => Err(io::Error::other("the backup is damaged, or of a later version")),
+            false => Err(io::Error::other("the backup is corrupt, or was written by a newer version of Raftyard")),
         }
     }
 

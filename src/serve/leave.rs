@@ -26,10 +26,12 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     match timeout(LEAVE_MAX, transfers).await {
         Ok(0) => {}
         Ok(taken) => {
-            tracing::info!("the node ends; others lead {taken} of its groups now");
+            tracing::info!("shutting down: transferred the leadership of {taken} groups to other nodes");
             sleep(LINGER).await;
         }
-        Err(_) => tracing::warn!("the node ends although it leads groups; their other members elect new leaders"),
+        Err(_) => tracing::warn!(
+            "shutting down before all leadership transfers finished; the remaining groups will elect new leaders"
+        ),
     }
 }
 

@@ -40,13 +40,19 @@ use std::net::SocketAddr;
 pub(crate) enum ServeError {
     #[error(transparent)]
     Options(#[from] OptionError),
-    #[error("can't listen for signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
-    #[error("{address} (address, listen): {error}; choose another, or stop the process that has it")]
+    #[error(
+        "cannot listen on {address} (address, listen): {error}; choose another address, or stop the process that is \
+         using it"
+    )]
     Listen { address: SocketAddr, error: io::Error },
-    #[error("{address} (core_port): {error}")]
+    #[error("cannot listen on {address} (core_port): {error}")]
     CorePort { address: SocketAddr, error: io::Error },
-    #[error("connections_max = {wanted}: at most {limit} files may be open (ulimit -n), and this takes {needed}")]
+    #[error(
+        "connections_max = {wanted}: this requires {needed} open files, but the limit is {limit}; raise the limit \
+         (ulimit -n) or lower connections_max"
+    )]
     Descriptors { wanted: usize, needed: u64, limit: u64 },
     #[error(transparent)]
     Beacon(#[from] StartBeaconError),
@@ -56,15 +62,20 @@ pub(crate) enum ServeError {
     Members(#[from] ConfigurationError),
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("groups = {wanted}: data_dir was made with {found}, and slots can't move between groups")]
+    #[error("groups = {wanted}: data_dir was created with {found} groups, and the number cannot be changed")]
     Groups { wanted: u16, found: u16 },
-    #[error("peers: nodes {listed}; the cluster was made of nodes {found}, and only `raftyard cluster` changes that")]
+    #[error(
+        "peers: the setting lists nodes {listed}, but the cluster consists of nodes {found}; use `raftyard cluster` \
+         to add or remove nodes"
+    )]
     Nodes { listed: String, found: String },
-    #[error("data_dir has group {0}, which holds no slots: it belongs to another program")]
+    #[error(
+        "data_dir contains group {0}, which `raftyard serve` did not create: the directory belongs to another program"
+    )]
     Foreign(GroupId),
-    #[error("group {group} was not created: {error}")]
+    #[error("cannot create group {group}: {error}")]
     Create { group: GroupId, error: CreateGroupError },
-    #[error("the system refused to start a thread: {0}")]
+    #[error("cannot start a thread: {0}")]
     System(io::Error),
     #[error(transparent)]
     Lost(#[from] CoreLost),
@@ -74,12 +85,12 @@ pub(crate) enum ServeError {
     Unavailable(#[from] Unavailable),
     #[error(transparent)]
     Admin(#[from] admin::AdminError),
-    #[error("node {0} was removed from its cluster; to add this machine again, empty data_dir")]
+    #[error("node {0} was removed from its cluster; to add this host again, empty data_dir first")]
     Removed(NodeId),
-    #[error("join: data_dir is not empty; a node joins without data")]
+    #[error("join: data_dir is not empty; a new node must join with an empty data directory")]
     NotEmpty,
-    #[error("data_dir holds a restore that was cut short ({0}): empty it, and restore again")]
+    #[error("data_dir contains an incomplete restore ({0}): empty the directory and restore again")]
     Staged(io::Error),
-    #[error("the backup was not imported: {0}")]
+    #[error("cannot import the backup: {0}")]
     Import(BackupError),
 }

@@ -3,6 +3,8 @@
 
 mod cluster;
 mod keys;
+#[cfg(test)]
+mod reference_tests;
 
 pub(super) use cluster::Cluster;
 
@@ -103,29 +105,35 @@ impl fmt::Display for Source {
 pub(crate) enum OptionError {
     #[error(transparent)]
     File(#[from] TomlFileError),
-    #[error("{}: {key} is no setting; there are {}", path.display(), KEYS.map(|key| key.in_file()).join(", "))]
+    #[error("{}: unknown setting {key}; the valid settings are {}", path.display(), KEYS.map(|key| key.in_file()).join(", "))]
     Unknown { path: PathBuf, key: String },
-    #[error("{at}: no text, number, true or false")]
+    #[error("{at}: expected a string, a number, true or false")]
     Kind { at: Source },
-    #[error("tls_clients and tls_admin need certificates: set tls_dir")]
+    #[error("tls_clients and tls_admin require certificates: set tls_dir")]
     NoCertificates,
-    #[error("{0} is no UTF-8")]
+    #[error("{0} is not valid UTF-8")]
     NotText(String),
-    #[error("{at} = {value:?}: allowed is {allowed}")]
+    #[error("{at} = {value:?}: expected {allowed}")]
     Value { at: Source, value: String, allowed: String },
-    #[error("node = {0}: it is not among the peers, and they are to be the same list on all nodes")]
+    #[error("node = {0}: this id is not listed in peers; peers must include this node and be the same on all nodes")]
     NotAmongPeers(NodeId),
-    #[error("node is missing: say which of the peers this one is")]
+    #[error("node is missing: set it to this node's id in peers")]
     NoNode,
-    #[error("{setting}: the beacon's settings say that this is node {own} of {all}; make them agree, or leave one out")]
+    #[error(
+        "{setting}: this conflicts with the beacon's settings, in which this is node {own} of {all}; make the \
+         settings agree, or remove one of them"
+    )]
     Contradiction { setting: &'static str, own: NodeId, all: String },
-    #[error("address = {address}: the peers say where this node is, {listed}")]
+    #[error("address = {address}: peers lists this node at {listed}; make the settings agree, or remove address")]
     Address { address: Ports, listed: Ports },
     #[error(
-        "client_port = {0}: other nodes are served 10000 ports higher; name both, as in address = \"host:{0}@PORT\""
+        "client_port = {0}: the default replication port (client port + 10000) is out of range; specify both ports, \
+         as in address = \"host:{0}@PORT\""
     )]
     Port(u16),
-    #[error("{id}: in a cluster that finds itself, every member's id is a number")]
+    #[error(
+        "invalid member id {id}: when nodes discover each other through a beacon, every member id must be a number"
+    )]
     Member { id: MemberId },
     #[error(transparent)]
     BeaconFile(#[from] FileError),
@@ -141,18 +149,18 @@ fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Optio
 
 /// The first line of a file. The error says what is allowed.
 pub(super) fn read_password(path: &Path) -> Result<String, String> {
-    let line = password::read(path).map_err(|error| format!("a text file that can be read ({error})"))?;
+    let line = password::read(path).map_err(|error| format!("a readable text file ({error})"))?;
     Some(line).filter(|line| !line.is_empty()).ok_or_else(|| "a file with the password on its first line".to_owned())
 }
 
 impl Args for ServeArgs {
     fn augment_args(command: Command) -> Command {
-        let config = Arg::new("config").long("config").value_name("FILE").help("A TOML file with the same settings");
+        let config = Arg::new("config").long("config").value_name("FILE").help("Read settings from this TOML file");
         let config = config.value_parser(clap::value_parser!(PathBuf));
         let flags = KEYS.map(|key| Arg::new(key.flag).long(key.flag).value_name(key.value).help(key.help));
         command.arg(config).args(flags).after_help(
-            "Each flag is also a variable, such as RAFTYARD_DATA_DIR, and a key in the file, such as data_dir. Flags win over \
-             variables, and these over the file.",
+            "Each setting can also be given as an environment variable, such as RAFTYARD_DATA_DIR, or as a key in \
+             the --config file, such as data_dir. Flags override variables, and variables override the file.",
         )
     }
 
@@ -291,13 +299,13 @@ mod tests {
     #[test]
     fn what_cannot_be_is_named_with_what_is_allowed() {
         for (flags, variables, file, words) in [
-            (&["--groups", "0"][..], &[][..], None, "--groups = \"0\": allowed is a number, 1 to 16384"),
-            (&[], &[("RAFTYARD_PIN", "maybe")], None, "RAFTYARD_PIN = \"maybe\": allowed is true or false"),
-            (&[], &[], Some("peers = \"1=a\""), "serve.toml: peers = \"1=a\": allowed is a list such as"),
-            (&[], &[], Some("peer = 1"), "serve.toml: peer is no setting; there are node, peers,"),
-            (&[], &[], Some("cores = [1]"), "serve.toml: cores: no text"),
+            (&["--groups", "0"][..], &[][..], None, "--groups = \"0\": expected a number from 1 to 16384"),
+            (&[], &[("RAFTYARD_PIN", "maybe")], None, "RAFTYARD_PIN = \"maybe\": expected true or false"),
+            (&[], &[], Some("peers = \"1=a\""), "serve.toml: peers = \"1=a\": expected a list such as"),
+            (&[], &[], Some("peer = 1"), "serve.toml: unknown setting peer; the valid settings are node, peers,"),
+            (&[], &[], Some("cores = [1]"), "serve.toml: cores: expected a string"),
             (&[], &[], Some("cores = "), "serve.toml: at line 1"),
-            (&["--peers", "1=a:1,1=b:1"], &[], None, "1 is there twice"),
+            (&["--peers", "1=a:1,1=b:1"], &[], None, "1 is listed twice"),
             (&["--durability", "some"], &[], None, "sync or none"),
         ] {
             let error = read(flags, variables, file).expect_err(words);

@@ -71,7 +71,7 @@ pub(super) fn of_failure(membership: &Membership, slots: Slots, failure: Failure
     let route = |slot| Route { membership, slot, place: slots.place(slot) };
     match failure {
         Failure::Write(_, ProposeError::Unknown(unknown)) => {
-            Reply::error(format!("UNKNOWN it may have been done, or not: {unknown}"))
+            Reply::error(format!("UNKNOWN the write may or may not have been applied: {unknown}"))
         }
         Failure::Write(slot, ProposeError::NotProposed(error)) => of_write(&route(slot), &error),
         Failure::Read(slot, error) => of_read(&route(slot), error),
@@ -115,10 +115,10 @@ impl Route<'_> {
     fn to(&self, leader: Option<NodeId>) -> Reply {
         let slot = self.slot;
         let Some(leader) = leader else {
-            return self.elsewhere_or(format!("CLUSTERDOWN slot {slot} has no leader at the moment: try again soon"));
+            return self.elsewhere_or(format!("CLUSTERDOWN slot {slot} currently has no leader: try again soon"));
         };
         if leader == self.membership.own() {
-            return Reply::error("TRYAGAIN this node is about to lead");
+            return Reply::error("TRYAGAIN this node is about to become the leader");
         }
         self.moved(leader)
     }

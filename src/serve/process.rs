@@ -87,7 +87,7 @@ impl Process<'_> {
         if self.signals.take_reload()
             && let Err(error) = self.reload()
         {
-            tracing::error!("nothing was reloaded: {error}");
+            tracing::error!("no settings were reloaded: {error}");
         }
         let has_failed = self.admin.check().is_err() || self.membership.nodes().has_ended();
         !(self.signals.should_end() || self.membership.is_removed() || has_failed)

@@ -134,9 +134,9 @@ fn the_default_admin_port_is_on_loopback_and_keeps_no_node_from_starting() {
     let admin = taken.local_addr().expect("an address");
     drop(taken);
     start(clients, free_ports(1)[0], &format!("http://{admin}"));
-    start(clients, admin, "the cluster needs port");
+    start(clients, admin, "the cluster already uses port");
     let high = (61_000..u16::MAX).find_map(|port| TcpListener::bind((clients.ip(), port)).ok()?.local_addr().ok());
-    start(high.expect("a free port"), free_ports(1)[0], "there is no port 20000 above");
+    start(high.expect("a free port"), free_ports(1)[0], "the client port + 20000 is not a valid port");
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn what_is_no_request_gets_an_error_and_harms_nobody() {
         (long.as_bytes(), "-ERR Protocol error: too big inline request\r\n"),
         (
             b"*2\r\n$3\r\nGET\r\n$99999999\r\n",
-            "-ERR Protocol error: a request has at most 100000 bytes (request_bytes_max)\r\n",
+            "-ERR Protocol error: a request can have at most 100000 bytes (request_bytes_max)\r\n",
         ),
         (b"PING\r\n*1\r\n$9\r\nPI", "+PONG\r\n"),
         (b"\x16\x03\x01\x02\0\x01\0", ""),

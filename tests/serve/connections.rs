@@ -239,7 +239,9 @@ fn a_node_that_is_starting_says_why_it_does_nothing_and_keeps_its_clients() {
     cluster.flags = (1..=3).map(|node| vec![format!("--tls-dir=certs/node-{node}")]).collect();
     let last = cluster.addresses[2];
     cluster.spawn(2);
-    eventually("it waits for the others", || ask_at(last, "SET k 1\n").starts_with("-CLUSTERDOWN the first start"));
+    eventually("it waits for the others", || {
+        ask_at(last, "SET k 1\n").starts_with("-CLUSTERDOWN bootstrapping the cluster")
+    });
     let early = TcpStream::connect(last).expect("it listens");
     // The node reads this file again just before its logs, so a pipe in its place holds it there.
     let path = cluster.home.path().join("certs/node-3/ca.crt");

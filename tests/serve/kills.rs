@@ -81,7 +81,10 @@ fn what_was_acknowledged_survives_a_killed_leader() {
     (0..20).for_each(|number| client.set(format!("kept-{number}"), number).expect("all nodes serve"));
     // One that is asked to end doesn't leave the others waiting.
     let log = cluster.end(2);
-    assert!(log.contains("the node ends; others lead ") && !log.contains("others lead 0 "), "{log}");
+    assert!(
+        log.contains("shutting down: transferred the leadership of ") && !log.contains("leadership of 0 "),
+        "{log}"
+    );
     eventually("the others serve its keys", || {
         let client = try_client(&cluster.addresses[..2]);
         client.is_ok_and(|mut client| (0..20).all(|number| client.get(format!("kept-{number}")) == Ok(Some(number))))

@@ -26,8 +26,8 @@ fn a_cluster_stays_as_it_was_made() {
     first.kill().expect("it runs");
     first.wait().expect("a child");
     for (peers, groups, words) in [
-        (&nodes[0], "9", "groups = 9: data_dir was made with 8"),
-        (&nodes.join(","), "8", "peers: nodes 1, 2; the cluster was made of nodes 1,"),
+        (&nodes[0], "9", "groups = 9: data_dir was created with 8"),
+        (&nodes.join(","), "8", "peers: the setting lists nodes 1, 2, but the cluster consists of nodes 1;"),
     ] {
         let ended = start(peers, groups).wait_with_output().expect("a child");
         let complaint = String::from_utf8(ended.stderr).expect("text");
@@ -48,14 +48,14 @@ fn a_wrong_setting_is_refused_in_one_line_that_names_it() {
     let port = TcpListener::bind(free_ports(1)[0]).expect("free");
     let taken = port.local_addr().expect("bound").to_string();
     for (arguments, variable, code, words) in [
-        (&["--groups", "0"][..], "", 2, "--groups = \"0\": allowed is a number, 1 to 16384"),
+        (&["--groups", "0"][..], "", 2, "--groups = \"0\": expected a number from 1 to 16384"),
         (&["--group", "5"], "", 2, "--group"),
         (&[], "many", 2, "RAFTYARD_CORES = \"many\""),
-        (&["--config", "serve.toml"], "", 2, "serve.toml: group is no setting"),
+        (&["--config", "serve.toml"], "", 2, "serve.toml: unknown setting group;"),
         (&["--config", "nowhere.toml"], "", 2, "nowhere.toml"),
         (&["--peers", "1=a:1,2=b:1", "--node", "3"], "", 2, "node = 3"),
         (&["--peers", "1=a:1,2=b:1,"], "", 2, "node is missing"),
-        (&["--peers", "1=a:1,2:b:1"], "", 2, "and \"2:b:1\" is not"),
+        (&["--peers", "1=a:1,2:b:1"], "", 2, "but \"2:b:1\" is not"),
         (&["--address", &taken], "", 1, "Address already in use"),
     ] {
         let ended = raftyard(&home).args(arguments).env("RAFTYARD_CORES", variable).output().expect("it starts");

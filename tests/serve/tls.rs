@@ -58,7 +58,7 @@ fn certificates_are_private_never_overwritten_and_good_for_one_node() {
     assert_refused(&certs(home, "--nodes 4,3"), "exists");
     assert_refused(&certs(home, "--nodes 4 --hosts a:1"), "--hosts");
     fs::copy(home.join("certs/node-3/tls.key"), home.join("certs/ca.key")).expect("both are there");
-    assert_refused(&certs(home, "--nodes 4"), "not its own");
+    assert_refused(&certs(home, "--nodes 4"), "its key does not match");
     assert!(!home.join("certs/node-4").exists());
 
     let ports = crate::cluster::free_ports(2);

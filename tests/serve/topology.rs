@@ -140,16 +140,18 @@ fn emptied_nodes_found_nothing_and_the_last_one_recovers() {
     cluster.fill();
     // It catches up with all that was written, as it becomes the leader.
     (1..3).for_each(|node| drop(cluster.operate(0, &format!("drain {node}"), 0)));
-    assert!(cluster.operate(2, "recover --yes", 1).contains("every group has a majority"));
+    assert!(cluster.operate(2, "recover --yes", 1).contains("every group still has a majority"));
     cluster.kill(2);
     (0..2).for_each(|place| cluster.empty(place));
     (0..2).for_each(|place| cluster.spawn(place));
-    cluster.refuses(0, "the first start needs all of nodes 1, 2, 3; node 3");
+    cluster.refuses(0, "bootstrapping the cluster requires all of nodes 1, 2, 3; waiting for node 3");
     cluster.spawn(2);
     cluster.refuses(0, "this was node 1");
     let asked = cluster.operate(2, "recover", 1);
     assert!(
-        ["node 1, 2", "Slots: 0-16383", "nothing was changed"].iter().all(|words| asked.contains(words)),
+        ["removed permanently: 1, 2", "Slots: 0-16383", "nothing was changed"]
+            .iter()
+            .all(|words| asked.contains(words)),
         "{asked}"
     );
     cluster.operate(2, "recover --yes", 0);
@@ -180,7 +182,7 @@ fn a_backup_becomes_a_cluster_of_another_shape() {
     assert_eq!(code(&new, "restore early --check"), Some(4));
     new.flags.fill(vec!["--replicas=2".to_owned()]);
     (0..3).for_each(|place| new.spawn(place));
-    new.refuses(0, "differ in the backup");
+    new.refuses(0, "disagree on the backup");
     new.empty(2);
     assert_eq!(code(&new, "restore late.tar --data-dir raftyard-3"), Some(0));
     new.spawn(2);
@@ -198,7 +200,7 @@ fn status_names_a_node_that_answers_and_is_cut_off_from_its_groups() {
     cluster.flags[2] = vec!["--tls-dir=certs/node-3".to_owned()];
     (0..3).for_each(|place| cluster.spawn(place));
     cluster.fill();
-    eventually("it is named", || cluster.operate(0, "status", 3).contains("node 3: it follows none"));
+    eventually("it is named", || cluster.operate(0, "status", 3).contains("node 3: not replicating any"));
 }
 
 #[test]
@@ -229,7 +231,7 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
         said += &String::from_utf8_lossy(&ended.stdout);
         ended.status.success()
     });
-    assert!(said.contains("have no copy left"), "{said}");
+    assert!(said.contains("have no surviving replica"), "{said}");
     assert_eq!(cluster.held(1), [(2, 8), (3, 8)]);
 }
 
@@ -237,7 +239,7 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
 fn the_port_stays_closed_while_the_log_is_applied_but_not_for_ever() {
     let mut cluster = Cluster::start();
     cluster.fill();
-    let gave_up = |cluster: &Cluster| cluster.log(2).contains("entries of the log are not applied");
+    let gave_up = |cluster: &Cluster| cluster.log(2).contains("log entries have not been applied");
     cluster.end(2);
     cluster.spawn(2);
     cluster.wait_until_even();
@@ -265,7 +267,7 @@ fn nodes_that_end_together_do_not_wait_for_each_other() {
     all("CONT");
     for place in 0..3 {
         assert_eq!(cluster.exit_code(place), Some(0));
-        assert!(!cluster.log(place).contains("although it leads"), "{}", cluster.log(place));
+        assert!(!cluster.log(place).contains("before all leadership transfers finished"), "{}", cluster.log(place));
     }
 }
 

@@ -36,16 +36,16 @@ const NEXT_LINE: &str = "\x1b[E\x1b[K";
 /// `raftyard status`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
-    /// The node's admin port: a port on this machine, HOST:PORT, or its URL.
+    /// The node's admin address: a port on this host, HOST:PORT, or a URL.
     #[arg(value_name = "ADMIN", default_value = "127.0.0.1:26379", value_parser = address)]
     admin: Address,
-    /// Shows it anew every second, until Ctrl-C.
+    /// Refresh the output every second until Ctrl-C.
     #[arg(long, short)]
     watch: bool,
-    /// Prints the node's /status.json, on one line.
+    /// Print the node's /status.json on one line.
     #[arg(long)]
     json: bool,
-    /// Uses TLS, and trusts this authority: its certificate, or a directory with ca.crt.
+    /// Connect with TLS and trust this CA: a certificate file, or a directory that contains ca.crt.
     #[arg(long, visible_alias = "tls-dir", value_name = "PATH")]
     tls_ca: Option<PathBuf>,
 }
@@ -54,14 +54,15 @@ pub(crate) struct StatusArgs {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StatusError {
     #[error(
-        "can't reach {0}: {1}; name the admin port of a running node, by default {PORT_OFFSET} above its client port"
+        "cannot reach {0}: {1}; specify the admin port of a running node (by default, its client port + {PORT_OFFSET})"
     )]
     Unreachable(Address, io::Error),
     #[error(
-        "{0} sent no status; name the admin port, by default {PORT_OFFSET} above the client port, with --tls-ca if it has TLS"
+        "{0} did not return a status; specify the admin port (by default, the client port + {PORT_OFFSET}), and add \
+         --tls-ca if it uses TLS"
     )]
     NoStatus(Address),
-    #[error("TLS with {0} failed: {1}; check --tls-ca, and that the node has tls_admin")]
+    #[error("the TLS handshake with {0} failed: {1}; check --tls-ca, and check that tls_admin is enabled on the node")]
     Handshake(Address, io::Error),
     #[error("the node is not ready")]
     NotReady,

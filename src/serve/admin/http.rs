@@ -41,7 +41,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, monitor: Arc<
                 tokio::task::yield_now().await;
             }
             Err(error) => {
-                tracing::warn!("the admin port can't accept a connection: {error}");
+                tracing::warn!("failed to accept a connection on the admin port: {error}");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -71,7 +71,7 @@ fn route(method: &Method, path: &str, monitor: &Monitor) -> Response<String> {
     let ok = |content_type, body: String| response(StatusCode::OK, content_type, body);
     let line = |code, text: &str| response(code, TEXT, format!("{text}\n"));
     if method != Method::GET && method != Method::HEAD {
-        return line(StatusCode::METHOD_NOT_ALLOWED, "the admin port changes nothing: use GET");
+        return line(StatusCode::METHOD_NOT_ALLOWED, "the admin port is read-only: use GET");
     }
     match path {
         "/" => ok("text/html; charset=utf-8", page::Page(&monitor.status()).to_string()),
@@ -87,7 +87,10 @@ fn route(method: &Method, path: &str, monitor: &Monitor) -> Response<String> {
         },
         "/readyz" if monitor.is_ready() => line(StatusCode::OK, "ok"),
         "/readyz" => line(StatusCode::SERVICE_UNAVAILABLE, &monitor.status().summary()),
-        _ => line(StatusCode::NOT_FOUND, "not found: there are /, /status.json, /metrics, /livez and /readyz"),
+        _ => line(
+            StatusCode::NOT_FOUND,
+            "not found: the available paths are /, /status.json, /metrics, /livez and /readyz",
+        ),
     }
 }
 

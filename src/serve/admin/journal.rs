@@ -66,7 +66,7 @@ impl Journal {
         for entry in self.open.extract_if(.., is_over).filter(|entry| entry.logged.is_some()) {
             let ended = (entry.kind.ended)(entry.subject.unwrap_or_default(), status);
             let lasted = duration((entry.seen - entry.began).as_secs() + 1);
-            lines.push(entry.line(true, format!("{ended}, after {lasted}")));
+            lines.push(entry.line(true, format!("{ended} (the problem lasted {lasted})")));
         }
         lines
     }
@@ -79,7 +79,7 @@ impl Entry {
         let lasted = (now - self.began).as_secs();
         let text = match &self.logged {
             None if lasted >= self.kind.grace_seconds => message.to_owned(),
-            Some((at, _)) if now - *at >= REMINDER_INTERVAL => format!("for {} now: {message}", duration(lasted)),
+            Some((at, _)) if now - *at >= REMINDER_INTERVAL => format!("ongoing for {}: {message}", duration(lasted)),
             Some((at, before)) if now - *at >= PAUSE_MIN && !words(before).eq(words(message)) => message.to_owned(),
             _ => return None,
         };
@@ -122,7 +122,7 @@ mod tests {
         let down = "node 3 is down or can't be reached (c:1)";
         assert_eq!(
             lines(|second, status| status.nodes[0].up = second >= 100),
-            [down, &format!("for 1m 2s now: {down}"), "node 3 is back, after 1m 40s"]
+            [down, &format!("ongoing for 1m 2s: {down}"), "node 3 is back (the problem lasted 1m 40s)"]
         );
     }
 
@@ -143,7 +143,7 @@ mod tests {
         let after = |then: fn(&mut Status)| {
             lines(|second, status| if second < 10 { status.nodes[0].up = false } else { then(status) })
         };
-        assert_eq!(after(|status| status.nodes.clear())[1], "node 3 has left the cluster, after 10s");
+        assert_eq!(after(|status| status.nodes.clear())[1], "node 3 has left the cluster (the problem lasted 10s)");
         assert_eq!(after(|status| status.phase = Phase::Leaving).len(), 1);
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn exit_as_json(error: &dyn fmt::Display) -> bool {
 pub(super) fn end_windows() {
     let ended = limiter().end_windows(Instant::now());
     for (lines, last) in ended {
-        tracing::warn!(lines, "left out more lines like this one: {last}");
+        tracing::warn!(lines, "suppressed repeated log lines; the last one was: {last}");
     }
 }
 

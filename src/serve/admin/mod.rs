@@ -36,11 +36,11 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Why a node can't start, or must end.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    #[error("admin = {address}: {error}; choose another address, or off")]
+    #[error("admin = {address}: {error}; choose another address, or set admin to off")]
     Listen { address: SocketAddr, error: io::Error },
-    #[error("can't start the admin thread: {0}")]
+    #[error("cannot start the admin thread: {0}")]
     System(#[from] io::Error),
-    #[error("the log of core {core} failed: {reason}; check the disk, and start the node again")]
+    #[error("the log of core {core} failed: {reason}; check the disk, then restart the node")]
     LogFailed { core: u16, reason: String },
 }
 
@@ -67,7 +67,7 @@ impl Admin {
                 Ok(TcpListener::bind(address).map_err(|error| AdminError::Listen { address, error })?)
             }
             AdminPort::Default => {
-                bind_default(options, ports).map_err(|why| format!("off ({why}; choose one with --admin)"))
+                bind_default(options, ports).map_err(|why| format!("off ({why}; choose a port with --admin)"))
             }
             AdminPort::Off => Err("off".to_owned()),
         };
@@ -122,12 +122,12 @@ impl Drop for Admin {
 /// Nobody asked for this port, so it must not keep this node from starting, nor a peer on the same machine.
 fn bind_default(options: &Options, ports: &[Ports]) -> Result<TcpListener, String> {
     let port = ports.first().and_then(|own| own.clients.port().checked_add(PORT_OFFSET));
-    let port = port.ok_or_else(|| format!("there is no port {PORT_OFFSET} above the one for clients"))?;
+    let port = port.ok_or_else(|| format!("the client port + {PORT_OFFSET} is not a valid port"))?;
     let is_of_a_core = |first: u16| port.checked_sub(first).is_some_and(|core| core < options.node.cores);
     if options.core_port.is_some_and(is_of_a_core)
         || ports.iter().any(|node| node.clients.port() == port || is_of_a_core(node.replication))
     {
-        return Err(format!("the cluster needs port {port}"));
+        return Err(format!("the cluster already uses port {port}"));
     }
     TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| format!("port {port}: {error}"))
 }

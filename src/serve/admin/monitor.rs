@@ -141,8 +141,8 @@ impl Monitor {
     /// Fails only if a new start would help: not while the node loads, nor for what is wrong with other nodes.
     pub(super) fn check_live(&self) -> Result<(), &'static str> {
         match self.failed_log() {
-            Some(_) => Err("a log failed"),
-            None if self.silence() >= SILENCE_MAX => Err("a core hangs"),
+            Some(_) => Err("a write-ahead log has failed"),
+            None if self.silence() >= SILENCE_MAX => Err("a core is not responding"),
             None => Ok(()),
         }
     }

@@ -18,8 +18,9 @@ const HEAD: &str = r#"<!doctype html>
 <link rel="stylesheet" href="page.css">
 <script src="page.js" defer></script>"#;
 
-const FOOT: &str = r#"<footer>Rates and latencies are those of the last ten seconds on this node.
-Lagging and down replicas are counted in the groups that it leads. One group holds the topology, and no slots.
+const FOOT: &str = r#"<footer>Rates and latencies cover the last ten seconds on this node.
+Lagging and down replicas are counted only in the groups that this node leads.
+The group counts include one group that stores the cluster topology and has no slots.
 <a href="status.json">status.json</a> <a href="metrics">metrics</a></footer>
 </html>"#;
 

@@ -25,7 +25,7 @@ impl Systemd {
         }
         match sd_notify::notify(&news) {
             Ok(()) => self.summary = summary,
-            Err(error) => tracing::warn!("can't notify systemd (NOTIFY_SOCKET): {error}"),
+            Err(error) => tracing::warn!("cannot notify systemd (NOTIFY_SOCKET): {error}"),
         }
     }
 }

@@ -123,7 +123,7 @@ fn disks(status: &Status) -> Section {
 
 fn unhealthy(status: &Status) -> Section {
     let rows = status.unhealthy.iter().map(|row| [row.group.to_string(), slots(row.slots), row.problem.clone()]);
-    Section::new("Groups that need attention most", ["group", "slots", "problem"], rows)
+    Section::new("Groups that most need attention", ["group", "slots", "problem"], rows)
 }
 
 fn busiest(status: &Status) -> Section {
@@ -131,7 +131,7 @@ fn busiest(status: &Status) -> Section {
     let rows = rows.map(|row| {
         [row.group.to_string(), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)]
     });
-    Section::new("Busiest groups, in ten seconds", ["group", "slots", "core", "appended", "apply ms"], rows)
+    Section::new("Busiest groups in the last 10 seconds", ["group", "slots", "core", "appended", "apply ms"], rows)
 }
 
 fn traffic(traffic: &Traffic) -> [String; 3] {

@@ -14,9 +14,9 @@ const REQUEST_BYTES_MAX: usize = 4096;
 
 pub(in crate::serve) fn config(front: &Front, client: &Client, request: Request<'_>) -> Reply {
     match (request.get(1).unwrap_or_default().to_ascii_uppercase().as_slice(), request.len()) {
-        (b"GET", _) if request.bytes() > REQUEST_BYTES_MAX => {
-            Reply::error(format!("ERR CONFIG GET takes at most {REQUEST_BYTES_MAX} bytes: ask for *"))
-        }
+        (b"GET", _) if request.bytes() > REQUEST_BYTES_MAX => Reply::error(format!(
+            "ERR CONFIG GET accepts at most {REQUEST_BYTES_MAX} bytes of patterns: use * to get all settings"
+        )),
         (b"GET", 3..) => {
             let patterns: Vec<_> = request.from(2).map(<[u8]>::to_ascii_lowercase).collect();
             let mut settings = settings(front, client);
@@ -24,7 +24,7 @@ pub(in crate::serve) fn config(front: &Front, client: &Client, request: Request<
             Reply::Map(settings)
         }
         (b"SET" | b"REWRITE", _) => {
-            Reply::error("ERR settings can't be changed by clients: use flags, variables or the file of --config")
+            Reply::error("ERR clients cannot change settings: use flags, environment variables or the --config file")
         }
         (b"HELP", 2) => help(SUBCOMMANDS),
         _ => Reply::error(unknown_subcommand(request, SUBCOMMANDS)),

@@ -161,7 +161,9 @@ impl Client {
         if spec.name == "select" {
             self.other_database = words[1] != b"0";
         } else if self.other_database && (spec.writes || spec.keys_in(words).next().is_some()) {
-            return Err("ERR SELECT was refused, and there is only database 0: send SELECT 0 to use it".into());
+            return Err(
+                "ERR the last SELECT was rejected because only database 0 exists: send SELECT 0 to continue".into()
+            );
         }
         Ok(())
     }

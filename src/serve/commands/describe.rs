@@ -70,7 +70,7 @@ fn all() -> impl Iterator<Item = Entry> {
 /// The commands of these names; all if there is no name.
 fn named(names: Words<'_>) -> Result<impl Iterator<Item = Option<Entry>>, Refusal> {
     if names.len() > NAMES_MAX {
-        return Err(format!("ERR ask about at most {NAMES_MAX} commands at a time").into());
+        return Err(format!("ERR at most {NAMES_MAX} command names are allowed per request").into());
     }
     let found = names.iter().map(|name| all().find(|entry| name.eq_ignore_ascii_case(entry.spec.name.as_bytes())));
     Ok(found.chain(all().filter(|_| names.is_empty()).map(Some)))

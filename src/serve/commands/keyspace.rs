@@ -31,7 +31,7 @@ where
     Job::alone(bytes, move |store| async move {
         let roles: Vec<_> = store.hosted(core).map(|(place, group)| (place, group.role())).collect();
         if roles.iter().any(|(_, role)| *role == Role::Unknown) {
-            return Ok(Reply::error("CLUSTERDOWN some slots have no leader at the moment: try again soon"));
+            return Ok(Reply::error("CLUSTERDOWN some slots currently have no leader: try again soon"));
         }
         let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(place, _)| place).collect();
         Ok(work(store, led).await.unwrap_or_else(Reply::error))
@@ -136,7 +136,8 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal>
             let slot = *store.slots.range(place).start();
             let draft = Draft::new(Operation::Flush, slot, std::iter::empty(), None);
             let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
-            flushed.map_err(|_| format!("UNKNOWN slots from {slot} on may still have keys: flush all nodes again"))?;
+            flushed
+                .map_err(|_| format!("UNKNOWN slots {slot} and above may still contain keys: flush all nodes again"))?;
         }
         Ok(OK)
     }))

@@ -62,7 +62,9 @@ impl Transaction {
                 *self = Transaction::default();
                 return Ok(Plan::Reply(OK));
             }
-            _ if self.refused => return Err("ERR MULTI was refused, and so is what follows: send DISCARD".into()),
+            _ if self.refused => {
+                return Err("ERR MULTI was rejected, so the commands after it are rejected too: send DISCARD".into());
+            }
             Action::Client(Control::Multi) => return ignored("ERR MULTI calls can not be nested"),
             Action::Client(Control::Watch) => return ignored("ERR WATCH inside MULTI is not allowed"),
             Action::Client(Control::Unwatch) => {}

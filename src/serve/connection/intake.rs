@@ -77,8 +77,11 @@ impl Connection {
         if is_http(request) {
             static WARNING: Once = Once::new();
             let address = self.dispatch.permit.client.address;
-            WARNING
-                .call_once(|| tracing::warn!("{address} sent HTTP to the clients' port; such connections are closed"));
+            WARNING.call_once(|| {
+                tracing::warn!(
+                    "{address} sent an HTTP request to the client port; connections that send HTTP are closed"
+                )
+            });
             return Err(Input::Ended);
         }
         let groups = self.pipeline.groups.as_deref();

@@ -58,7 +58,7 @@ impl Budget {
     pub(in crate::serve) fn refusal(&self) -> Reply {
         let max = self.pool_bytes;
         Reply::error(format!(
-            "TRYAGAIN overloaded: requests of more than {max} bytes are under way (in_flight_bytes_max)"
+            "TRYAGAIN overloaded: more than {max} bytes of requests are in flight (in_flight_bytes_max)"
         ))
     }
 }

@@ -88,7 +88,7 @@ impl Front {
         match self.membership.phase() {
             Phase::Waiting(reason) => Reply::error(format!("CLUSTERDOWN {reason}")),
             Phase::Loading | Phase::Serving => Reply::error("LOADING the node is reading its logs: try again soon"),
-            Phase::Leaving => Reply::error("CLUSTERDOWN this node is shutting down: ask another one"),
+            Phase::Leaving => Reply::error("CLUSTERDOWN this node is shutting down: connect to another node"),
         }
     }
 

@@ -97,7 +97,7 @@ impl Server {
         let address = self.ports[0].address;
         if !address.ip().is_loopback() && !self.front.has_password() {
             tracing::warn!(
-                "no password is set: whoever reaches {address} may read and change everything; set password_file"
+                "no password is set: anyone who can reach {address} can read and change all data; set password_file"
             );
         }
     }
@@ -109,7 +109,8 @@ fn addresses(node: SocketAddr, options: &Options) -> Result<Vec<(SocketAddr, Opt
     let Some(first) = options.core_port else { return Ok(addresses) };
     for core in 0..options.node.cores {
         let port = first.checked_add(core).filter(|port| *port != node.port()).ok_or_else(|| {
-            let error = io::Error::other("the cores' ports must be below 65536, and differ from the node's");
+            let error =
+                io::Error::other("the per-core ports must be below 65536 and must not include the node's client port");
             ServeError::CorePort { address: SocketAddr::new(node.ip(), first), error }
         })?;
         addresses.push((SocketAddr::new(node.ip(), port), Some(core)));

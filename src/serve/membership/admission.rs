@@ -47,8 +47,8 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
 pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     if knowledge.is_outdated {
         return Some(format!(
-            "data_dir is an older copy that can't be refilled: put the newer one back, or start empty with --join and run \
-             `raftyard cluster replace {}`",
+            "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the current \
+             directory, or start with an empty directory and --join, then run `raftyard cluster replace {}`",
             knowledge.own.node
         ));
     }
@@ -60,8 +60,9 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     });
     let (member, id) = claims.min()?;
     Some(format!(
-        "the cluster of {member} has its node {id} at this address, with another data_dir or cluster.json: put that back, or start empty with \
-         --join {member} and run `raftyard cluster replace {id}`; if this one is not meant, remove node {id} there"
+        "the cluster at {member} lists this address as its node {id}, but with a different data_dir or cluster.json. \
+         Restore the original, or start with an empty directory and --join {member}, then run `raftyard cluster \
+         replace {id}`. If this node should not belong to that cluster, remove node {id} from that cluster"
     ))
 }
 
@@ -71,52 +72,61 @@ fn not_member(own: &Identity, topology: &Topology) -> String {
         .filter(|id| own.founding.nodes.contains(id) && topology.nodes.contains_key(id) && !topology.has_assigned(*id));
     match topology.id_at(&own.address).or(by_id) {
         _ if own.founding.backup.is_some() => {
-            "this node is to restore a backup, and its peers have a cluster already: restore on all of them".to_owned()
+            "this node holds a restored backup, but its peers already belong to a cluster: restore the backup on \
+             every node"
+                .to_owned()
         }
         Some(id) => format!(
-            "this was node {id}, and its data directory is empty: put the data back, or run `raftyard cluster replace {id}`"
+            "this was node {id}, but its data directory is empty: restore the original directory, or run `raftyard \
+             cluster replace {id}`"
         ),
-        None => format!("this node is no member of the cluster: run `raftyard cluster add {}`", own.address.clients),
+        None => format!("this node is not a member of the cluster: run `raftyard cluster add {}`", own.address.clients),
     }
 }
 
 fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> {
     let own = &knowledge.own.identity;
     let seeds_answer = seeds.iter().filter(|seed| **seed != own.address.clients).try_for_each(|seed| {
-        let answer = knowledge.heard.get(seed).ok_or_else(|| format!("join = {seed}: no answer yet"))?;
+        let answer = knowledge.heard.get(seed).ok_or_else(|| format!("join = {seed}: no reply yet"))?;
         answer.as_ref().map(drop).map_err(|failure| format!("join = {seed}: {failure}"))
     });
     let Some(&first) = own.founding.nodes.first() else {
-        return seeds_answer.and(Err("the nodes to join have no cluster yet".to_owned()));
+        return seeds_answer.and(Err("the nodes listed in join have not formed a cluster yet".to_owned()));
     };
     let mut nodes = BTreeMap::new();
     for id in own.founding.nodes.iter().copied() {
         let absent = |why: &dyn std::fmt::Display| {
-            format!("the first start needs all of nodes {}; node {id}: {why}", list(&own.founding.nodes))
+            format!(
+                "bootstrapping the cluster requires all of nodes {}; waiting for node {id}: {why}",
+                list(&own.founding.nodes)
+            )
         };
         let answer = knowledge.answer(id).ok_or_else(|| {
             absent(&if seeds.is_empty() {
-                "not found yet (to enter a running cluster set join)"
+                "not found yet (to join a running cluster, set join)"
             } else {
                 "not found yet"
             })
         })?;
         let report = answer.map_err(|failure| absent(failure))?;
         if report.node != id {
-            return Err(absent(&format!("node {} answers at its address", report.node)));
+            return Err(absent(&format!("its address is in use by node {}", report.node)));
         }
         if let Some(setting) = difference(&own.founding, &report.identity.founding) {
-            return Err(format!("node {id} and this one differ in {setting}: make that the same on all"));
+            return Err(format!("node {id} and this node disagree on {setting}: it must be the same on all nodes"));
         }
         if let Some(member) = report.called_by.as_ref().filter(|_| first == knowledge.own.node) {
             let member = &member.clients;
-            return Err(format!("the node at {member} remembers a cluster; if it is gone for good, restart node {id}"));
+            return Err(format!(
+                "the node at {member} belongs to an existing cluster and has contacted node {id}; if that cluster is \
+                 permanently gone, restart node {id}"
+            ));
         }
         nodes.insert(id, report.identity.record());
     }
     seeds_answer?;
     if first != knowledge.own.node || (nodes.len() > 1 && knowledge.started.elapsed() < CALL_WAIT) {
-        return Err(format!("all nodes are empty, and node {first} has not founded the cluster yet"));
+        return Err(format!("all nodes are empty; waiting for node {first} to bootstrap the cluster"));
     }
     let topology = Topology::found(random(), nodes, Slots::new(own.founding.groups), own.founding.replicas);
     Ok(Admission::Member(first, Arc::new(topology)))

@@ -50,7 +50,8 @@ impl Client {
         within: Duration,
     ) -> Result<T, Failure> {
         let answer = self.ask_for_bytes(request, within).await?;
-        serde_json::from_slice(&answer).map_err(|error| Failure::Refused(format!("its answer can't be read: {error}")))
+        serde_json::from_slice(&answer)
+            .map_err(|error| Failure::Refused(format!("cannot parse the node's reply: {error}")))
     }
 
     pub(in crate::serve) async fn ask_for_bytes(
@@ -115,8 +116,11 @@ async fn command(connection: &mut Connection, name: &str, argument: &str) -> io:
     connection.flush().await?;
     let mut line = Vec::new();
     connection.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await?;
-    let strange =
-        || io::Error::other("no answer in the Redis protocol: is this the port for clients, and does it need TLS?");
+    let strange = || {
+        io::Error::other(
+            "the reply is not in the Redis protocol; check that this is a client port, and whether it requires TLS",
+        )
+    };
     match String::from_utf8_lossy(&line).trim_end().split_at_checked(1).ok_or_else(strange)? {
         ("+", _) => Ok(Ok(Vec::new())),
         ("-", error) => Ok(Err(Failure::parse(error))),

@@ -55,7 +55,7 @@ impl Membership {
             Change::Replace { node, address: None } => {
                 next.node(node).map_err(Failure::Refused)?;
                 let address = self.knowledge().addresses.get(&node).map(|ports| ports.clients.to_string());
-                let address = address.ok_or_else(|| Failure::refused("say where the new node is, with --with"))?;
+                let address = address.ok_or_else(|| Failure::refused("specify the new node's address with --with"))?;
                 self.add(&next, &address, Some(node)).await?
             }
             Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
@@ -66,7 +66,7 @@ impl Membership {
         // Placing thousands of groups takes seconds, in which reports must be answered.
         let next = blocking(move || edit(&mut next).map(|()| next)).await.map_err(Failure::Refused)?;
         let epoch = self.commit(&group, &current, next).await?;
-        tracing::info!(epoch, "the topology is changed: {change:?}");
+        tracing::info!(epoch, "changed the topology: {change:?}");
         Ok(epoch)
     }
 
@@ -86,12 +86,14 @@ impl Membership {
         }
         if let Change::Abandon { .. } = change {
             let alive = going.iter().find(|id| knowledge.is_up(**id));
-            return alive.map_or(Ok(()), |id| Err(Failure::Later(format!("node {id} is not lost: it serves"))));
+            return alive
+                .map_or(Ok(()), |id| Err(Failure::Later(format!("node {id} is not lost: it is still serving"))));
         }
         match knowledge.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),
             groups => Err(Failure::Later(format!(
-                "{groups} groups have no leader; if their majority is gone for good, run `raftyard cluster recover`"
+                "{groups} groups have no leader; if they have permanently lost their majority, run `raftyard cluster \
+                 recover`"
             ))),
         }
     }
@@ -109,7 +111,8 @@ impl Membership {
             let there = self.report_of(&mut self.client(named.clone()), None).await;
             if !there.is_ok_and(|there| there.identity.disk == identity.disk) {
                 return Err(Failure::Refused(format!(
-                    "the node at {address} says that it is at {named}, and is not reached there: correct its --address"
+                    "the node at {address} advertises the address {named} but is not reachable there: correct its \
+                     --address"
                 )));
             }
         }
@@ -120,7 +123,9 @@ impl Membership {
             if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
                 Ok(Box::new(|_| Ok(())))
             } else if topology.is_some() || !matches!(phase, Phase::Waiting(_)) || identity.founding.backup.is_some() {
-                Err(format!("the node at {address} has data: a new one starts with an empty directory and --join"))
+                Err(format!(
+                    "the node at {address} already has data: start a new node with an empty data directory and --join"
+                ))
             } else if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
                 Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"))
             } else {
@@ -160,7 +165,7 @@ impl Membership {
         next.uid = if current.epoch == 0 { random() } else { current.uid };
         next.epoch += 1;
         if !set_once(group, &next).await? {
-            return Err(Failure::later("the topology was changed meanwhile"));
+            return Err(Failure::later("the topology was changed concurrently; try again"));
         }
         self.knowledge().adopt(&Arc::new(next));
         self.publish();

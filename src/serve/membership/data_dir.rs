@@ -97,13 +97,15 @@ fn log_files(path: &Path) -> Vec<PathBuf> {
 }
 
 fn decode(bytes: &[u8]) -> io::Result<Record> {
-    let damaged = || io::Error::other("damaged: put back a copy of it, or empty the directory and replace the node");
+    let damaged = || {
+        io::Error::other("the file is corrupt: restore a copy of it, or empty the data directory and replace the node")
+    };
     let (json, sum) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).ok_or_else(damaged)?;
     if sum.trim().parse() != Ok(crc32c::crc32c(json.as_bytes())) {
         return Err(damaged());
     }
     let record = serde_json::from_str::<Record>(json).ok().filter(|record| record.format == FORMAT);
-    record.ok_or_else(|| io::Error::other("written by a later version: start that one"))
+    record.ok_or_else(|| io::Error::other("the file was written by a newer version of Raftyard: run that version"))
 }
 
 fn failed(path: &Path) -> impl Fn(io::Error) -> ServeError {

@@ -45,7 +45,9 @@ impl Exports {
 
     /// The next piece. The last one ends the export.
     pub(super) async fn read(&self, number: u64, offset: u64) -> Result<Vec<u8>, Failure> {
-        let export = lock(&self.open).remove(&number).ok_or_else(|| Failure::later("that copy is gone"))?;
+        let export = lock(&self.open)
+            .remove(&number)
+            .ok_or_else(|| Failure::later("the group's export has expired; run the backup again"))?;
         let left = export.bytes.saturating_sub(offset);
         if left > PIECE_BYTES {
             lock(&self.open).insert(number, Export { used: Instant::now(), ..export.clone() });
@@ -63,7 +65,7 @@ impl Membership {
             (failure, _) => failure,
         })?;
         if lock(&self.exports.open).len() >= EXPORTS_MAX {
-            return Err(Failure::Later(format!("{EXPORTS_MAX} backups are under way")));
+            return Err(Failure::Later(format!("{EXPORTS_MAX} backups are already in progress")));
         }
         // A leader that was deposed without knowing it can't answer a read.
         coordinator::get(&group, "").await?;

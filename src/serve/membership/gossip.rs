@@ -86,7 +86,7 @@ impl Membership {
         let report: Report = client.ask(&Request::Report { from, known }, REPORT_MAX).await?;
         let (theirs, ours) = (report.identity.cluster_id, identity.cluster_id);
         match last.filter(|last| last.serial == report.serial) {
-            _ if theirs != ours => Err(Failure::Refused(format!("its cluster_id is {theirs}, not {ours}"))),
+            _ if theirs != ours => Err(Failure::Refused(format!("the node's cluster_id is {theirs}, not {ours}"))),
             Some(Report { topology, leads, .. }) => Ok(Report { topology, leads, ..report }),
             None => Ok(report),
         }

@@ -291,7 +291,7 @@ impl Knowledge {
         match (serving, &self.own.phase) {
             (Some((address, _)), _) => Failure::Redirect(address.clone()),
             (None, Phase::Waiting(reason)) => Failure::later(reason),
-            (None, _) => Failure::later("the node is starting or ending"),
+            (None, _) => Failure::later("the node is starting or shutting down"),
         }
     }
 }

@@ -157,7 +157,8 @@ impl Membership {
             let accepts = |id: Id| id == node.id().0 || peers.iter().any(|peer| peer.node.0 == id && peer.connected);
             if let Some(id) = self.nodes.founders.iter().find(|id| !accepts(**id)) {
                 return Ok(Progress::Waiting(format!(
-                    "node {id} has not accepted this empty node; if its data is lost, upgrade all nodes and run `raftyard cluster replace {}`",
+                    "node {id} has not accepted this node, whose data directory is empty; if the data was lost, \
+                     upgrade all nodes and run `raftyard cluster replace {}`",
                     node.id()
                 )));
             }
@@ -277,7 +278,8 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
         tracing::warn!(
-            "replicas = {replicas}: the cluster has {}; `raftyard cluster rebalance` changes that",
+            "replicas = {replicas} is ignored: the cluster has {} replicas per group; use `raftyard cluster \
+             rebalance` to change the number",
             topology.replicas
         );
     }

@@ -71,9 +71,9 @@ pub(in crate::serve) enum Failure {
     /// It may succeed soon.
     #[error("{0}")]
     Later(String),
-    #[error("the node at {0} is in charge of that")]
+    #[error("the request must be sent to the node at {0}")]
     Redirect(Address),
-    #[error("it runs an older version: upgrade it, or ask another node")]
+    #[error("the node runs an older version: upgrade it, or use another node")]
     Older,
     #[error("{0}")]
     Unreachable(String),
@@ -89,7 +89,10 @@ impl Failure {
     }
 
     pub(super) fn not_upgraded(nodes: &[Id]) -> Failure {
-        Failure::Refused(format!("this waits until all nodes are upgraded; not yet: {}", list(nodes)))
+        Failure::Refused(format!(
+            "this operation requires all nodes to be upgraded; nodes not yet upgraded: {}",
+            list(nodes)
+        ))
     }
 
     /// As an error of the Redis protocol.

@@ -39,7 +39,7 @@ impl Membership {
             match (left, changed.elapsed() >= STALL_MAX) {
                 (Some(0), _) | (None, true) => return true,
                 (Some(left), true) => {
-                    tracing::warn!("{left} entries of the log are not applied yet; the port opens all the same");
+                    tracing::warn!("opening the client port although {left} log entries have not been applied yet");
                     return true;
                 }
                 (Some(_), false) => node.set_draining(true),

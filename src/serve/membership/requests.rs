@@ -22,11 +22,14 @@ impl Membership {
     /// Answers `RAFTYARD`, given the arguments after that word. On any executor.
     pub(in crate::serve) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
-            return Reply::error("REFUSED this version doesn't know that request: use its own `raftyard cluster`");
+            return Reply::error(
+                "REFUSED this node does not support the request: use the `raftyard cluster` command of the node's \
+                 version",
+            );
         };
         let this = Arc::clone(self);
         let answer = self.executor.spawn(async move { this.handle(request).await }).await;
-        match answer.unwrap_or_else(|_| Err(Failure::later("the node ends"))) {
+        match answer.unwrap_or_else(|_| Err(Failure::later("the node is shutting down"))) {
             Ok(answer) => Reply::Value(answer.into()),
             Err(failure) => Reply::error(failure.line()),
         }
@@ -62,7 +65,10 @@ impl Membership {
         let mut replicas = Vec::new();
         for status in statuses.await.map_err(Failure::later)? {
             if let Some(failure) = &status.failure.as_ref().filter(|_| status.role == RoleName::Failed) {
-                return Err(Failure::Refused(format!("group {} has failed there: {}", status.group, failure.reason)));
+                return Err(Failure::Refused(format!(
+                    "group {} has failed on this node: {}",
+                    status.group, failure.reason
+                )));
             }
             let Some(place) = slots.place_of(status.group).filter(|_| has_state(&status)) else { continue };
             let last = self.group(place)?.last_position().await.map_err(Failure::later)?;

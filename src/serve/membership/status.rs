@@ -34,17 +34,22 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
 fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> NodeStatus {
     let report = knowledge.report(id);
     let trouble = match knowledge.answer(id) {
-        _ if knowledge.is_superseded(id) => Some("it is being replaced".to_owned()),
-        None => Some("no answer yet".to_owned()),
+        _ if knowledge.is_superseded(id) => Some("being replaced".to_owned()),
+        None => Some("no reply yet".to_owned()),
         Some(Err(Failure::Older)) => None,
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
-        Some(Ok(_)) if report.is_none() => Some("another node answers at its address".to_owned()),
-        Some(Ok(report)) if !report.serves() => Some("it reads its logs".to_owned()),
+        Some(Ok(_)) if report.is_none() => Some("its address is in use by another node".to_owned()),
+        Some(Ok(report)) if !report.serves() => Some("still reading its logs".to_owned()),
         Some(Ok(_)) => {
             let mut reports = knowledge.addresses.keys().filter_map(|other| knowledge.report(*other));
             let leader = reports.find(|leader| leader.silent.contains(&id));
-            leader.map(|leader| format!("it follows none of the groups that node {} leads: see both logs", leader.node))
+            leader.map(|leader| {
+                format!(
+                    "not replicating any of the groups that node {} leads; check the logs of both nodes",
+                    leader.node
+                )
+            })
         }
     };
     NodeStatus {

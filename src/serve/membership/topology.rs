@@ -136,7 +136,9 @@ impl Topology {
 
     pub(super) fn node(&mut self, id: Id) -> Result<&mut NodeRecord, String> {
         if self.removed.contains(&id) {
-            return Err(format!("node {id} was removed; `raftyard cluster add` takes in an empty node under a new id"));
+            return Err(format!(
+                "node {id} was removed; use `raftyard cluster add` to add an empty node with a new id"
+            ));
         }
         let all = list(self.nodes.keys());
         self.nodes.get_mut(&id).ok_or_else(|| format!("there is no node {id}; the nodes are {all}"))
@@ -145,7 +147,7 @@ impl Topology {
     /// Adds a node, under the id that it asks for if that was never used. It inherits the groups of the node that it replaces.
     pub(super) fn add(&mut self, asked: Option<Id>, node: NodeRecord, replaces: Option<Id>) -> Result<(), String> {
         if self.nodes.len() >= NODES_MAX && replaces.is_none() {
-            return Err(format!("a cluster has at most {NODES_MAX} nodes"));
+            return Err(format!("a cluster can have at most {NODES_MAX} nodes"));
         }
         let id = asked.filter(|id| !self.has_used(*id)).unwrap_or_else(|| self.next_id());
         if let Some(old) = replaces {
@@ -165,7 +167,8 @@ impl Topology {
         self.rebalance(replicas)?;
         match self.nodes.values().filter(|node| node.state != NodeState::Leaving).count() {
             left if left < self.replicas => Err(format!(
-                "{left} nodes can't hold {} copies of each group: add a node first, or accept fewer with --replicas {left}",
+                "{left} nodes cannot hold {} replicas of each group: add a node first, or reduce the number with \
+                 --replicas {left}",
                 self.replicas
             )),
             _ => Ok(()),
@@ -199,7 +202,7 @@ impl Topology {
 
     pub(super) fn rebalance(&mut self, replicas: Option<usize>) -> Result<(), String> {
         if self.nodes.values().all(|node| node.state != NodeState::Active) {
-            return Err("no other node could take its groups: add one first".to_owned());
+            return Err("no active node would be left to hold the groups: add a node first".to_owned());
         }
         self.replicas = replicas.unwrap_or(self.replicas).clamp(1, Configuration::MEMBERS_MAX);
         placement::rebalance(&mut self.placement, &self.nodes, self.replicas);

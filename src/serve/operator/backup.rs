@@ -21,7 +21,7 @@ const MODE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
-    /// A new or empty directory, or - for a tar archive on standard output.
+    /// A new or empty directory, or - to write a tar archive to standard output.
     #[arg(value_name = "DIR")]
     to: PathBuf,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
 fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Manifest, OperatorError> {
     let failed = OperatorError::file(directory);
     if !files::is_empty(directory) {
-        return Err(failed(io::Error::other("it is not empty: each backup needs a directory of its own")));
+        return Err(failed(io::Error::other("the directory is not empty: use a new directory for each backup")));
     }
     make_durably(directory).map_err(&failed)?;
     let manifest = each_group(target, groups, |name, bytes| {
@@ -53,7 +53,9 @@ fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Ma
 
 fn to_stdout(target: &mut Target, groups: u16) -> Result<Manifest, OperatorError> {
     if io::stdout().is_terminal() {
-        return Err(OperatorError::Usage("standard output is a terminal: redirect it, or name a directory".to_owned()));
+        return Err(OperatorError::Usage(
+            "standard output is a terminal: redirect it, or specify a directory".to_owned(),
+        ));
     }
     let mut tar = tar::Builder::new(BufWriter::new(io::stdout().lock()));
     let mut append = |name: &str, bytes: &[u8]| {
@@ -105,6 +107,8 @@ fn read(target: &mut Target, exported: &Exported) -> Result<(Vec<u8>, Sum), Oper
     }
     match archive::copy(&mut &bytes[..], &mut [io::sink()])? {
         sum if sum.sha1 == exported.sha1 => Ok((bytes, sum)),
-        _ => Err(OperatorError::Refused("a group was damaged on its way".to_owned())),
+        _ => Err(OperatorError::Refused(
+            "a group's data was corrupted in transit (checksum mismatch); run the backup again".to_owned(),
+        )),
     }
 }

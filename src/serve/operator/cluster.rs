@@ -16,70 +16,72 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 done or healthy, 1 refused or not reached, 2 a wrong flag, 3 not whole or not done yet."
+    after_help = "Exit codes: 0 done or healthy; 1 request rejected or no node reachable; 2 invalid arguments; 3 cluster \
+         degraded or change still in progress."
 )]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]
     target: TargetArgs,
-    /// Stops watching a change when no group has arrived for so many seconds. The cluster goes on with it.
+    /// Stop waiting for a change after this many seconds without progress. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum Action {
-    /// Shows the nodes, and what is wrong or under way.
+    /// Show the nodes, any problems, and any changes in progress.
     Status {
-        /// For programs.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Compares the data of all replicas of every group, and lists the replicas that differ.
+    /// Compare the data of all replicas of every group, and list the replicas that differ.
     #[command(
         after_help = "Exit codes: 0 all replicas are equal, 1 the cluster cannot be reached, 3 some replicas were not verified, 4 replicas differ."
     )]
     Verify,
-    /// Takes in an empty node that was started with --join, and gives it its share of the groups.
+    /// Add an empty node that was started with --join, and move its share of the groups to it.
     Add {
-        /// Its address for clients.
+        /// The new node's client address.
         #[arg(value_name = "HOST:PORT", value_parser = client_address)]
         address: Address,
     },
-    /// Moves a node's groups to the others, and then removes it for good.
+    /// Move a node's groups to the other nodes, then remove the node permanently.
     Remove {
-        /// Its id.
+        /// The id of the node to remove.
         node: Id,
-        /// Copies of each group from now on.
+        /// The new number of replicas per group.
         #[arg(long, value_parser = copies())]
         replicas: Option<usize>,
     },
-    /// Gives a node's place to an empty one, under a new id.
+    /// Replace a node with an empty node, which gets a new id.
     Replace {
-        /// The old node's id.
+        /// The id of the node to replace.
         node: Id,
-        /// The new node's address for clients [default: the old one's].
+        /// The new node's client address [default: the old node's address].
         #[arg(long, value_name = "HOST:PORT", value_parser = client_address)]
         with: Option<Address>,
     },
-    /// Takes a node's leaderships away, and its copies as far as other nodes can hold them.
+    /// Move all leaders off a node, and move its replicas to other nodes where possible.
     Drain {
-        /// Its id.
+        /// The id of the node to drain.
         node: Id,
-        /// Gives it its share back.
+        /// Undo the drain, so that the node gets its share of replicas and leaders again.
         #[arg(long)]
         undo: bool,
     },
-    /// Spreads the groups anew, for example after a node's zone has changed.
+    /// Redistribute the groups over the nodes, for example after a node's zone has changed.
     Rebalance {
-        /// Copies of each group from now on.
+        /// The new number of replicas per group.
         #[arg(long, value_parser = copies())]
         replicas: Option<usize>,
     },
-    /// Goes on without the nodes that are down, where they were a majority. May lose writes; says which, and asks.
+    /// Recover from a lost majority by removing the nodes that are down. This can lose acknowledged writes, so the
+    /// command lists the affected slots and asks for confirmation.
     Recover {
-        /// Doesn't ask.
+        /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
@@ -129,7 +131,9 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
         let troubles = status::troubles(&status).join("; ");
         if now.duration_since(advanced) >= timeout {
             progress.clear();
-            return Err(OperatorError::Unsettled(format!("accepted, and not done yet; {troubles}")));
+            return Err(OperatorError::Unsettled(format!(
+                "the change was accepted but has not finished yet; {troubles}"
+            )));
         }
         progress.draw(now, (most - left) as u64, troubles);
         std::thread::sleep(WATCH_INTERVAL);

@@ -17,11 +17,11 @@ use std::path::{Path, PathBuf};
 /// What an operator asks of a cluster.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum OperatorCommand {
-    /// Shows and changes the nodes of a running cluster.
+    /// Show the nodes of a running cluster, or add, remove and replace nodes.
     Cluster(cluster::ClusterArgs),
-    /// Copies a running cluster to a directory or to standard output.
+    /// Back up a running cluster to a directory or to standard output.
     Backup(backup::BackupArgs),
-    /// Prepares empty data directories, so that their nodes found a new cluster from a backup.
+    /// Restore a backup into empty data directories, from which a new cluster can be started.
     Restore(restore::RestoreArgs),
 }
 
@@ -34,7 +34,7 @@ pub(crate) enum OperatorError {
     Refused(String),
     #[error("{}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    #[error("{0} is damaged or missing: this backup can't be restored")]
+    #[error("{0} is corrupt or missing: this backup cannot be restored")]
     Damaged(String),
     /// The cluster is not whole, or a change is still under way.
     #[error("{0}")]
@@ -78,7 +78,7 @@ impl OperatorError {
 
     fn at(address: &Address, failure: &Failure) -> OperatorError {
         let advice = if let Failure::Unreachable(_) = failure {
-            "; is that a running node's port for clients (--target)?"
+            "; check that --target is the client port of a running node"
         } else {
             ""
         };

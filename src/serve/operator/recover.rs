@@ -30,7 +30,9 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Res
     let planned = survey(target, &alive, groups)?;
     if planned.is_empty() {
         return Err(OperatorError::Refused(
-            "every group has a majority: use `cluster replace` or `cluster remove`".into(),
+            "every group still has a majority, so there is nothing to recover: use `cluster replace` or `cluster \
+             remove`"
+                .into(),
         ));
     }
     say(&warning(&planned, &lost, Slots::new(status.groups)))?;
@@ -38,7 +40,7 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Res
         confirm()?;
     }
     if target.status()?.nodes.iter().any(|node| node.epoch.is_some() && lost.contains(&node.id)) {
-        return Err(OperatorError::Refused("a lost node is back; nothing was changed".into()));
+        return Err(OperatorError::Refused("a node that was down has come back; nothing was changed".into()));
     }
     if let Some(best) = planned.get(&groups) {
         revive(target, &alive, groups, *best)?;
@@ -47,7 +49,7 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Res
     let began = Instant::now();
     while !target.status()?.nodes.iter().all(|node| node.epoch >= Some(epoch)) {
         if began.elapsed() > SPREAD_MAX {
-            return Err(OperatorError::Unsettled("a node doesn't answer any more: run this again".into()));
+            return Err(OperatorError::Unsettled("a surviving node stopped responding: run this command again".into()));
         }
         std::thread::sleep(Duration::from_millis(100));
     }
@@ -97,19 +99,26 @@ fn revive(
         }
     }
     Err(OperatorError::Refused(
-        "every node that is left once lost records, and can't create a group: restore a backup".into(),
+        "cannot recreate a group, because every surviving node has lost log records in the past: restore a backup"
+            .into(),
     ))
 }
 
 fn warning(plan: &Plan, lost: &[Id], slots: Slots) -> String {
     let mut text = String::new();
     if !lost.is_empty() {
-        text +=
-            &format!("Removed for good: node {}. Make sure that they never run again with their data.\n", list(lost));
+        text += &format!(
+            "Nodes to be removed permanently: {}. Make sure that they never run again with their old data.\n",
+            list(lost)
+        );
     }
     for (has_copy, fate) in [
-        (true, "go on from their newest copy that is left. Acknowledged writes that it lacks are lost"),
-        (false, "have no copy left, and begin empty. All their keys are lost"),
+        (
+            true,
+            "will continue from their most up-to-date surviving replica. Acknowledged writes that this replica lacks \
+             will be lost",
+        ),
+        (false, "have no surviving replica and will start empty. All their keys will be lost"),
     ] {
         let places = plan.range(..usize::from(slots.groups())).filter(|(_, best)| best.is_some() == has_copy);
         let places: Vec<_> = places.map(|(place, _)| *place).collect();
@@ -124,7 +133,7 @@ fn warning(plan: &Plan, lost: &[Id], slots: Slots) -> String {
 }
 
 fn confirm() -> Result<(), OperatorError> {
-    say(&"Type yes to go on: ")?;
+    say(&"Type yes to continue: ")?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     let agrees = answer.trim().eq_ignore_ascii_case("yes");

@@ -16,13 +16,13 @@ use std::time::Instant;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup's directory or tar archive, or - for standard input.
+    /// A backup directory or tar archive, or - to read a tar archive from standard input.
     #[arg(value_name = "BACKUP")]
     from: PathBuf,
-    /// The new or empty data directory of a node; once for each node on this machine.
+    /// A node's new or empty data directory. Repeat the flag for each node on this host.
     #[arg(long, value_name = "DIR", required_unless_present = "check")]
     data_dir: Vec<PathBuf>,
-    /// Only reads the backup and compares its checksums.
+    /// Only verify the backup's checksums, without restoring it.
     #[arg(long, conflicts_with = "data_dir")]
     check: bool,
 }
@@ -37,7 +37,9 @@ struct Staging {
 
 pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
     if let Some(used) = args.data_dir.iter().find(|directory| !files::is_empty(directory)) {
-        return Err(OperatorError::file(used)(io::Error::other("it is not empty: a backup is restored to new nodes")));
+        return Err(OperatorError::file(used)(io::Error::other(
+            "the directory is not empty: a backup can only be restored into a new or empty directory",
+        )));
     }
     let directories = args.data_dir.iter().map(|directory| archive::staged(directory)).collect();
     let mut staging = Staging { directories, sums: BTreeMap::new(), manifest: None, progress: Progress::new() };
@@ -45,8 +47,13 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
     staging.progress.clear();
     let manifest =
         staged.inspect_err(|_| staging.directories.iter().for_each(|staged| drop(fs::remove_dir_all(staged))))?;
-    let next = if args.check { "" } else { "; restore it for every node of the new cluster, then start them" };
-    Ok(say(&format!("{} groups, {} bytes, whole{next}\n", manifest.groups.len(), thousands(manifest.bytes())))?)
+    let next =
+        if args.check { "" } else { "; restore the backup for every node of the new cluster, then start the nodes" };
+    Ok(say(&format!(
+        "{} groups, {} bytes, checksums verified{next}\n",
+        manifest.groups.len(),
+        thousands(manifest.bytes())
+    ))?)
 }
 
 impl Staging {

@@ -31,14 +31,19 @@ pub(super) fn table(status: &ClusterStatus) -> String {
     let ClusterStatus { groups, replicas, epoch, next_id, .. } = status;
     let mut text = format!("{table}\ngroups {groups}, replicas {replicas}, epoch {epoch}, next id {next_id}\n");
     if status.nodes.len() < *replicas {
-        text += &format!("each group has {} of its {replicas} copies until there are more nodes\n", status.nodes.len());
+        text += &format!(
+            "each group has only {} of its {replicas} replicas until more nodes are added\n",
+            status.nodes.len()
+        );
     }
     if !status.not_upgraded.is_empty() {
         let older = list(&status.not_upgraded);
-        text += &format!("changes of nodes, backups and newer commands wait for the upgrade of node {older}\n");
+        text += &format!(
+            "membership changes, backups and newer commands are unavailable until these nodes are upgraded: {older}\n"
+        );
     } else if !status.without_script_meter.is_empty() {
         let older = list(&status.without_script_meter);
-        text += &format!("stricter bounds on scripts wait for the upgrade of node {older}\n");
+        text += &format!("the stricter script limits are not enforced until these nodes are upgraded: {older}\n");
     }
     text
 }

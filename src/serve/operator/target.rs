@@ -25,14 +25,15 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
-    /// Any node's address for clients; several are tried in turn.
+    /// The client address of any node. If you give several addresses, they are tried in order.
     #[arg(long, global = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = client_address)]
     #[arg(default_value = "127.0.0.1:6379")]
     target: Vec<Address>,
-    /// A file with the nodes' password [default: RAFTYARD_PASSWORD_FILE, or the text of RAFTYARD_PASSWORD].
+    /// A file that contains the cluster's password [default: the file in RAFTYARD_PASSWORD_FILE, or the value of
+    /// RAFTYARD_PASSWORD].
     #[arg(long, global = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Connects by TLS, and trusts this certificate authority.
+    /// Connect with TLS and trust this CA certificate.
     #[arg(long, global = true, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
 }
@@ -51,7 +52,7 @@ impl Target {
             |name| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
         let password = match args.password_file.clone().or_else(|| variable("RAFTYARD_PASSWORD_FILE").map(Into::into)) {
             Some(path) => {
-                let refused = |allowed| OperatorError::Usage(format!("{}: allowed is {allowed}", path.display()));
+                let refused = |allowed| OperatorError::Usage(format!("{}: expected {allowed}", path.display()));
                 Some(read_password(&path).map_err(refused)?)
             }
             None => variable("RAFTYARD_PASSWORD"),

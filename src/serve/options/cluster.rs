@@ -78,7 +78,9 @@ impl Options {
                 Err(OptionError::NoNode)
             }
             Cluster::Listed { own, .. } if self.peers.is_none() && own.0 != 1 => {
-                tracing::warn!("node = {own} has no peers and no join: it founds a cluster of its own");
+                tracing::warn!(
+                    "node = {own}: neither peers nor join is set, so this node bootstraps a new single-node cluster"
+                );
                 Ok(())
             }
             _ => Ok(()),
@@ -164,7 +166,7 @@ mod tests {
         let pods: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-0"), ("CLUSTER", "0=app-0.app:19877,1=app-1.app:19877")];
         assert_eq!(found(pods, &["--client-port", "6379"]), Ok("1 of 2 at app-0.app:6379@16379".to_owned()));
         let named: &[_] = &[("BROKER_ID", "one"), ("NODE_ADDRESS", "a:1")];
-        assert!(found(named, &[]).expect_err("no number").contains("every member's id is a number"));
+        assert!(found(named, &[]).expect_err("no number").contains("every member id must be a number"));
         assert!(found(&[("CLUSTER", "1=a:1")], &[]).expect_err("who is it?").contains("BROKER_ID"));
     }
 }

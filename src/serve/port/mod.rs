@@ -104,7 +104,7 @@ impl Port {
             };
             if let Err(error) = waited {
                 if !std::mem::replace(&mut failed_before, true) {
-                    tracing::warn!("accepting a client failed: {error}");
+                    tracing::warn!("failed to accept a client connection: {error}");
                 }
                 Delay::new(ACCEPT_PAUSE).await;
             }
@@ -133,7 +133,7 @@ impl Port {
             connection.serve(TlsAcceptor::from(tls.server_config()).accept(socket).or(timeout).await?).await
         };
         if let Err(error) = served.or(killed(&client)).await {
-            tracing::debug!(client = client.id, "the connection ended: {error}");
+            tracing::debug!(client = client.id, "the connection closed: {error}");
         }
     }
 }

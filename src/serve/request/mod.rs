@@ -50,13 +50,13 @@ pub(super) enum Malformed {
     Length,
     #[error("ERR Protocol error: expected '$', got '{}'", char::from(*.0).escape_default())]
     NoString(u8),
-    #[error("ERR Protocol error: a string doesn't end where it should")]
+    #[error("ERR Protocol error: a bulk string is not terminated by CRLF")]
     NoEnd,
     #[error("ERR Protocol error: too big inline request")]
     Line,
     #[error("ERR Protocol error: unbalanced quotes in request")]
     Quotes,
-    #[error("ERR Protocol error: a request has at most {0} bytes (request_bytes_max)")]
+    #[error("ERR Protocol error: a request can have at most {0} bytes (request_bytes_max)")]
     TooLarge(usize),
 }
 

@@ -66,7 +66,7 @@ impl Session {
             None => self.version,
             Some(b"2") => Version::Resp2,
             Some(b"3") => Version::Resp3,
-            Some(_) => return Err("NOPROTO unsupported protocol version: there are 2 and 3".into()),
+            Some(_) => return Err("NOPROTO unsupported protocol version: use 2 or 3".into()),
         };
         let (mut options, mut name, mut login) = (request.from(2), None, None);
         while let Some(option) = options.next() {
@@ -110,7 +110,10 @@ impl Session {
 
 fn checked_name(name: &[u8]) -> Result<String, String> {
     if name.len() > NAME_BYTES_MAX || !name.iter().all(u8::is_ascii_graphic) {
-        return Err(format!("ERR Client names have up to {NAME_BYTES_MAX} characters, and no spaces among them"));
+        return Err(format!(
+            "ERR Client names can have at most {NAME_BYTES_MAX} characters and cannot contain spaces or special \
+             characters"
+        ));
     }
     Ok(String::from_utf8_lossy(name).into_owned())
 }
@@ -118,7 +121,10 @@ fn checked_name(name: &[u8]) -> Result<String, String> {
 /// The error for a request whose subcommand is none of `known`.
 pub(super) fn unknown_subcommand(request: Request<'_>, known: &[&str]) -> String {
     let name = shown(request.get(1).unwrap_or_default());
-    format!("ERR unknown subcommand or wrong number of arguments for '{name}'; there are {}", known.join(", "))
+    format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'; the supported subcommands are {}",
+        known.join(", ")
+    )
 }
 
 /// The reply to the subcommand `HELP`.

@@ -22,23 +22,23 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// The arguments of `raftyard certs`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CertsArgs {
-    /// Where to write. An authority that is there already signs the new certificates
+    /// The output directory. If it already contains a CA, that CA signs the new certificates
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
-    /// The nodes that get a certificate, each in DIR/node-ID
+    /// The ids of the nodes that get a certificate. Each certificate is written to DIR/node-ID
     #[arg(long, visible_alias = "node", value_name = "ID,..", value_delimiter = ',', default_value = "1,2,3")]
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     nodes: Vec<u64>,
-    /// Make a single certificate that is valid for every node of the cluster, in DIR/any-node
+    /// Create a single certificate that is valid for every node of the cluster, in DIR/any-node
     #[arg(long, conflicts_with = "nodes")]
     any_node: bool,
     /// The cluster's id
     #[arg(long, visible_alias = "cluster-id", value_name = "ID", default_value_t = 1)]
     cluster: u64,
-    /// The names and IP addresses by which clients reach these nodes, besides loopback
+    /// Host names and IP addresses that clients use to reach these nodes. Loopback is always included
     #[arg(long, visible_alias = "host", value_name = "HOST,..", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
-    /// How long the nodes' certificates are valid
+    /// Validity period of the node certificates, in days
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=i64::from(AUTHORITY_DAYS)))]
     days: u32,
 }
@@ -48,15 +48,15 @@ pub(crate) struct CertsArgs {
 pub(crate) enum CertsError {
     #[error("{path:?}: {error}")]
     File { path: PathBuf, error: io::Error },
-    #[error("{0:?} exists: move it away to renew its certificate, or name other nodes (--nodes)")]
+    #[error("{0:?} already exists: move it away to renew its certificate, or select other nodes with --nodes")]
     Exists(PathBuf),
-    #[error("the authority in {0:?} was not made by this command, or its key is not its own: choose another --dir")]
+    #[error("the CA in {0:?} was not created by this command, or its key does not match: choose another --dir")]
     Foreign(PathBuf),
-    #[error("can't make a certificate: {0}")]
+    #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),
     #[error(transparent)]
     Unusable(#[from] CertificateError),
-    #[error("can't write to standard output: {0}")]
+    #[error("cannot write to standard output: {0}")]
     Output(io::Error),
 }
 

@@ -21,14 +21,15 @@ const KEY_FILE: &str = "tls.key";
 /// Why certificates can't be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
-    #[error("can't read {path:?}: {error}; `raftyard certs` makes such files")]
+    #[error("cannot read {path:?}: {error}; use `raftyard certs` to create the TLS files")]
     Read { path: PathBuf, error: pem::Error },
-    #[error("{path:?} can't be used for TLS: {error}")]
+    #[error("{path:?} cannot be used for TLS: {error}")]
     Invalid { path: PathBuf, error: rustls::Error },
     #[error("tls_dir = {directory:?}: {error}")]
     Unusable { directory: PathBuf, error: CertificateError },
     #[error(
-        "tls_dir = {directory:?}: the certificate is not for this node; make one: raftyard certs --cluster {cluster} --nodes {node}"
+        "tls_dir = {directory:?}: the certificate is not for this node; create one with: raftyard certs --cluster \
+         {cluster} --nodes {node}"
     )]
     OtherNode { directory: PathBuf, cluster: u64, node: NodeId },
 }

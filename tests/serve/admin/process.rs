@@ -35,7 +35,7 @@ fn sighup_does_not_end_a_beacon() {
     let address = member.clients.to_string();
     command.arg("beacon").envs([("BROKER_ID", "1"), ("NODE_ADDRESS", &address), ("CLUSTER", &format!("1={address}"))]);
     member.spawn(command);
-    member.wait_for_line("member 1 runs");
+    member.wait_for_line("member 1 is running");
     for times in 1..=2 {
         member.signal(Signal::HUP);
         eventually("it answers", || member.log().matches("SIGHUP").count() == times);
@@ -84,8 +84,8 @@ fn a_warning_that_comes_every_second_is_logged_once() {
     command.env("NOTIFY_SOCKET", node.home.path().join("missing"));
     node.spawn(command);
     eventually("it has tried three times", || super::status(node.admin)["history"][2].is_object());
-    node.wait_for_line("can't notify systemd");
-    assert_eq!(node.log().matches("can't notify systemd").count(), 1);
+    node.wait_for_line("cannot notify systemd");
+    assert_eq!(node.log().matches("cannot notify systemd").count(), 1);
 }
 
 /// A shell that runs this line and then becomes the node.

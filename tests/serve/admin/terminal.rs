@@ -20,7 +20,7 @@ fn status_takes_a_port_an_address_or_a_url_and_explains_a_wrong_one() {
     }
     let json: Value = serde_json::from_str(&run(&["status", "--json", &node.admin.to_string()]).1).expect("JSON");
     assert_eq!(json["nodes"][0]["address"], node.clients.to_string());
-    assert_refused(&["status", &node.clients.to_string()], 1, "20000 above");
+    assert_refused(&["status", &node.clients.to_string()], 1, "the client port + 20000");
     assert_refused(&["status", "no port"], 2, "HOST:PORT");
 }
 
@@ -33,7 +33,7 @@ fn watch_redraws_a_terminal_and_outlasts_the_node() {
     terminal.spawn(command);
     terminal.wait_for_line("\x1b[H\x1b[JNode 1 is ");
     node.signal(Signal::KILL);
-    terminal.wait_for_line("\x1b[H\x1b[Jcan't reach");
+    terminal.wait_for_line("\x1b[H\x1b[Jcannot reach");
 }
 
 #[test]

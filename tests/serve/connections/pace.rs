@@ -105,6 +105,6 @@ fn a_request_to_a_node_that_ends_is_told_so() {
             reply
         });
         assert!(single.child.wait().expect("a child").success());
-        replies == ["-CLUSTERDOWN this node is shutting down: ask another one\r\n"; 2]
+        replies == ["-CLUSTERDOWN this node is shutting down: connect to another node\r\n"; 2]
     });
 }

@@ -42,7 +42,7 @@ fn a_founder_that_is_put_back_or_emptied_does_not_serve_beside_the_cluster_that_
     cluster.kill(0);
     cluster.copy_directory(0, true);
     cluster.spawn(0);
-    cluster.refuses(0, "older copy");
+    cluster.refuses(0, "outdated copy");
     cluster.empty(0);
     cluster.spawn(0);
     cluster.refuses(0, "raftyard cluster replace 1");
@@ -64,7 +64,7 @@ fn emptied_founders_wait_for_a_call_from_a_node_that_was_added() {
     // The first node, which would found the cluster, hears of it only through the other two.
     cluster.signal(3, "STOP");
     cluster.spawn(0);
-    cluster.refuses(0, "remembers a cluster");
+    cluster.refuses(0, "belongs to an existing cluster");
     cluster.signal(3, "CONT");
     cluster.refuses(0, "this was node 1");
 }
@@ -77,7 +77,7 @@ fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
     cluster.flags[3][1] = "--node=2".to_owned();
     cluster.spawn(3);
     eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
-    assert!(cluster.log(3).contains("node = 2 has no peers"));
+    assert!(cluster.log(3).contains("node = 2: neither peers nor join is set"));
 }
 
 #[test]

@@ -25,8 +25,8 @@ async function refresh() {
     updated = new Date();
     stale.hidden = true;
   } catch {
-    document.title = "No answer - Raftyard";
-    stale.textContent = `The node does not answer. This is how it was at ${updated.toLocaleTimeString()}.`;
+    document.title = "Not responding - Raftyard";
+    stale.textContent = `The node is not responding. This page shows its state at ${updated.toLocaleTimeString()}.`;
     stale.hidden = false;
   }
   setTimeout(refresh, INTERVAL_MS);
