@@ -162,7 +162,7 @@ fn a_file_and_a_command_follow_the_configuration_from_any_member_that_answers() 
     let _ = watch.0.kill();
     let mut said = String::new();
     watch.0.stderr.take().expect("piped").read_to_string(&mut said).expect("text");
-    assert!(said.contains("sh failed with ") && said.contains("exit status: 1"), "{said}");
+    assert!(said.contains("sh failed for the configuration with ") && said.contains("exit status: 1"), "{said}");
     let numbers: Vec<_> = read(&log).lines().map(str::to_owned).collect();
     // A failed one is tried again with the next leader's stamp; an older one never comes after a newer one.
     assert!(numbers.is_sorted(), "{numbers:?}");
