@@ -83,6 +83,14 @@ groups:
           summary: "Node {{ $labels.peer }} is behind in {{ $value }} groups that {{ $labels.instance }} leads."
           description: "Check that node's disk and network."
 
+      - alert: RaftyardApplyStalled
+        expr: sum without (core) (raftyard_apply_stalled) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} replicas on {{ $labels.instance }} do not keep up with applying their logs."
+          description: "Their groups are led by other nodes if possible. Check the node's CPU load, and look for slow scripts."
+
       - alert: RaftyardDiskFilling
         expr: raftyard_filesystem_available_bytes / raftyard_filesystem_size_bytes < 0.15
         for: 10m

@@ -95,6 +95,12 @@ impl Metrics {
         };
         each("peer_up", "1 if the peer serves and can be reached.", |peer| peer.up.into())?;
         each("replicas_down", "Followers of groups led here that don't answer.", |peer| peer.replicas_down)?;
+        each("replicas_stalled", "Followers of groups led here whose state machine is stalled.", |peer| {
+            peer.replicas_stalled
+        })?;
+        each("replicas_apply_lag_entries", "Largest apply lag among lagging followers of groups led here.", |peer| {
+            peer.apply_lag_entries
+        })?;
         each("replicas_lagging", "Followers of groups led here that are far behind.", |peer| peer.replicas_lagging)
     }
 
@@ -117,6 +123,13 @@ impl Metrics {
         };
         each("proposals_pending", "Proposals that wait for an answer.", |core| Gauge(core.load.proposals as u64))?;
         each("reads_pending", "Reads that wait for an answer.", |core| Gauge(core.load.reads as u64))?;
+        each("apply_stalled", "Replicas whose state machine is stalled.", |core| Gauge(core.apply.stalled))?;
+        each("apply_lag_entries", "Largest number of committed entries that a replica has not applied.", |core| {
+            Gauge(core.apply.lag_entries_max)
+        })?;
+        each("apply_stall_handovers", "Leadership transfers started by stalled leaders.", |core| {
+            Counter(core.apply.handovers)
+        })?;
         each("snapshots_sent", "Snapshots sent to peers.", |core| Counter(core.snapshots_sent))?;
         each("snapshots_failed", "Snapshots that could not be sent.", |core| Counter(core.snapshots_failed))?;
         each("snapshots_installed", "Snapshots installed here.", |core| Counter(core.snapshots_installed))?;

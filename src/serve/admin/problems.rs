@@ -28,6 +28,8 @@ const NO_MAJORITY: Kind = kind("no_majority", 2, |_, _| "every group has a major
 const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has room again"));
 const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node run again".to_owned());
 const NO_LEADER: Kind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
+const APPLY_STALLED: Kind =
+    kind("apply_stalled", 2, |core, _| format!("the state machines of core {core} have caught up"));
 const PEER_DOWN: Kind = kind("peer_down", 2, |node, status| {
     let is_member = status.nodes.iter().any(|row| row.node == node);
     format!("node {node} {}", if is_member { "is back" } else { "has left the cluster" })
@@ -39,7 +41,7 @@ const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
 });
 
 /// Worst first.
-pub(super) static KINDS: [Kind; 10] = [
+pub(super) static KINDS: [Kind; 11] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -47,6 +49,7 @@ pub(super) static KINDS: [Kind; 10] = [
     DISK_FULL,
     GROUPS_FAILED,
     NO_LEADER,
+    APPLY_STALLED,
     PEER_DOWN,
     DISK_SLOW,
     REPLICAS_BEHIND,
@@ -103,8 +106,17 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, Stri
             add(kind, None, format!("{what} {}", count(groups, "group")));
         }
     }
+    for row in status.cores.iter().filter(|row| row.apply_stalled > 0) {
+        let (core, groups) = (u64::from(row.core), count(row.apply_stalled, "group"));
+        add(
+            APPLY_STALLED,
+            Some(core),
+            format!("core {core} is far behind in applying the committed entries of {groups}"),
+        );
+    }
     for row in &status.nodes {
-        let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging);
+        // A replica can lag and be stalled at the same time.
+        let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging.max(row.replicas_stalled));
         if !row.up {
             let address = if row.address.is_empty() { "address unknown" } else { &row.address };
             add(PEER_DOWN, Some(node), format!("node {node} is down or can't be reached ({address})"));

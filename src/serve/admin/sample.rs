@@ -90,6 +90,7 @@ fn cluster(own: NodeId, view: &View, health: &Health) -> (Vec<NodeRow>, u64) {
     for peer in &health.peers {
         let Some(row) = rows.get_mut(&peer.node) else { continue };
         (row.replicas_down, row.replicas_lagging) = (peer.replicas_down, peer.replicas_lagging);
+        (row.replicas_stalled, row.apply_lag_entries) = (peer.replicas_stalled, peer.apply_lag_entries_max);
         // A node may answer clients while replication does not reach it.
         row.up &= peer.connected;
     }
@@ -116,6 +117,7 @@ fn core_row(core: &CoreHealth, before: &DiskHealth, elapsed: Duration) -> CoreRo
         core: core.load.core,
         groups: groups(core.groups),
         proposals_pending: core.load.proposals as u64,
+        apply_stalled: core.apply.stalled,
         entries_per_second: rate(disk.appended_entries.saturating_sub(before.appended_entries), elapsed),
         bytes_per_second: rate(disk.appended_bytes.saturating_sub(before.appended_bytes), elapsed),
         log_bytes: disk.file_bytes,

@@ -65,6 +65,9 @@ pub(super) struct NodeRow {
     /// Its replicas that are down, of the groups led by the node that answers.
     pub(super) replicas_down: u64,
     pub(super) replicas_lagging: u64,
+    /// Its replicas whose state machines are stalled, in the same groups.
+    pub(super) replicas_stalled: u64,
+    pub(super) apply_lag_entries: u64,
 }
 
 /// The groups hosted here.
@@ -92,6 +95,8 @@ pub(super) struct CoreRow {
     pub(super) core: u16,
     pub(super) groups: Groups,
     pub(super) proposals_pending: u64,
+    /// The replicas whose state machines are stalled.
+    pub(super) apply_stalled: u64,
     pub(super) entries_per_second: f64,
     pub(super) bytes_per_second: f64,
     pub(super) log_bytes: u64,
