@@ -14,11 +14,14 @@ use raftyard_raft::{LogIndex, ReadState, ReadTicket};
 /// Maximum number of requests that wait for the leader to confirm its commit index.
 const UNCONFIRMED_MAX: usize = 1024;
 
+/// A read index that was requested, and the slot of the replica that requested it.
+type Confirmation = (Slot, ReadTicket);
+
 /// Requests that start beyond the end of an imported replica's log. Either the replica lags or the position belongs to
 /// another history, and only the leader's commit index can tell which.
 #[derive(Default)]
 pub(in crate::core) struct Following {
-    unconfirmed: Vec<(Query, HistoryPin, Option<(Slot, ReadTicket)>)>,
+    unconfirmed: Vec<(Query, HistoryPin, Option<Confirmation>)>,
 }
 
 impl Following {
