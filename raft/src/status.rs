@@ -91,6 +91,13 @@ impl Raft {
         (self.leader != NOBODY).then(|| self.leading())
     }
 
+    /// Whether `replica` is the leader of this replica's term, as far as this replica knows.
+    #[must_use]
+    #[inline]
+    pub fn is_led_by(&self, replica: ReplicaId) -> bool {
+        self.leader == replica
+    }
+
     /// Highest index known to be committed.
     #[must_use]
     pub fn commit(&self) -> LogIndex {

@@ -508,7 +508,9 @@ impl Core {
             FrameKind::SnapshotBegin => {
                 let begin = SnapshotBegin::read(frame.body)?;
                 if let Some(&slot) = self.host.groups.index.get(&begin.group) {
-                    if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message()) {
+                    if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
+                        || self.host.is_from_former_member(slot, from.node, &begin.message())
+                    {
                         return Ok(());
                     }
                     self.host.learn_from(self.host.links.speaker(link, from), begin.group);
@@ -571,6 +573,9 @@ impl Core {
         }
         if !self.host.groups[slot].runs() {
             return self.lifecycle.take_message_for_stopped(&mut self.host, slot, message);
+        }
+        if self.host.is_from_former_member(slot, speaker.from.node, message) {
+            return;
         }
         if let Body::ReadRequest { id } = message.body
             && self.host.reject_hopeless_read(slot, Member { replica: message.from, node: speaker.from.node }, id)

@@ -116,3 +116,29 @@ fn a_removed_learner_is_told_by_its_leader_without_waiting_for_a_timeout() {
     let status = ask(&mut house, 3, |reply| Mail::Status { group: GROUP, reply }).expect("it has the group");
     assert_eq!((status.leader, status.configuration.node_of(ReplicaId(3))), (None, None));
 }
+
+#[test]
+fn replicas_that_a_forced_membership_left_out_cannot_take_the_survivor_back() {
+    let mut house = House::new(3, 0);
+    (1..=3).rev().for_each(|node| create(&mut house, node, [1, 2, 3]));
+    write(&mut house, 5);
+    [1, 2].into_iter().for_each(|node| house.kill(NodeId(node)));
+    house.pass(SECOND);
+    ask(&mut house, 3, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply }).expect("forced");
+    // The old majority returns behind a partition, and reaches a higher term than the survivor.
+    house.deaf = Some(house.place_of(NodeId(3), GROUP));
+    for _ in 0..3 {
+        [1, 2].into_iter().for_each(|node| house.start(NodeId(node)));
+        house.pass(SECOND);
+        [1, 2].into_iter().for_each(|node| house.kill(NodeId(node)));
+    }
+    [1, 2].into_iter().for_each(|node| house.start(NodeId(node)));
+    house.pass(SECOND);
+    let status = |house: &mut House| ask(house, 3, |reply| Mail::Status { group: GROUP, reply }).expect("it is there");
+    let before = status(&mut house);
+    assert!(house.leader(GROUP).is_some_and(|(node, term)| node != NodeId(3) && term > before.term));
+    house.deaf = None;
+    house.reset();
+    house.pass(SECOND * 2);
+    assert_eq!(status(&mut house), before);
+}

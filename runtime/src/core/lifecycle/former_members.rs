@@ -10,7 +10,7 @@ use crate::core::host::Host;
 use crate::core::lifecycle::Lifecycle;
 use crate::event::Event;
 use raftyard_raft::{Body, Configuration, DiskLoss, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange};
-use raftyard_raft::{Message, ReplicaId, Role, Term};
+use raftyard_raft::{Message, NodeId, ReplicaId, Role, Term};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -87,14 +87,31 @@ impl Host {
         }
     }
 
-    /// Notifies a replica if it was removed from the group.
-    pub(in crate::core) fn notify_if_removed(&mut self, slot: Slot, peer: Member) {
+    /// Notifies a replica if its removal from the group is committed. Returns whether that is so.
+    pub(in crate::core) fn notify_if_removed(&mut self, slot: Slot, peer: Member) -> bool {
         let raft = &self.groups[slot].raft;
         let (members, index) = raft.committed_configuration();
         let is_removed = members.member_index(peer.replica).is_none() && peer.replica <= members.highest_replica();
         if is_removed && peer.replica != raft.replica() {
             self.send_for(slot, peer, raft.term(), Body::NotMember { index });
         }
+        is_removed
+    }
+
+    /// Whether a removed replica is trying to become this replica's leader, in which case the message must be dropped.
+    ///
+    /// After a forced membership, the replicas that were left out may still form a majority of the old configuration.
+    /// Their log is another history with the same identity. Dropping messages is always safe, and once a removal is
+    /// committed the remaining members can elect a leader among themselves. The current leader may finish its own removal.
+    #[inline]
+    pub(in crate::core) fn is_from_former_member(&mut self, slot: Slot, node: NodeId, message: &Message<'_>) -> bool {
+        let would_lead = matches!(
+            message.body,
+            Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } | Body::Vote { .. }
+        );
+        would_lead
+            && !self.groups[slot].raft.is_led_by(message.from)
+            && self.notify_if_removed(slot, Member { replica: message.from, node })
     }
 
     /// Sends a message on behalf of a replica. The message must not depend on anything being durable.
