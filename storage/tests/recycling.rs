@@ -33,11 +33,11 @@ struct Log {
 impl Log {
     /// A log with three entries of [`GROUP`], each in a separate batch.
     fn new() -> Log {
-        Log::on(SimDisk::new())
+        Log::on(SimDisk::new(), config(false))
     }
 
-    fn on(mut disk: SimDisk) -> Log {
-        let config = WalConfig { checkpoint_bytes: 300 << 10, spare_segments: 1, reserve_segments: 1, ..config(false) };
+    fn on(mut disk: SimDisk, base: WalConfig) -> Log {
+        let config = WalConfig { checkpoint_bytes: 300 << 10, spare_segments: 1, reserve_segments: 1, ..base };
         let (wal, _) = Wal::open(&mut disk, config, 1).unwrap();
         let (model, freed, segment_lengths) = Default::default();
         let mut log = Log { disk, wal, model, read_error: None, failed_reads: 0, freed, segment_lengths };
@@ -236,13 +236,40 @@ fn rewriting_does_not_bring_back_replaced_entries() {
     log.assert_nothing_is_lost();
 }
 
+#[test]
+fn rewriting_does_not_bring_back_an_entry_that_was_replaced_in_a_later_segment() {
+    let mut log = Log::new();
+    log.append(1, 4);
+    // This record keeps the segment live, so the rewrite does not stop before it has passed the replaced entry.
+    log.write(Step::Snapshot(GROUP, LogIndex(1), b"state".to_vec()));
+    while log.wal.segment() == segment(1) {
+        log.fill();
+    }
+    log.append(2, 4);
+    log.fill_until_freed(1);
+    log.assert_nothing_is_lost();
+}
+
+#[test]
+fn batch_with_more_live_records_than_a_new_batch_holds_is_rewritten_completely() {
+    let mut log = Log::on(SimDisk::new(), WalConfig { batch_groups_max: 4, ..config(false) });
+    let groups = (10..30).map(GroupId);
+    groups.clone().for_each(|group| log.write(Step::Create(group)));
+    for group in groups {
+        let entries = vec![entry(1, 1, b"live")];
+        log.model.record(&mut log.wal, Step::Write { group, hard_state: None, entries });
+    }
+    log.fill_until_freed(1);
+    log.assert_nothing_is_lost();
+}
+
 /// A recycled file is not zero-filled again, so a short file would have to grow while batches are written to it.
 #[test]
 fn segment_of_an_unusual_length_is_not_recycled() {
     // A start on a nearly full disk makes a short first segment.
     let mut disk = SimDisk::new();
     disk.set_capacity(16 * SEGMENT_BYTES);
-    let mut log = Log::on(disk);
+    let mut log = Log::on(disk, config(false));
     assert!((log.disk.content(segment(1)).unwrap().len() as u64) < SEGMENT_BYTES);
     log.segment_lengths.clear();
     log.fill_until_freed(3);

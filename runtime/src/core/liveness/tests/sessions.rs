@@ -2,7 +2,7 @@
 
 use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, receive_over, sender, session};
 use crate::core::context::Phase;
-use crate::core::port::LinkId;
+use crate::core::port::{CoreId, LinkId};
 use crate::core::testing::TestHost;
 use crate::wire::{CoreHeartbeat, FrameKind};
 use raftyard_raft::{Instant, NodeId, Role, Sender};
@@ -157,6 +157,19 @@ fn first_core_keeps_running_with_a_failed_log_only_if_it_carries_heartbeats_of_o
         let mut host = TestHost::with(|config| config.cores = cores);
         host.cx.phase = Phase::Failed;
         assert_eq!(host.is_over(), stops, "{cores} cores");
+    }
+}
+
+#[test]
+fn leader_leaves_coalescing_before_its_followers_time_out_if_the_first_core_stalls() {
+    let Pair { mut leader, .. } = Pair::coalesced();
+    (leader.cx.config.core, leader.cx.config.cores) = (CoreId(1), 2);
+    leader.heartbeats.unmultiplexed = 0;
+    let (began, interval) = (leader.cx.now, leader.cx.config.heartbeat_interval);
+    while leader.is_at_rest(0) {
+        let now = leader.pass(interval);
+        assert!(now.since(began) < leader.cx.settings.election_timeout_min, "the follower may campaign by now");
+        leader.send_heartbeats(now);
     }
 }
 
