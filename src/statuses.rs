@@ -24,6 +24,7 @@ pub struct Statuses<T = GroupStatus> {
 }
 
 type Part<T> = Pending<Result<Vec<T>, Unavailable>>;
+type PartReply<T> = Reply<Result<Vec<T>, Unavailable>>;
 
 /// Corrects the result of a query for the groups that moved between cores while the cores answered.
 #[derive(Debug)]
@@ -32,7 +33,7 @@ struct Recheck<T> {
     moved: Arc<MovedGroups>,
     only: Only,
     group_of: fn(&T) -> GroupId,
-    mail: fn(GroupId, Only, Reply<Result<Vec<T>, Unavailable>>) -> Mail,
+    mail: fn(GroupId, Only, PartReply<T>) -> Mail,
 }
 
 impl<T> Recheck<T> {
