@@ -95,7 +95,13 @@ impl Raft {
     /// The next entries to be read from disk. Each is answered once, at any time, by
     /// [`handle_fetched`](Raft::handle_fetched) or [`handle_fetch_failed`](Raft::handle_fetch_failed); until then none is
     /// asked for the same purpose. Poll it last in a turn: it also gives back what was fetched and is done with.
+    #[inline]
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
+        if self.rare.is_none() && !self.log.is_paged() { None } else { self.next_fetch() }
+    }
+
+    #[inline(never)]
+    fn next_fetch(&mut self) -> Option<Fetch> {
         self.drop_pages();
         if !self.log.is_paged() {
             return None;

@@ -30,6 +30,7 @@ impl Context {
 
 impl Host {
     /// Reports what the state machine of a group has learned since.
+    #[inline]
     pub(super) fn report_news(&mut self, slot: Slot, before: Told) {
         let held = &self.groups[slot];
         let (leader, term) = held.notified_leader();
@@ -41,11 +42,16 @@ impl Host {
     }
 
     /// Reports the members of a group if they were applied after `before`.
+    #[inline]
     pub(super) fn report_members(&mut self, slot: Slot, before: LogIndex) {
-        let raft = &self.groups[slot].raft;
-        if raft.configuration_index() <= before {
-            return;
+        if self.groups[slot].raft.configuration_index() > before {
+            self.report_new_members(slot, before);
         }
+    }
+
+    #[cold]
+    fn report_new_members(&mut self, slot: Slot, before: LogIndex) {
+        let raft = &self.groups[slot].raft;
         let (configuration, index) = raft.committed_configuration();
         if index > before && index <= self.groups[slot].applied_index() && !configuration.is_joint() {
             let (group, configuration) = (raft.group(), Arc::clone(configuration));

@@ -212,6 +212,9 @@ impl Replica {
     /// When the next waiting request expires.
     pub(in crate::core) fn next_expiry(&self) -> Option<Instant> {
         let proposal = self.pending.front().map(|pending| pending.expires);
+        if self.control.is_none() && self.engine.is_none() && self.reads.len() == 0 {
+            return proposal;
+        }
         let control = self.control.as_ref().and_then(|control| control.next_expiry());
         let engine = self.engine.as_ref().and_then(|engine| engine.next_expiry());
         proposal.into_iter().chain(self.reads.next_expiry()).chain(control).chain(engine).min()

@@ -29,6 +29,7 @@ const HELD_BYTES_MIN: u64 = 1 << 20;
 
 impl Snapshots {
     /// Queues a group's log for compaction if it is too long.
+    #[inline]
     pub(in crate::core) fn check_log_length(&mut self, host: &mut Host, slot: Slot) {
         let full = host.log.wal.is_full();
         let group = &host.groups[slot];
@@ -40,6 +41,7 @@ impl Snapshots {
     }
 
     /// Whether a log that is due for compaction has to wait for a peer.
+    #[cold]
     fn is_held(&mut self, host: &mut Host, slot: Slot) -> bool {
         let Some(floor) = self.witness_floor(host, slot) else { return self.keeps_log(host, slot) };
         self.ask_for_floor(host, slot);
@@ -268,6 +270,7 @@ impl Replica {
 
     /// Whether it is time to compact the log: when it holds twice what is kept for lagging peers, and more beyond that
     /// than the snapshot takes that has to be written for it. On a full disk, when anything would be gained.
+    #[inline]
     pub(super) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let kept = &self.kept;
         let entries = self.raft.applied().0 - kept.base.0;
