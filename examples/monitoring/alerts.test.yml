@@ -1,5 +1,5 @@
-# promtool test rules examples/monitoring/alerts.test.yml
-# In the first hour a peer restarts, and no alert fires. In the second everything goes wrong, and every alert fires.
+# Run with: promtool test rules examples/monitoring/alerts.test.yml
+# In the first hour, a peer restarts, and no alert fires. In the second hour, every failure occurs, and every alert fires.
 rule_files: [alerts.yml]
 tests:
   - interval: 1m

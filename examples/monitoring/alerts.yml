@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. The first expects the job to be named raftyard.
+# Alert rules for Prometheus. RaftyardNodeDown expects the scrape job to be named "raftyard".
+# No rule covers memory exhaustion, certificate expiry or missing copies. See docs/monitoring.md for those conditions.
 groups:
   - name: raftyard
     rules:
@@ -7,8 +8,8 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
-          description: "Start it again. If its disk is lost, use raftyard cluster replace."
+          summary: "{{ $labels.instance }} is not responding."
+          description: "Restart the node. If its disk is lost, follow docs/runbooks/lost-disk.md."
 
       - alert: RaftyardNoMajority
         expr: raftyard_groups_without_majority > 0
@@ -16,15 +17,15 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} sees {{ $value }} groups without a majority."
-          description: "Their slots are not served. Bring the missing nodes back."
+          description: "The slots of these groups are unavailable. Restart the missing nodes. If that is impossible, follow docs/runbooks/lost-majority.md."
 
       - alert: RaftyardNoLeader
         expr: sum without (core, state) (raftyard_groups{state="leaderless"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} knows no leader for {{ $value }} groups."
-          description: "Check the network and the disks of their members."
+          summary: "{{ $labels.instance }} has no known leader for {{ $value }} groups."
+          description: "Check the network and the disks of the nodes that host these groups."
 
       - alert: RaftyardGroupsFailed
         expr: sum without (core, state) (raftyard_groups{state="failed"}) > 0
@@ -32,14 +33,14 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} replicas are stopped on {{ $labels.instance }}."
-          description: "The node's log says why."
+          description: "The node's log gives the reason. If the disk lost data, follow docs/runbooks/corrupt-log.md."
 
       - alert: RaftyardCoreStuck
         expr: raftyard_problems{kind="core_stuck"} > 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "A core of {{ $labels.instance }} does not answer."
+          summary: "A core of {{ $labels.instance }} is not responding."
           description: "Restart the node."
 
       - alert: RaftyardDiskFull
@@ -48,7 +49,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The disk of {{ $labels.instance }} is full."
-          description: "Make room. Writing resumes by itself."
+          description: "Free some space, and writes resume automatically. See docs/runbooks/full-disk.md."
 
       - alert: RaftyardRequestsFailing
         expr: sum without (kind, outcome) (rate(raftyard_requests_total{outcome=~"unavailable|unknown"}[5m]))
@@ -57,7 +58,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of its requests."
-          description: "It is overloaded, or its groups keep losing their leaders."
+          description: "The node is overloaded, or its groups keep losing their leaders."
 
       - alert: RaftyardNotReady
         expr: raftyard_ready == 0
@@ -65,22 +66,22 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} is not ready."
-          description: "raftyard status says why."
+          description: "Run raftyard status on the node to see the reason."
 
       - alert: RaftyardPeerDown
         expr: raftyard_peer_up == 0
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} can't reach node {{ $labels.peer }}."
-          description: "If that node runs, check the network, and both logs for a refusal."
+          summary: "{{ $labels.instance }} cannot reach node {{ $labels.peer }}."
+          description: "If that node is running, check the network, and look for a rejected connection in the logs of both nodes."
 
       - alert: RaftyardReplicasBehind
         expr: raftyard_replicas_lagging + raftyard_replicas_down > 0 and raftyard_peer_up == 1
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.peer }} is behind in {{ $value }} groups that {{ $labels.instance }} leads."
+          summary: "Node {{ $labels.peer }} is lagging in {{ $value }} groups that {{ $labels.instance }} leads."
           description: "Check that node's disk and network."
 
       - alert: RaftyardApplyStalled
@@ -89,15 +90,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} do not keep up with applying their logs."
-          description: "Their groups are led by other nodes if possible. Check the node's CPU load, and look for slow scripts."
+          description: "Other nodes take over the leadership of these groups if they can. Check the node's CPU load, and look for slow scripts."
 
       - alert: RaftyardDiskFilling
         expr: raftyard_filesystem_available_bytes / raftyard_filesystem_size_bytes < 0.15
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left."
-          description: "Enlarge the disk, or add nodes."
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk space left."
+          description: "Enlarge the disk, delete keys, or add nodes. See docs/runbooks/full-disk.md."
 
       - alert: RaftyardDiskSlow
         expr: histogram_quantile(0.99, rate(raftyard_wal_write_duration_seconds_bucket[5m])) > 0.1
@@ -106,7 +107,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Durable writes are slow on {{ $labels.instance }}."
-          description: "Look for other users of the disk. raftyard wal probe measures it."
+          description: "Look for other processes that use the disk. Run raftyard wal probe to measure its fsync latency."
 
       - alert: RaftyardFrequentElections
         expr: increase(raftyard_leader_changes_total[15m]) / sum without (core, state) (raftyard_groups) > 5
@@ -114,7 +115,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The groups of {{ $labels.instance }} keep changing their leaders."
-          description: "Check the network and the disks, or raise the election time-outs."
+          description: "Check the network and the disks, or raise the election timeouts."
 
       - alert: RaftyardRestarting
         expr: resets(raftyard_uptime_seconds[30m]) > 2
@@ -122,12 +123,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} keeps restarting."
-          description: "The last line before each end says why."
+          description: "The last log line before each exit gives the reason. If there is no such line, check whether the node ran out of memory."
 
       - alert: RaftyardConnectionsRejected
         expr: rate(raftyard_connections_rejected_total[5m]) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} turns clients away."
+          summary: "{{ $labels.instance }} is rejecting client connections."
           description: "Raise connections_max, or find the client that leaks connections."

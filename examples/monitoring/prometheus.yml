@@ -1,4 +1,5 @@
-# Scrapes the three nodes of the README: prometheus --config.file examples/monitoring/prometheus.yml
+# Scrapes the three local nodes from the quick start in docs/serve.md.
+# Run with: prometheus --config.file examples/monitoring/prometheus.yml
 global: { scrape_interval: 15s, evaluation_interval: 15s }
 rule_files: [alerts.yml]
 scrape_configs:
