@@ -35,7 +35,7 @@ fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
     eventually("two nodes serve", || probes() == (200, 200));
 
     cluster.kill(1);
-    logged(&cluster, "no majority is up for 16 groups");
+    logged(&cluster, "no majority of voters is up in 16 groups");
     eventually("it says why it is not ready", || get(admin, "/readyz").1.starts_with("not ready: no majority"));
     assert_eq!(probes(), (200, 503));
     assert_eq!(metric(admin, "raftyard_groups_without_majority"), Some(16.0));

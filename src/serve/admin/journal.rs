@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn a_problem_is_logged_at_its_beginning_every_minute_and_at_its_end() {
-        let down = "node 3 is down or can't be reached (c:1)";
+        let down = "node 3 is down or unreachable (c:1)";
         assert_eq!(
             lines(|second, status| status.nodes[0].up = second >= 100),
             [down, &format!("ongoing for 1m 2s: {down}"), "node 3 is back (the problem lasted 1m 40s)"]
@@ -135,7 +135,7 @@ mod tests {
     fn a_flapping_problem_is_logged_seldom_and_its_end_is_not_left_out() {
         let lines = lines(|second, status| status.cores[0].disk_full = second < 60 && second % 2 == 0);
         assert_eq!(lines.len(), 20);
-        assert!(lines[19].contains("has room again"), "{lines:?}");
+        assert!(lines[19].contains("has free space again"), "{lines:?}");
     }
 
     #[test]

@@ -56,36 +56,48 @@ impl Metrics {
         let labels = vec![label("node_id", status.node), label("version", VERSION)];
         out.family("build_info", "The node's id and version.", [(labels, Gauge(1))])?;
         out.single("uptime_seconds", "Time since the process started.", Gauge(status.uptime_seconds))?;
-        out.single("ready", "1 if /readyz succeeds.", Gauge(status.ready.into()))?;
+        out.single("ready", "1 if /readyz succeeds, otherwise 0.", Gauge(status.ready.into()))?;
         let problems = KINDS.iter().map(|kind| {
             let found = status.problems.iter().filter(|problem| problem.kind == kind.name);
             (vec![label("kind", kind.name)], Gauge(found.count() as u64))
         });
-        out.family("problems", "Current problems, as in the log and on the page.", problems)?;
+        out.family(
+            "problems",
+            "Number of current problems by kind, as shown in the log and on the status page.",
+            problems,
+        )?;
         if let bytes @ 1.. = resident_bytes() {
-            out.single("resident_memory_bytes", "Memory of the process.", Gauge(bytes))?;
+            out.single("resident_memory_bytes", "Resident memory of the process.", Gauge(bytes))?;
         }
         let Some(space) = &status.filesystem else { return Ok(()) };
         out.single("filesystem_size_bytes", "Size of the data directory's filesystem.", Gauge(space.size_bytes))?;
-        out.single("filesystem_available_bytes", "Room left on that filesystem.", Gauge(space.available_bytes))
+        out.single(
+            "filesystem_available_bytes",
+            "Free space on the data directory's filesystem.",
+            Gauge(space.available_bytes),
+        )
     }
 
     fn clients(&self, out: &mut Families<'_>) -> fmt::Result {
         let clients = &self.sample.clients;
-        out.single("connections", "Open connections of clients.", Gauge(clients.connections))?;
-        out.single("connections_accepted", "Connections that were accepted.", Counter(clients.accepted))?;
-        out.single("connections_rejected", "Connections beyond connections_max.", Counter(clients.rejected))?;
+        out.single("connections", "Open client connections.", Gauge(clients.connections))?;
+        out.single("connections_accepted", "Client connections accepted.", Counter(clients.accepted))?;
+        out.single(
+            "connections_rejected",
+            "Client connections rejected because connections_max was reached.",
+            Counter(clients.rejected),
+        )?;
         let kinds = [("read", &clients.reads), ("write", &clients.writes)];
         let outcomes = kinds.iter().flat_map(|&(kind, requests)| {
             let counts = OUTCOMES.iter().zip(requests.outcomes);
             counts.map(move |(outcome, count)| (vec![label("kind", kind), label("outcome", outcome)], Counter(count)))
         });
-        out.family("requests", "Requests for keys that were answered.", outcomes)?;
+        out.family("requests", "Completed requests that read or write keys, by kind and outcome.", outcomes)?;
         let latencies = kinds.map(|(kind, requests)| {
             let sum = Duration::from_micros(requests.latency_sum_us);
             (vec![label("kind", kind)], Histogram(&requests.latency, &LATENCY_BOUNDS_US, sum))
         });
-        out.family("request_duration_seconds", "Time from a request to its reply.", latencies)
+        out.family("request_duration_seconds", "Time from receiving a request to its reply.", latencies)
     }
 
     fn peers(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -93,15 +105,23 @@ impl Metrics {
             let peers = self.status.nodes.iter().filter(|row| row.node != self.status.node);
             out.family(name, help, peers.map(|row| (vec![label("peer", row.node)], Gauge(value(row)))))
         };
-        each("peer_up", "1 if the peer serves and can be reached.", |peer| peer.up.into())?;
-        each("replicas_down", "Followers of groups led here that don't answer.", |peer| peer.replicas_down)?;
-        each("replicas_stalled", "Followers of groups led here whose state machine is stalled.", |peer| {
-            peer.replicas_stalled
+        each("peer_up", "1 if the peer is reachable and serving, otherwise 0.", |peer| peer.up.into())?;
+        each("replicas_down", "The peer's replicas that do not respond, in groups that this node leads.", |peer| {
+            peer.replicas_down
         })?;
-        each("replicas_apply_lag_entries", "Largest apply lag among lagging followers of groups led here.", |peer| {
-            peer.apply_lag_entries
-        })?;
-        each("replicas_lagging", "Followers of groups led here that are far behind.", |peer| peer.replicas_lagging)
+        each(
+            "replicas_stalled",
+            "The peer's replicas with a stalled state machine, in groups that this node leads.",
+            |peer| peer.replicas_stalled,
+        )?;
+        each(
+            "replicas_apply_lag_entries",
+            "Largest apply lag among the peer's lagging replicas, in groups that this node leads.",
+            |peer| peer.apply_lag_entries,
+        )?;
+        each("replicas_lagging", "The peer's replicas that lag far behind, in groups that this node leads.", |peer| {
+            peer.replicas_lagging
+        })
     }
 
     fn groups(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -112,8 +132,16 @@ impl Metrics {
         });
         out.family("groups", "Groups by the state of their replica on this node.", groups)?;
         let without_majority = Gauge(self.status.groups_without_majority);
-        out.single("groups_without_majority", "Groups of the cluster with too few voters up.", without_majority)?;
-        out.single("leader_changes", "New leaders that the replicas here saw.", Counter(self.sample.leader_changes))
+        out.single(
+            "groups_without_majority",
+            "Groups in the cluster that do not have a majority of their voters up.",
+            without_majority,
+        )?;
+        out.single(
+            "leader_changes",
+            "Leader changes seen by the replicas on this node.",
+            Counter(self.sample.leader_changes),
+        )
     }
 
     fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -121,8 +149,10 @@ impl Metrics {
             let cores = self.sample.health.cores.iter();
             out.family(name, help, cores.map(|core| (vec![label("core", core.load.core)], value(core))))
         };
-        each("proposals_pending", "Proposals that wait for an answer.", |core| Gauge(core.load.proposals as u64))?;
-        each("reads_pending", "Reads that wait for an answer.", |core| Gauge(core.load.reads as u64))?;
+        each("proposals_pending", "Proposals that are waiting for a result.", |core| {
+            Gauge(core.load.proposals as u64)
+        })?;
+        each("reads_pending", "Reads that are waiting for a result.", |core| Gauge(core.load.reads as u64))?;
         each("apply_stalled", "Replicas whose state machine is stalled.", |core| Gauge(core.apply.stalled))?;
         each("apply_lag_entries", "Largest number of committed entries that a replica has not applied.", |core| {
             Gauge(core.apply.lag_entries_max)
@@ -132,13 +162,13 @@ impl Metrics {
         })?;
         each("snapshots_sent", "Snapshots sent to peers.", |core| Counter(core.snapshots_sent))?;
         each("snapshots_failed", "Snapshots that could not be sent.", |core| Counter(core.snapshots_failed))?;
-        each("snapshots_installed", "Snapshots installed here.", |core| Counter(core.snapshots_installed))?;
+        each("snapshots_installed", "Snapshots installed on this node.", |core| Counter(core.snapshots_installed))?;
         each("wal_appended_entries", "Entries appended to the log.", |core| Counter(core.disk.appended_entries))?;
         each("wal_appended_bytes", "Bytes of appended entries.", |core| Counter(core.disk.appended_bytes))?;
         each("wal_file_bytes", "Size of the log's files.", |core| Gauge(core.disk.file_bytes))?;
-        each("wal_live_bytes", "Records of the log that are still needed.", |core| Gauge(core.disk.live_bytes))?;
-        each("wal_memory_bytes", "Entries held in memory.", |core| Gauge(core.load.log_bytes as u64))?;
-        each("wal_write_duration_seconds", "Time until a batch is durable.", |core| {
+        each("wal_live_bytes", "Size of the log records that are still needed.", |core| Gauge(core.disk.live_bytes))?;
+        each("wal_memory_bytes", "Size of the log entries held in memory.", |core| Gauge(core.load.log_bytes as u64))?;
+        each("wal_write_duration_seconds", "Time taken to make a batch durable.", |core| {
             Histogram(&core.disk.writes.counts, &WriteLatency::BOUNDS_MICROS, core.disk.writes.sum)
         })
     }

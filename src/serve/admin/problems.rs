@@ -21,12 +21,12 @@ const fn kind(name: &'static str, grace_seconds: u64, ended: fn(u64, &Status) ->
     Kind { name, grace_seconds, ended }
 }
 
-const WAITING: Kind = kind("waiting", 0, |_, _| "the node waits no longer".to_owned());
-const LOG_FAILED: Kind = kind("log_failed", 0, |core, _| format!("the log of core {core} works again"));
-const CORE_STUCK: Kind = kind("core_stuck", 0, |_, _| "all cores answer again".to_owned());
+const WAITING: Kind = kind("waiting", 0, |_, _| "the node is no longer waiting".to_owned());
+const LOG_FAILED: Kind = kind("log_failed", 0, |core, _| format!("the log of core {core} has recovered"));
+const CORE_STUCK: Kind = kind("core_stuck", 0, |_, _| "all cores are responding again".to_owned());
 const NO_MAJORITY: Kind = kind("no_majority", 2, |_, _| "every group has a majority again".to_owned());
-const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has room again"));
-const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node run again".to_owned());
+const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has free space again"));
+const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node are running again".to_owned());
 const NO_LEADER: Kind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
 const APPLY_STALLED: Kind =
     kind("apply_stalled", 2, |core, _| format!("the state machines of core {core} have caught up"));
@@ -34,10 +34,10 @@ const PEER_DOWN: Kind = kind("peer_down", 2, |node, status| {
     let is_member = status.nodes.iter().any(|row| row.node == node);
     format!("node {node} {}", if is_member { "is back" } else { "has left the cluster" })
 });
-const DISK_SLOW: Kind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is fast again"));
+const DISK_SLOW: Kind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is no longer slow"));
 const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
     let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
-    format!("node {node} {}", if is_up { "has caught up" } else { "went away before it caught up" })
+    format!("node {node} {}", if is_up { "has caught up" } else { "went down before it caught up" })
 });
 
 /// Worst first.
@@ -63,7 +63,7 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
         add(WAITING, None, reason.clone());
     }
     if silence > ANSWER_MAX {
-        add(CORE_STUCK, None, format!("a core has not answered for {} s", silence.as_secs()));
+        add(CORE_STUCK, None, format!("a core has not responded for {} s", silence.as_secs()));
     }
     find_on_disks(status, &mut add);
     if status.phase == Phase::Serving {
@@ -83,7 +83,7 @@ fn find_on_disks(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String
             add(
                 DISK_FULL,
                 Some(core),
-                format!("the disk of core {core} is full: it takes no writes until there is room"),
+                format!("the disk of core {core} is full: writes are rejected until space is freed"),
             );
         }
         if row.disk_slow {
@@ -98,7 +98,7 @@ fn find_on_disks(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String
 
 fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String)) {
     for (kind, groups, what) in [
-        (NO_MAJORITY, status.groups_without_majority, "no majority is up for"),
+        (NO_MAJORITY, status.groups_without_majority, "no majority of voters is up in"),
         (NO_LEADER, status.groups.leaderless, "no leader is known for"),
         (GROUPS_FAILED, status.groups.failed, "this node's replica failed or was lost in"),
     ] {
@@ -119,9 +119,9 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, Stri
         let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging.max(row.replicas_stalled));
         if !row.up {
             let address = if row.address.is_empty() { "address unknown" } else { &row.address };
-            add(PEER_DOWN, Some(node), format!("node {node} is down or can't be reached ({address})"));
+            add(PEER_DOWN, Some(node), format!("node {node} is down or unreachable ({address})"));
         } else if behind > 0 {
-            add(REPLICAS_BEHIND, Some(node), format!("node {node} is behind in {}", count(behind, "group")));
+            add(REPLICAS_BEHIND, Some(node), format!("node {node} is lagging in {}", count(behind, "group")));
         }
     }
 }
