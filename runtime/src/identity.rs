@@ -35,8 +35,9 @@ impl GroupIdentity {
     #[must_use]
     pub fn imported(members: &Configuration, position: LogPosition, checksum: u32) -> GroupIdentity {
         let state = [position.index.0, position.term.0, u64::from(checksum)];
+        let learners = members.learners().map(|learner| learner.replica.0);
         let members = members.members().iter().flat_map(|member| [member.replica.0, member.node.0]);
-        let bytes: Vec<u8> = state.into_iter().chain(members).flat_map(u64::to_le_bytes).collect();
+        let bytes: Vec<u8> = state.into_iter().chain(members).chain(learners).flat_map(u64::to_le_bytes).collect();
         GroupIdentity::from_bits(xxh3_64(&bytes).max(2))
     }
 

@@ -181,8 +181,8 @@ pub enum NotChanged {
         /// Index of the previous change's entry.
         index: LogIndex,
     },
-    /// The leader has not committed an entry in its term yet.
-    #[error("the leader has committed nothing in its term yet; try again soon")]
+    /// The leader has not committed an entry in its term yet, or has not heard from any voter with data that would remain.
+    #[error("the leader has not committed an entry in its term, or has not heard from the remaining voters; try again soon")]
     NoCommitYet,
     /// The change would not lead to a valid configuration.
     #[error(transparent)]

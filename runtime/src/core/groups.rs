@@ -452,6 +452,13 @@ impl Core {
             }
         };
         tracing::warn!(%group, %replica, "the disk lost this node's replica; a new one takes its place");
+        if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
+            tracing::warn!(
+                %group,
+                "the log has no record of this group, so the history of its state machine's data cannot be checked; if \
+                 the group was re-created while this node was down, verify the group"
+            );
+        }
         self.lifecycle.forget_request(group);
         if let Some(slot) = slot {
             self.host.groups.index.remove(&group);

@@ -38,12 +38,12 @@ impl CoreHealth {
         let problem = if held.life.failure().is_some() {
             self.groups.failed += 1;
             Some(GroupProblem::Failed)
+        } else if held.is_former_member() {
+            self.groups.removed += 1;
+            Some(GroupProblem::Removed)
         } else if held.raft.limit() == DiskLoss::Amnesia {
             self.groups.failed += 1;
             Some(GroupProblem::Lost)
-        } else if held.raft.is_former_member() {
-            self.groups.removed += 1;
-            Some(GroupProblem::Removed)
         } else if held.raft.role() == Role::Leader {
             self.groups.led += 1;
             self.count_followers(host, slot)

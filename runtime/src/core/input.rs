@@ -21,7 +21,7 @@ use crate::wire::{
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Instant, LogIndex, Member, Message, NodeId, Sender};
+use raftyard_raft::{Body, GroupId, Instant, LogIndex, Member, Message, MessageError, NodeId, Sender};
 use std::time::Duration;
 
 impl Core {
@@ -577,6 +577,9 @@ impl Core {
         if self.host.is_from_former_member(slot, speaker.from.node, message) {
             return;
         }
+        if let Body::NotMember { index } = message.body {
+            self.host.note_removal(slot, message, index);
+        }
         if let Body::ReadRequest { id } = message.body
             && self.host.reject_hopeless_read(slot, Member { replica: message.from, node: speaker.from.node }, id)
         {
@@ -608,7 +611,7 @@ impl Host {
         }
         if let Err(error) = group.raft.handle_message(now, speaker.from, *message) {
             self.cx.counters.messages_refused += 1;
-            tracing::debug!(node = %speaker.from.node, group = %message.group, %error, "message refused");
+            self.log_rejected(now, speaker.from.node, message.group, error);
             return false;
         }
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
@@ -621,6 +624,21 @@ impl Host {
             self.groups.count_log_bytes(slot);
         }
         !quiet
+    }
+
+    /// Some errors cannot occur within one history of a group, and an operator has to see them.
+    #[cold]
+    fn log_rejected(&mut self, now: Instant, node: NodeId, group: GroupId, error: MessageError) {
+        let is_fork = matches!(error, MessageError::ContradictsCommitted { .. } | MessageError::SecondLeader { .. });
+        if is_fork && self.cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
+            tracing::error!(
+                %node, %group, %error,
+                "the log of another node contradicts this replica; if the membership was forced on more than one \
+                 node, keep one of the replicas and remove the others"
+            );
+        } else {
+            tracing::debug!(%node, %group, %error, "message rejected");
+        }
     }
 
     /// Whether there is room for the entries of a message, if it has any. A refused append is not answered, so the

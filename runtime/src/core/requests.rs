@@ -165,9 +165,7 @@ impl Host {
                 return Err(NotChanged::UnknownNode(member.node));
             }
         }
-        if self.groups[slot].leaves_only_witnesses(changes) {
-            return Err(ConfigurationError::Empty.into());
-        }
+        self.groups[slot].check_data_voter_remains(changes)?;
         Ok(slot)
     }
 
@@ -293,14 +291,25 @@ impl Replica {
         self.raft.propose(data)
     }
 
-    /// Whether all voters after a change would be witnesses, as far as this leader knows.
-    fn leaves_only_witnesses(&self, changes: &[MemberChange]) -> bool {
+    /// Rejects a change after which all voters would be witnesses. A member that has not replied to this leader yet may be a
+    /// witness too, so the caller has to try again if the change leaves no other voter. The leader cannot know whether a
+    /// member that the change adds is a witness.
+    fn check_data_voter_remains(&self, changes: &[MemberChange]) -> Result<(), NotChanged> {
+        let changed =
+            self.raft.may_change_membership().ok().and_then(|()| self.raft.configuration().changed(changes).ok());
+        let Some(changed) = changed else { return Ok(()) };
         let is_witness = |member: Member| match member.replica == self.raft.replica() {
             true => self.is_witness,
             false => self.knows_as_witness(member.replica),
         };
-        self.raft.may_change_membership().is_ok()
-            && self.raft.configuration().changed(changes).is_ok_and(|changed| changed.voters().all(is_witness))
+        let is_silent = |member| self.raft.peers().any(|peer| peer.member == member && peer.matched == LogIndex(0));
+        if changed.voters().all(is_witness) {
+            Err(ConfigurationError::Empty.into())
+        } else if changed.voters().all(|member| is_witness(member) || is_silent(member)) {
+            Err(NotChanged::NoCommitYet)
+        } else {
+            Ok(())
+        }
     }
 
     /// The group's leader, if that is not this replica.

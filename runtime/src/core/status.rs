@@ -76,7 +76,7 @@ impl Host {
             Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
         });
         let mut status = GroupStatus { failure, peers: self.peers_of(slot), ..held.status() };
-        if held.raft.is_former_member() {
+        if held.is_former_member() {
             status.configuration = Arc::new(members_without(&status.configuration, status.replica));
             status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
         }

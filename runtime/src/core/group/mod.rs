@@ -30,6 +30,8 @@ use std::ops::{Index, IndexMut, Range};
 pub(super) struct FailingEntry {
     pub(super) index: LogIndex,
     pub(super) times: u32,
+    /// The members that have said since the failure that they are witnesses, as bits by member index.
+    pub(super) witnesses: u32,
 }
 
 /// The groups of a core. A replica's slot is its index in the table.

@@ -42,6 +42,8 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) imports: bool,
     /// Whether subscribers were told that the replica is no longer a member.
     pub(in crate::core) removal_reported: bool,
+    /// Whether the replica's own leader has told it so.
+    pub(in crate::core) removed_by_leader: bool,
     /// Its state machine, if that runs on this core.
     pub(super) machine: Contained<dyn StateMachine>,
     /// Its engine, if it has one instead, which runs elsewhere.
@@ -102,6 +104,7 @@ impl Replica {
             identity: GroupIdentity::UNKNOWN,
             imports: false,
             removal_reported: false,
+            removed_by_leader: false,
             machine,
             engine,
             is_witness,

@@ -159,7 +159,7 @@ impl Host {
         let (group, index) = (held.raft.group(), failed.at.unwrap_or(held.raft.applied()));
         let before = self.groups.failing.get(&group).filter(|entry| entry.index == index);
         let times = before.map_or(0, |entry| entry.times) + 1;
-        self.groups.failing.insert(group, FailingEntry { index, times });
+        self.groups.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
         tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
         self.groups[slot].notify_fatal(&failed.reason, &self.cx.jobs);
         self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);

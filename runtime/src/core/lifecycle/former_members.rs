@@ -6,6 +6,7 @@
 
 use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
+use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::core::lifecycle::Lifecycle;
 use crate::event::Event;
@@ -72,7 +73,27 @@ impl Host {
         }
     }
 
-    /// A failed replica was told that the configuration at `index` does not contain it.
+    /// Handles a removal notice for a running replica, before the protocol does.
+    #[cold]
+    pub(in crate::core) fn note_removal(&mut self, slot: Slot, message: &Message<'_>, index: LogIndex) {
+        let held = &mut self.groups[slot];
+        if held.raft.limit() == DiskLoss::Amnesia && (message.to == ReplicaId(0) || message.to == held.raft.replica()) {
+            // The protocol ignores all messages for a lost replica.
+            return self.take_removal_of_failed(slot, index);
+        }
+        held.removed_by_leader |= message.to == held.raft.replica() && held.raft.is_led_by(message.from);
+    }
+
+    /// Tells a node that has lost its replica that it has no member in the group. The replica's id is not known here.
+    pub(super) fn notify_lost_replica(&mut self, slot: Slot, node: NodeId) {
+        let raft = &self.groups[slot].raft;
+        if self.links.supports(node, 7) {
+            let (term, index) = (raft.term(), raft.configuration_index());
+            self.send_for(slot, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
+        }
+    }
+
+    /// A failed or lost replica was told that the configuration at `index` does not contain it.
     pub(in crate::core) fn take_removal_of_failed(&mut self, slot: Slot, index: LogIndex) {
         self.groups[slot].raft.handle_removal(index);
         self.report_former_member(slot);
@@ -125,10 +146,19 @@ impl Host {
     #[inline]
     pub(in crate::core) fn report_former_member(&mut self, slot: Slot) {
         let held = &mut self.groups[slot];
-        if held.raft.is_former_member() && !std::mem::replace(&mut held.removal_reported, true) {
+        if held.is_former_member() && !std::mem::replace(&mut held.removal_reported, true) {
             let (group, replica) = (held.raft.group(), held.raft.replica());
             self.cx.report(Event::ReplicaRemoved { group, replica });
         }
+    }
+}
+
+impl Replica {
+    /// Whether the replica knows that its removal from the group is committed. A replica that was removed before it received
+    /// any configuration knows this only from its leader.
+    #[inline]
+    pub(in crate::core) fn is_former_member(&self) -> bool {
+        self.raft.is_former_member() || self.removed_by_leader && self.raft.is_removed()
     }
 }
 

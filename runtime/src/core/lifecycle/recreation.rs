@@ -111,7 +111,8 @@ impl Lifecycle {
     /// A peer sent a message to a replica that is not here. It may be one that this node lost; one that was removed is
     /// on record.
     pub(in crate::core) fn handle_missing_replica(&mut self, host: &mut Host, group: GroupId, replica: ReplicaId) {
-        if !self.may_have_lost_replicas {
+        // A message for replica 0 says that this node is not a member.
+        if !self.may_have_lost_replicas || replica == ReplicaId(0) {
             return;
         }
         if let Some(wal) = host.log.wal.moved_to(group) {

@@ -17,6 +17,7 @@ use raftyard_raft::{Body, Instant, LogIndex, Message};
 use std::collections::BTreeMap;
 
 /// A leader that still sends messages this many election timeouts after a replica fell silent has a majority without it.
+/// By then the witnesses, which cannot re-replicate it, have also named themselves.
 const SILENT_TIMEOUTS: u32 = 2;
 /// For how many election timeouts a restart waits for evidence.
 const WAIT_TIMEOUTS: u32 = 6;
@@ -28,8 +29,8 @@ pub(super) type Refills = BTreeMap<Slot, Refill>;
 pub(super) struct Refill {
     /// The last entry that the state machine holds.
     applied: LogIndex,
-    /// From this time on, a message from a leader is evidence.
-    leader_counts_from: Instant,
+    /// From this time on, messages count as evidence.
+    counts_from: Instant,
     expires: Instant,
 }
 
@@ -44,9 +45,8 @@ impl Lifecycle {
         let failed_at = self.failed.since(raft.group()).filter(|_| matches!(host.groups[slot].life, Life::Failed(_)));
         let Some(failed_at) = failed_at.filter(|_| is_needed) else { return host.discard_log(slot) };
         let timeout = host.cx.settings.election_timeout_max;
-        let (leader_counts_from, expires) =
-            (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
-        self.refills.insert(slot, Refill { applied, leader_counts_from, expires });
+        let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
+        self.refills.insert(slot, Refill { applied, counts_from, expires });
     }
 
     /// Handles a message for a replica that does not run.
@@ -56,13 +56,18 @@ impl Lifecycle {
         if message.to != held.raft.replica() || !matches!(held.life, Life::Failed(_)) {
             return;
         }
-        let is_evidence = |refill: &Refill| match message.body {
-            Body::Append { .. } | Body::Heartbeat { .. } => {
-                message.term >= held.raft.term() && host.cx.now >= refill.leader_counts_from
-            }
-            // The candidate has everything that this replica has, and this replica will still be able to vote for it.
-            Body::PreVote { last, .. } => refill.applied == LogIndex(0) && last.at_least_as_new_as(held.raft.last()),
-            _ => false,
+        let is_evidence = |refill: &Refill| {
+            let can_refill = match message.body {
+                Body::Append { .. } | Body::Heartbeat { .. } => message.term >= held.raft.term(),
+                // The candidate has everything that this replica has, and this replica will still be able to vote for it.
+                Body::PreVote { last, .. } => {
+                    refill.applied == LogIndex(0) && last.at_least_as_new_as(held.raft.last())
+                }
+                _ => false,
+            };
+            let witnesses = host.groups.failing.get(&message.group).map_or(0, |failing| failing.witnesses);
+            let sender = held.raft.configuration().member_index(message.from);
+            can_refill && host.cx.now >= refill.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
         };
         if self.refills.get(&slot).is_some_and(is_evidence) {
             self.refills.remove(&slot);

@@ -56,6 +56,9 @@ impl Lifecycle {
         }
         // A node that was removed from the group gets no place in it again.
         let Some(member) = configuration.member_on(node).filter(|member| member.replica != newcomer) else {
+            if newcomer.0 == 0 {
+                host.notify_lost_replica(slot, node);
+            }
             return false;
         };
         if newcomer > configuration.highest_replica() {

@@ -19,6 +19,8 @@ impl Host {
     pub(in crate::core) fn answer_as_witness(&mut self, speaker: Speaker, message: &Message<'_>) {
         let due = match message.body {
             Body::Heartbeat { .. } => true,
+            // A failed replica asks in this way. It must not expect a witness to re-replicate it.
+            Body::PreVote { last, .. } => last.index.0 == 0,
             Body::Append { entries: (left, right), .. } => {
                 left.iter().chain(right).any(|entry| entry.kind == EntryKind::Empty)
             }
@@ -51,6 +53,13 @@ impl Host {
             let Some(&slot) = self.groups.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
             let held = &mut self.groups[slot];
             held.led.witnesses |= held.followers_on(node);
+            let (group, members) = (held.raft.group(), held.raft.configuration());
+            let index = members.member_on(node).and_then(|member| members.member_index(member.replica));
+            if let Some(index) = index.filter(|_| !held.runs())
+                && let Some(failing) = self.groups.failing.get_mut(&group)
+            {
+                failing.witnesses |= 1 << index;
+            }
         }
     }
 }
