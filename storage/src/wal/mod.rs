@@ -122,6 +122,12 @@ impl Wal {
             config,
         };
         wal.begin_next();
+        for Damage { file, offset, first, last, .. } in &recovered.damage {
+            tracing::warn!(
+                %file, offset, first = first.0, last = last.0,
+                "corrupt or missing batches were skipped; the other nodes re-replicate what they held"
+            );
+        }
         // The limits that an explained loss leads to are not durable yet either.
         wal.checkpoints.hold(!recovered.damage.is_empty());
         // A lost segment file limits replicas, too, without a lost batch.
