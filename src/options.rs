@@ -31,8 +31,9 @@ pub struct NodeOptions {
     pub snapshot_transfers_max: usize,
     /// How long work may wait for a group's state machine before the replica counts as
     /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up. Choose
-    /// a value above the longest [`Engine`](crate::Engine) call that you consider normal. Default: `None`, which means 3
-    /// seconds, or [`NodeConfig::election_timeout_max`] if that is longer.
+    /// a value above three times the longest [`Engine`](crate::Engine) call that you consider normal, because under load a
+    /// command waits for two earlier calls and for its own. Default: `None`, which means 3 seconds, or
+    /// [`NodeConfig::election_timeout_max`] if that is longer.
     ///
     /// A leader whose engine was slow in its last `snapshot` or `on_leader_change` call gets up to five times as long for the
     /// next such call, because any other leader would have to repeat it.

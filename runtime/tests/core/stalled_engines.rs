@@ -693,3 +693,75 @@ fn a_restart_stops_waiting_for_a_hung_engine_and_completes_later() {
     rig.settle();
     assert_eq!((rig.status(1).expect("it is there").failure, rig.opened().len()), (None, 1));
 }
+
+/// Offers a write to the leader every 5 ms.
+fn run_under_load(cluster: &mut Cluster, millis: u64) {
+    for _ in 0..millis / 5 {
+        let leader = cluster.leader(GROUP).map_or(ONE, |(node, _)| node);
+        cluster.write(leader);
+    }
+}
+
+/// Three nodes under load whose engine calls take these numbers of milliseconds.
+fn busy_cluster(paces: [u64; 3]) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.slow.extend([ONE, TWO, THREE].into_iter().zip(paces));
+    run_under_load(&mut cluster, 2 * STALL_MS);
+    cluster
+}
+
+#[test]
+fn the_leadership_stays_if_all_engines_are_about_equally_slow() {
+    for pace in [STALL_MS / 3, 3 * STALL_MS / 8, STALL_MS / 2] {
+        let mut cluster = busy_cluster([pace + 10, pace + 5, pace]);
+        run_under_load(&mut cluster, 12 * STALL_MS);
+        assert_eq!(cluster.leader_and_term(), (ONE, Term(1)), "calls of {pace} ms");
+    }
+}
+
+#[test]
+fn a_hung_leader_hands_over_to_followers_that_are_slow_but_make_progress() {
+    let mut cluster = busy_cluster([1, 3 * STALL_MS / 5, 3 * STALL_MS / 5]);
+    cluster.hung.insert(ONE);
+    run_under_load(&mut cluster, 5 * STALL_MS);
+    let successor = cluster.leader_and_term();
+    assert_ne!(successor.0, ONE);
+    run_under_load(&mut cluster, 5 * STALL_MS);
+    assert_eq!(cluster.leader_and_term(), successor);
+}
+
+#[test]
+fn a_transfer_succeeds_under_load_if_all_engines_are_equally_slow() {
+    let mut cluster = busy_cluster([STALL_MS / 5; 3]);
+    let transfer = cluster.transfer(ONE, GROUP, TWO);
+    run_under_load(&mut cluster, 2 * ELECTION_MS);
+    assert_eq!(transfer.try_recv(), Ok(Ok(())));
+}
+
+#[test]
+fn a_node_drains_under_load_if_all_engines_are_equally_slow() {
+    let mut cluster = busy_cluster([STALL_MS / 5; 3]);
+    cluster.drain(ONE);
+    run_under_load(&mut cluster, 20 * ELECTION_MS);
+    assert_ne!(cluster.leader_node(), ONE);
+}
+
+#[test]
+fn a_learner_that_trails_by_less_than_the_stall_timeout_is_promoted_under_load() {
+    let mut cluster = Cluster::without_group(2, |_| {});
+    cluster.create(1);
+    cluster.join(TWO);
+    cluster.slow.insert(TWO, 3 * ELECTION_MS / 5);
+    cluster.change(MemberChange::AddVoterWhenCaughtUp(member(2)));
+    run_under_load(&mut cluster, 10 * STALL_MS);
+    assert!(cluster.replica(ONE).configuration().is_voter(ReplicaId(2)));
+}
+
+#[test]
+fn a_draining_node_keeps_the_leadership_that_it_took_from_a_stalled_leader() {
+    let mut cluster = Cluster::new(3);
+    cluster.drain(THREE);
+    cluster.hang(&[ONE, TWO]);
+    run_under_load(&mut cluster, 8 * STALL_MS);
+    assert_eq!(cluster.leader_and_term(), (THREE, Term(2)));
+}

@@ -33,6 +33,12 @@ impl Mark {
         Mark { jobs: self.jobs + 1, ..self }
     }
 
+    /// This mark, reduced to the entries up to `index` and to `jobs` more jobs than the engine has completed.
+    pub(super) fn reduced(self, replica: &Replica, index: LogIndex, jobs: u64) -> Mark {
+        let completed = replica.engine.as_ref().map_or(0, |engine| engine.jobs_completed());
+        Mark { index: self.index.min(index), jobs: self.jobs.min(completed + jobs) }
+    }
+
     pub(super) fn is_reached(self, replica: &Replica) -> bool {
         replica.applied_index() >= self.index
             && replica.engine.as_ref().is_none_or(|engine| engine.jobs_completed() >= self.jobs)
@@ -53,6 +59,8 @@ struct Round {
 pub(super) struct Backlog {
     round: Option<Round>,
     state: ApplyState,
+    /// The applied index and the number of completed jobs at the last sample, and since when they have had these values.
+    progress: Option<((LogIndex, u64), Instant)>,
 }
 
 impl Backlog {
@@ -73,7 +81,19 @@ impl Backlog {
         self.round.as_ref().is_some_and(|round| round.waited >= stall_timeout.saturating_add(round.grace))
     }
 
+    /// How long the state machine has had work without completing any.
+    pub(super) fn hung_for(&self, now: Instant) -> Duration {
+        self.progress.map_or(Duration::ZERO, |(_, since)| now.since(since))
+    }
+
+    /// Whether a replica at `applied` is beyond all entries that the current round waits for.
+    pub(super) fn is_overtaken_at(&self, applied: LogIndex) -> bool {
+        self.round.as_ref().is_some_and(|round| applied > round.mark.index)
+    }
+
     pub(super) fn sample(&mut self, replica: &Replica, now: Instant, stall_timeout: Duration) {
+        let done = (replica.applied_index(), replica.engine.as_ref().map_or(0, |engine| engine.jobs_completed()));
+        self.progress = self.progress.filter(|(before, _)| *before == done).or(Some((done, now)));
         let state_after = |waited: Duration| match waited {
             _ if waited >= stall_timeout => ApplyState::Stalled,
             _ if waited >= stall_timeout / LAG_DIVISOR => ApplyState::Lagging,

@@ -2,6 +2,7 @@
 //! log, and hands over when its own state machine is stalled.
 
 use super::Watched;
+use super::backlog::Backlog;
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -13,6 +14,8 @@ use raftyard_raft::{GroupId, Instant, LogIndex, Member, ReplicaId};
 const RETRY_TIMEOUTS_MAX: u32 = 4;
 /// The number of election timeouts after which a leader asks a lagging follower that has stopped reporting.
 const ASK_AFTER: u32 = 2;
+/// The number of heartbeat intervals within which a new leader has received the reports of its lagging followers.
+const REPORTED_AFTER: u32 = 3;
 
 /// What a leader knows about the state machines of its group.
 #[derive(Debug, Default)]
@@ -86,8 +89,8 @@ impl Host {
             self.links.supports(node, ApplyReport::WIRE_VERSION)
         });
         let learners = self.promoting(slot);
-        // Under load a learner never matches the leader at any one moment, so it gets an election timeout for each target.
-        let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < timeout);
+        // Under load a learner never matches the leader at any one moment, so it gets the stall timeout for each target.
+        let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < self.stall_timeout());
         let applied = self.groups[slot].applied_index();
         leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
         for learner in learners {
@@ -96,6 +99,15 @@ impl Host {
             } else if self.peers_of(slot).iter().any(|peer| peer.replica == learner.replica && peer.is_healthy()) {
                 self.update(slot, |held, _| held.raft.release_promotion(learner.replica));
             }
+        }
+    }
+
+    /// Tells the target of a transfer how far a lagging leader has applied, so that the target need not do better.
+    pub(super) fn report_to_transferee(&mut self, slot: Slot, state: ApplyState) {
+        let raft = &self.groups[slot].raft;
+        let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
+        if let Some(node) = node.filter(|_| state != ApplyState::Current) {
+            self.send_report(slot, state, node, false);
         }
     }
 
@@ -115,8 +127,8 @@ impl Host {
     /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the
     /// group if a transfer has begun.
     pub(super) fn hand_over_if_stalled(&mut self, slot: Slot, watched: &mut Watched) -> Option<GroupId> {
-        let (now, leading) = (self.cx.now, &mut watched.leading);
-        if !watched.backlog.is_overdue(self.stall_timeout()) {
+        let (now, Watched { backlog, leading, .. }) = (self.cx.now, watched);
+        if !backlog.is_overdue(self.stall_timeout()) {
             leading.attempts = 0;
             return None;
         }
@@ -124,8 +136,12 @@ impl Host {
         if now < leading.next_attempt || raft.transferee().is_some() || self.cx.phase != Phase::Running {
             return None;
         }
+        // Until their reports arrive, a new leader would mistake all its followers for current.
+        if now.since(self.groups[slot].led.since) < self.cx.config.heartbeat_interval * REPORTED_AFTER {
+            return None;
+        }
         let (group, timeout) = (raft.group(), self.cx.settings.election_timeout_max);
-        let successors = self.successors_of_stalled(slot, leading);
+        let successors = self.successors_of_stalled(slot, backlog, leading);
         let Some(&to) = successors.get(leading.attempts as usize % successors.len().max(1)) else {
             leading.next_attempt = now.after(self.cx.settings.election_timeout_min);
             return None;
@@ -140,17 +156,26 @@ impl Host {
         Some(group)
     }
 
-    /// The voters that may take over from a stalled leader, best first. A lagging voter qualifies only if it has applied
-    /// more than the leader, so the leadership stays where it is when all state machines hang at the same entry.
-    fn successors_of_stalled(&self, slot: Slot, leading: &Leading) -> Vec<Member> {
-        let held = &self.groups[slot];
+    /// The voters that may take over from a stalled leader, best first. A voter that is not current qualifies only if it
+    /// has applied more than the leader and the leader is clearly worse off. The leadership therefore stays where it is
+    /// when all state machines hang at the same entry, or are about equally slow.
+    fn successors_of_stalled(&self, slot: Slot, backlog: &Backlog, leading: &Leading) -> Vec<Member> {
+        let (held, timeout, hung_for) = (&self.groups[slot], self.stall_timeout(), backlog.hung_for(self.cx.now));
+        let is_ahead = |report: ApplyReport| match report.state {
+            _ if report.applied <= held.applied_index() => false,
+            ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
+            _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
+        };
         let mut successors = self.live_peers(slot);
         successors.retain(|(peer, reluctance)| {
-            let does_better = leading
-                .lagging_peer(peer.replica)
-                .is_none_or(|report| report.state < ApplyState::Stalled && report.applied > held.applied_index());
+            let does_better = leading.lagging_peer(peer.replica).is_none_or(is_ahead);
             does_better && *reluctance < Reluctance::DiskFull && held.could_hand_over_to(peer)
         });
+        // A stalled voter may be slow or may hang too, so it is the last resort.
+        let is_stalled = |replica| leading.lagging_peer(replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
+        if !successors.iter().all(|(peer, _)| is_stalled(peer.replica)) {
+            successors.retain(|(peer, _)| !is_stalled(peer.replica));
+        }
         successors.sort_by_key(|(peer, reluctance)| {
             let is_unknown = !self.links.supports(peer.node, ApplyReport::WIRE_VERSION);
             let lags = leading.lagging_peer(peer.replica).is_some();

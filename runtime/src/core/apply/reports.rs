@@ -29,8 +29,11 @@ impl Host {
                 raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (report.replica, node));
             if raft.role() == Role::Leader && raft.configuration().node_of(report.replica) == Some(node) {
                 self.handle_follower_report(slot, report);
-            } else if from_leader && report.state == ApplyState::Stalled {
-                self.watched(slot).leader_stalled_until = self.cx.now.after(self.stall_timeout());
+            } else if from_leader {
+                if report.state == ApplyState::Stalled {
+                    self.watched(slot).leader_stalled_until = self.cx.now.after(self.stall_timeout());
+                }
+                self.relax_takeover(slot, report);
             }
             if report.wants_reply {
                 self.queue_report(slot, self.watch.state(slot), (node, speaker.core), false);

@@ -9,6 +9,7 @@ use super::backlog::{LAG_DIVISOR, Mark};
 use crate::apply::ApplyState;
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::wire::ApplyReport;
 use raftyard_raft::{Body, Instant, LogPosition, Message, Role, Sender};
 
 /// The number of election timeouts for which a lagging replica leaves an election to the others.
@@ -61,6 +62,21 @@ impl Host {
         });
         self.watch.takeovers.insert(slot, Takeover { sender, message, mark, expires });
         true
+    }
+
+    /// Lets a lagging replica take over as soon as it is no worse than its leader, which has sent `report`. Under load,
+    /// a slow state machine would never complete its whole backlog before the request expires.
+    pub(super) fn relax_takeover(&mut self, slot: Slot, report: ApplyReport) {
+        let (held, now, state) = (&self.groups[slot], self.cx.now, self.watch.state(slot));
+        let Some(takeover) = self.watch.takeovers.get_mut(&slot) else { return };
+        takeover.mark = match (report.state, state) {
+            (ApplyState::Current, _) | (_, ApplyState::Current) | (ApplyState::Lagging, ApplyState::Stalled) => return,
+            (ApplyState::Lagging, _) => takeover.mark.reduced(held, report.applied, 0),
+            // One more job shows that this state machine does not hang as well.
+            (ApplyState::Stalled, _) => takeover.mark.reduced(held, report.applied, 1),
+        };
+        takeover.expires = takeover.expires.max(now.after(self.cx.settings.election_timeout_min));
+        self.poll_again(slot);
     }
 
     /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.
