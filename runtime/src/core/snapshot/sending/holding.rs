@@ -43,7 +43,18 @@ impl Snapshots {
         });
         let replica = &host.groups[slot];
         let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&host.cx.config, allowance);
-        allowances.max().is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
+        let allowance = allowances.max().or_else(|| self.prepares_snapshot(host, slot).then_some(0));
+        allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
+    }
+
+    /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
+    /// backlog right after the snapshot, which must not compact the log before the transfer has started.
+    fn prepares_snapshot(&self, host: &Host, slot: Slot) -> bool {
+        let Sending { wanted, requests, .. } = &self.sending;
+        let engine = host.groups[slot].engine.as_ref();
+        engine.is_some_and(|engine| engine.keeps_snapshot(host.cx.now, host.cx.config.snapshot_timeout))
+            && (requests.iter().any(|request| request.receiver.slot == slot)
+                || wanted.range((slot, ReplicaId(0))..=(slot, ReplicaId(u64::MAX))).next().is_some())
     }
 
     /// Schedules the next snapshot for a peer whose last snapshot the log has outrun.
