@@ -279,7 +279,9 @@ fn hung_and_healthy(after: Option<Call>) -> Cluster {
 fn an_export_from_a_hung_engine_fails_and_frees_its_slot() {
     for after in [None, Some(Call::Snapshot)] {
         let mut cluster = hung_and_healthy(after);
-        for (number, limit) in [(0, TIMEOUT * 11 / 10), (Exported::RESTART, TIMEOUT / 10)] {
+        // An engine may take ten timeouts to return the snapshot, but only one for each chunk.
+        let timeouts = if after.is_none() { 10 } else { 1 };
+        for (number, limit) in [(0, TIMEOUT * timeouts + TIMEOUT / 10), (Exported::RESTART, TIMEOUT / 10)] {
             let hung = export(&mut cluster, 1, 1, number);
             assert_eq!(cluster.wait(&hung, limit), Err(SnapshotError::Interrupted));
         }

@@ -52,6 +52,10 @@ pub(super) struct Export {
     pub(super) share: Share,
     /// Moves wait until this export has ended.
     restarted: bool,
+    /// When the state machine was first asked for the snapshot.
+    asked_at: Option<Instant>,
+    /// The engine has needed more than `snapshot_timeout` for the snapshot. The export occupies no slot meanwhile.
+    overdue: bool,
     reply: Option<ExportReply>,
     /// The applied index at the last check. An export that waits for a backlog makes progress while this index grows.
     applied: LogIndex,
@@ -130,7 +134,7 @@ impl Snapshots {
                 None => host.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted))),
             };
         }
-        if self.exports.len() >= host.cx.config.snapshots_max {
+        if self.exports.iter().filter(|export| !export.overdue).count() >= host.cx.config.snapshots_max {
             return host.cx.answer(Answer::Export(reply, Err(SnapshotError::Busy)));
         }
         self.export_number += 1;
@@ -144,6 +148,8 @@ impl Snapshots {
             rest: Bytes::new(),
             share: Share::new(now),
             restarted: number == Exported::RESTART,
+            asked_at: None,
+            overdue: false,
             reply: Some(reply),
             applied: raft.applied(),
             progress_at: now,
@@ -209,8 +215,15 @@ impl Snapshots {
     fn open_export(&mut self, host: &mut Host, export: &mut Export) -> Result<(), SnapshotError> {
         let Export { slot, group, .. } = *export;
         if self.stalls.contains(host, slot) {
-            return Err(SnapshotError::Interrupted);
+            // The engine may be slow rather than hung, so an export that has already asked it waits without its slot.
+            let wait_max = host.cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
+            if export.asked_at.is_none_or(|asked_at| asked_at.after(wait_max) <= host.cx.now) {
+                return Err(SnapshotError::Interrupted);
+            }
+            (export.overdue, export.progress_at) = (true, host.cx.now);
+            return Ok(());
         }
+        export.overdue = false;
         let Some(target) = export.target(host) else { return Ok(()) };
         let raft = &host.groups[slot].raft;
         if raft.applied() < target {
@@ -221,6 +234,7 @@ impl Snapshots {
         }
         // From here on, `Stalls` bounds the wait for the engine.
         export.progress_at = host.cx.now;
+        export.asked_at.get_or_insert(host.cx.now);
         // A replica that has applied nothing has no state that a group could start with.
         let base = raft.base_at(raft.applied()).filter(|base| base.position != LogPosition::default());
         match host.snapshot_of(slot, base.ok_or(SnapshotError::None)?) {

@@ -33,7 +33,7 @@ pub(super) struct Snapshots {
     receiving: Receiving,
     /// Snapshots that are being saved in the log. Bounded by `snapshots_max`.
     saving: Vec<Saving>,
-    /// Snapshots that programs read. Bounded by `snapshots_max`.
+    /// Snapshots that programs read. Bounded by `snapshots_max`, plus as many for each stalled engine.
     exports: Vec<Export>,
     export_number: u64,
     stalls: Stalls,
