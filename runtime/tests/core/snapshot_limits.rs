@@ -97,24 +97,6 @@ fn the_receivers_limit_applies_to_snapshots_that_are_smaller_than_the_window() {
 }
 
 #[test]
-fn an_export_and_a_transfer_share_the_senders_limit() {
-    let mut cluster = Cluster::new(2, |_, _| ());
-    cluster.copy(1, 1, 2, 64 * MIB);
-    cluster.limit(1, MIB as u64);
-    cluster.connect();
-    cluster.until(SECOND * 2, |cluster| written(cluster, 2, 1) > 0);
-    let (end, before, mut number, mut exported) = (cluster.now.after(SECOND * 2), written(&cluster, 2, 1), 0, 0);
-    while cluster.now < end {
-        let next = export(&mut cluster, 1, 1, number);
-        let next = cluster.wait(&next, TIMEOUT).expect("the export continues");
-        (number, exported) = (next.number, exported + next.piece.expect("the state is larger").len());
-    }
-    for bytes in [exported, written(&cluster, 2, 1) - before] {
-        assert!(bytes.abs_diff(MIB) < 64 * KIB, "{bytes}");
-    }
-}
-
-#[test]
 fn no_snapshot_is_taken_for_a_busy_receiver() {
     let mut cluster = one_slot(3);
     (1..=10).for_each(|group| cluster.copy(group, 1 + group % 2, 3, 600 * KIB));

@@ -5,7 +5,6 @@
 //! replicas, so only a replica with the state can win an election. The group therefore starts with that state even if
 //! nodes crash during the import. A member that imported nothing receives the state from the leader.
 
-use super::budget::Share;
 use super::sending::INSTALL_TIMEOUTS;
 use super::streams::EngineSource;
 use crate::core::context::Phase;
@@ -18,7 +17,6 @@ use crate::core::snapshot::Snapshots;
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Exported, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
-use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket, ReplicaId, Role, Sender};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::BTreeMap;
@@ -47,9 +45,6 @@ pub(super) struct Export {
     target: Target,
     /// `None` until the state machine has returned the snapshot.
     source: Option<(LogPosition, Contained<dyn SnapshotSource>)>,
-    /// Bytes that were read from the source and wait for the rate limit.
-    rest: Bytes,
-    pub(super) share: Share,
     /// Moves wait until this export has ended.
     restarted: bool,
     /// When the state machine was first asked for the snapshot.
@@ -145,8 +140,6 @@ impl Snapshots {
             group,
             target: if raft.role() == Role::Leader { Target::Unknown } else { Target::Index(raft.applied()) },
             source: None,
-            rest: Bytes::new(),
-            share: Share::new(now),
             restarted: number == Exported::RESTART,
             asked_at: None,
             overdue: false,
@@ -195,20 +188,14 @@ impl Snapshots {
         }
         let Some((position, source)) = &mut export.source else { return Ok(None) };
         let (position, chunk_bytes_max) = (*position, host.chunk_bytes_max());
-        if export.rest.is_empty() {
-            match contain(|| source.next(chunk_bytes_max)) {
-                Ok(None) => return Ok(Some(Exported { number, position, piece: None })),
-                Ok(Some(piece)) if piece.is_empty() => return Ok(None),
-                Ok(Some(piece)) => export.rest = piece,
-                Err(failed) => {
-                    self.fail(host, slot, failed);
-                    return Err(Unavailable::GroupFailed.into());
-                }
+        match contain(|| source.next(chunk_bytes_max)) {
+            Ok(Some(piece)) if piece.is_empty() => Ok(None),
+            Ok(piece) => Ok(Some(Exported { number, position, piece })),
+            Err(failed) => {
+                self.fail(host, slot, failed);
+                Err(Unavailable::GroupFailed.into())
             }
         }
-        export.progress_at = host.cx.now;
-        let allowed = self.sending.budget.take(&host.cx, &mut export.share, export.rest.len() as u64);
-        Ok((allowed > 0).then(|| Exported { number, position, piece: Some(export.rest.split_to(allowed as usize)) }))
     }
 
     /// Asks the state machine for the snapshot of an export, once the target index is applied.

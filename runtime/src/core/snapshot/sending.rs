@@ -178,8 +178,7 @@ pub(super) struct Sending {
     failures: BTreeMap<(Slot, ReplicaId), u32>,
     /// How many snapshots for a peer the log has outrun since the peer last caught up.
     outruns: BTreeMap<(Slot, ReplicaId), u32>,
-    /// Shared with exports.
-    pub(super) budget: Budget,
+    budget: Budget,
     next: u64,
 }
 

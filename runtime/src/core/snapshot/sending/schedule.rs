@@ -38,7 +38,7 @@ impl Snapshots {
         self.make_requests(host);
         self.advance_requests(host);
         let shares = self.sending.outgoing.iter_mut().map(|out| &mut out.share);
-        self.sending.budget.distribute(&host.cx, shares.chain(self.exports.iter_mut().map(|export| &mut export.share)));
+        self.sending.budget.distribute(&host.cx, shares);
         self.export_snapshots(host);
         for out in std::mem::take(&mut self.sending.outgoing) {
             self.advance_transfer(host, out);
