@@ -256,7 +256,12 @@ impl Replica {
     pub(super) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
         let retention = self.retention(config);
         let threshold = retention.threshold_bytes(self.kept.snapshot.map_or(0, |(_, bytes)| bytes));
-        threshold.saturating_add(allowance.max(retention.bytes).max(HELD_BYTES_MIN))
+        threshold.saturating_add(allowance.max(self.allowance_min(config)))
+    }
+
+    /// How far a held log may always exceed its compaction threshold.
+    pub(super) fn allowance_min(&self, config: &CoreConfig) -> u64 {
+        self.retention(config).bytes.max(HELD_BYTES_MIN)
     }
 
     fn retention(&self, config: &CoreConfig) -> Retention {

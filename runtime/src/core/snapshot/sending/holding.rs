@@ -32,16 +32,18 @@ impl Snapshots {
         let in_flight = outgoing
             .iter()
             .filter(|out| out.receiver.slot == slot && !host.has_outrun(slot, out.begin.base.position.index))
-            .map(|out| (out.receiver.to, out.taken));
+            .map(|out| (out.receiver.to, out.taken, out.ended && out.taken == out.sent));
         let catching_up = due
             .iter()
             .filter(|due| due.receiver.slot == slot && host.entries_behind(due.receiver).is_some())
-            .filter_map(|due| Some((due.receiver.to, due.catching_up?.bytes)));
-        let allowances = in_flight.chain(catching_up).map(|(to, bytes)| {
+            .filter_map(|due| Some((due.receiver.to, due.catching_up?.bytes, true)));
+        let replica = &host.groups[slot];
+        let allowances = in_flight.chain(catching_up).map(|(to, bytes, delivered)| {
+            // The time that an engine needs to install a snapshot may not depend on its size.
+            let bytes = if delivered { bytes.max(replica.allowance_min(&host.cx.config)) } else { bytes };
             let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
-        let replica = &host.groups[slot];
         let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&host.cx.config, allowance);
         let allowance = allowances.max().or_else(|| self.prepares_snapshot(host, slot).then_some(0));
         allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
