@@ -101,6 +101,9 @@ impl Wal {
         self.gc.set_longer(0);
         let usual = wanted == self.config.segment_bytes;
         let free = if usual { self.files.take_free() } else { None };
+        if free.is_none() {
+            self.pipeline.handle_reserve_empty();
+        }
         let header = SegmentHeader {
             version: FORMAT_VERSION,
             wal: self.config.wal,

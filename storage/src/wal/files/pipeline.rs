@@ -29,6 +29,8 @@ pub(crate) struct Pipeline {
     /// Whether there was no room for the next segment when it was last tried, or for more of the active one when the
     /// log was opened. The log stays within the active segment until the next one is there.
     refused: bool,
+    /// Whether an attempt to refill the reserve has found no room since the reserve was last complete.
+    reserve_refused: bool,
     /// Whether the warning was logged that the disk is full: once, however often it is tried again.
     warned: bool,
     /// Bytes of zeroes that may be written now.
@@ -48,6 +50,7 @@ impl Pipeline {
             reserve: None,
             awaited: false,
             refused,
+            reserve_refused: false,
             warned: false,
             zero_budget: 0,
             opening_reserve_bytes: opening_reserve_bytes(config),
@@ -82,6 +85,13 @@ impl Pipeline {
     /// Begins the next segment.
     pub(crate) fn begin(&mut self, next: Preparation) {
         self.next = next;
+    }
+
+    /// The next segment needs a new file. If the reserve found no room, this file probably finds none either, so the log
+    /// stays within the active segment until the file exists. Otherwise it could fill that segment before it learns of
+    /// the failure, and have no room left for the records that free space.
+    pub(crate) fn handle_reserve_empty(&mut self) {
+        self.refused |= self.reserve_refused;
     }
 
     /// The next segment has become the active one.
@@ -135,6 +145,7 @@ impl Pipeline {
         io: &mut Operations,
     ) {
         let piece = self.zero_piece(config);
+        self.reserve_refused &= self.lacks_reserve(config, files);
         // The last room on the disk is for the file that is kept for a start: without that, no start would find any.
         let yields = self.lacks_opening_reserve(files) && self.found_no_room_for_reserve() && self.next.is_opening();
         self.refused |= yields;
@@ -236,6 +247,7 @@ impl Pipeline {
                 if !std::mem::replace(&mut self.warned, true) {
                     tracing::warn!(%file, %error, "the disk has no space for another segment; free some space");
                 }
+                self.reserve_refused |= reserve;
                 if !reserve {
                     self.refused = true;
                 } else if !files.has_opening_reserve() {

@@ -140,6 +140,17 @@ fn late_sync(drill: &mut Drill) -> Result<(), String> {
     while write_large(drill, padding)? {
         ensure(drill.acknowledged.len() * padding < 3 * room as usize, || "the disk never fills up".to_owned())?;
     }
+    // The client keeps trying. Its writes must not use up the space that the compaction needs.
+    let mut refusals = 0;
+    drill.retry("health reports that the disk stays full", 10 * PATIENCE, |drill| {
+        while write_large(drill, padding)? {
+            refusals = 0;
+        }
+        let pause = drill.rng.micros(100_000, 400_000);
+        drill.pass(pause)?;
+        refusals = if drill.health(0)?.iter().any(|core| core.disk.full) { refusals + 1 } else { 0 };
+        Ok((refusals >= 3).then_some(()))
+    })?;
 
     drill.world.nodes[0].machines.look().sync();
     drill.retry("the log is compacted", PATIENCE, |drill| {
