@@ -182,7 +182,9 @@ pub enum NotChanged {
         index: LogIndex,
     },
     /// The leader has not committed an entry in its term yet, or has not heard from any voter with data that would remain.
-    #[error("the leader has not committed an entry in its term, or has not heard from the remaining voters; try again soon")]
+    #[error(
+        "the leader has not committed an entry in its term, or has not heard from the remaining voters; try again soon"
+    )]
     NoCommitYet,
     /// The change would not lead to a valid configuration.
     #[error(transparent)]

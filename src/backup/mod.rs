@@ -75,8 +75,8 @@ impl GroupHandle {
     /// was acknowledged before the call, even if it has only just been elected.
     ///
     /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
-    /// during the export, a file that ends in `.part` remains. The export shares the limit of
-    /// [`Node::limit_snapshots`] with the snapshots that the node sends.
+    /// during the export, a file that ends in `.part` remains. [`Node::limit_snapshots`] does not
+    /// apply to exports.
     ///
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
