@@ -102,11 +102,11 @@ impl Host {
         }
     }
 
-    /// Tells the target of a transfer how far a lagging leader has applied, so that the target need not do better.
-    pub(super) fn report_to_transferee(&mut self, slot: Slot, state: ApplyState) {
-        let raft = &self.groups[slot].raft;
+    /// Tells the target of a transfer how far a busy leader has applied, so that the target need not do better.
+    pub(super) fn report_to_transferee(&mut self, slot: Slot, backlog: &Backlog) {
+        let (raft, state) = (&self.groups[slot].raft, backlog.state());
         let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
-        if let Some(node) = node.filter(|_| state != ApplyState::Current) {
+        if let Some(node) = node.filter(|_| state != ApplyState::Current || !backlog.waited().is_zero()) {
             self.send_report(slot, state, node, false);
         }
     }

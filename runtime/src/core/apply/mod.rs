@@ -137,7 +137,7 @@ impl Host {
         if self.groups[slot].raft.role() == Role::Leader {
             watched.reported = None;
             self.poll_followers(slot, &mut watched);
-            self.report_to_transferee(slot, watched.backlog.state());
+            self.report_to_transferee(slot, &watched.backlog);
             handed_over.extend(self.hand_over_if_stalled(slot, &mut watched));
         } else {
             watched.leading.step_down();

@@ -33,7 +33,9 @@ impl Host {
                 if report.state == ApplyState::Stalled {
                     self.watched(slot).leader_stalled_until = self.cx.now.after(self.stall_timeout());
                 }
-                self.relax_takeover(slot, report);
+                if !report.wants_reply {
+                    self.relax_takeover(slot, report);
+                }
             }
             if report.wants_reply {
                 self.queue_report(slot, self.watch.state(slot), (node, speaker.core), false);

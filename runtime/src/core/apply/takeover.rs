@@ -64,16 +64,17 @@ impl Host {
         true
     }
 
-    /// Lets a lagging replica take over as soon as it is no worse than its leader, which has sent `report`. Under load,
+    /// Lets a replica take over as soon as it is no worse than its busy leader, which has sent `report`. Under load,
     /// a slow state machine would never complete its whole backlog before the request expires.
     pub(super) fn relax_takeover(&mut self, slot: Slot, report: ApplyReport) {
         let (held, now, state) = (&self.groups[slot], self.cx.now, self.watch.state(slot));
         let Some(takeover) = self.watch.takeovers.get_mut(&slot) else { return };
         takeover.mark = match (report.state, state) {
-            (ApplyState::Current, _) | (_, ApplyState::Current) | (ApplyState::Lagging, ApplyState::Stalled) => return,
-            (ApplyState::Lagging, _) => takeover.mark.reduced(held, report.applied, 0),
+            (ApplyState::Stalled, ApplyState::Current) => return,
             // One more job shows that this state machine does not hang as well.
             (ApplyState::Stalled, _) => takeover.mark.reduced(held, report.applied, 1),
+            (_, ApplyState::Stalled) => return,
+            _ => takeover.mark.reduced(held, report.applied, 0),
         };
         takeover.expires = takeover.expires.max(now.after(self.cx.settings.election_timeout_min));
         self.poll_again(slot);
