@@ -114,9 +114,10 @@ fn retention(drill: &mut Drill) -> Result<(), String> {
     drill.write(GROUP, 3 * retained + 4)?;
     let present = super::others(absent);
     drill.settle(GROUP, &present)?;
-    present.iter().for_each(|node| drill.world.nodes[*node].machines.look().sync());
     drill.write(GROUP, 2)?;
     drill.wait_until("the logs are compacted to twice retain_entries", |drill| {
+        // An engine may still be applying commands, so one sync is not enough.
+        present.iter().for_each(|node| drill.world.nodes[*node].machines.look().sync());
         let mut replicas = drill.world.replicas(GROUP);
         replicas.all(|(_, raft)| raft.applied().0 - raft.base().position.index.0 <= 2 * retained)
     })?;
