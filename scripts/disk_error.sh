@@ -11,7 +11,7 @@ source scripts/disk_rig.sh
 
 readonly IMAGE_MIB=512
 # What the node must say: the file, what the system said, what to do, and where.
-readonly LINE='log failed .*wal-0/segment-[0-9]*\.wal: .*Input/output error.*; see to the disk .* data_dir=.*/mount/node'
+readonly LINE='log failed .*wal-0/segment-[0-9]*\.wal: .*Input/output error.*; check the disk .* data_dir=.*/mount/node'
 
 rig_arguments "scripts/disk_error.sh [ROUNDS] [SEED]" 20 "$@"
 need nbdkit:nbdkit nbdfuse:libnbd-bin fusermount3:fuse3 mkfs.ext4:e2fsprogs losetup:mount

@@ -135,7 +135,8 @@ pub struct NodeConfig {
     /// Maximum number of concurrent snapshots per core. The limit applies separately to sending snapshots, receiving
     /// snapshots, and writing snapshots to the local log. Further snapshots wait. Default: 2.
     pub snapshots_max: usize,
-    /// How long a snapshot transfer may make no progress before it is aborted and restarted. Default: 10 s.
+    /// How long a snapshot transfer may make no progress before it is aborted and restarted. An export, or a
+    /// compaction that needs a snapshot, fails after the same time without progress. Default: 10 s.
     pub snapshot_timeout: Duration,
     /// Maximum number of leaderships per second that each core transfers to preferred leaders. A core starts at most 32
     /// transfers per heartbeat. Set this to 0 to disable automatic leader balancing.
@@ -185,7 +186,7 @@ pub enum ConfigError {
     #[error("listen = {0}: port 0 is allowed only with one core and no peers")]
     PortZero(SocketAddr),
     /// A count or a number of bytes is out of range.
-    #[error("{field} = {value}: allowed are 1 to {max}")]
+    #[error("{field} = {value}: must be from 1 to {max}")]
     Range {
         /// The name of the field.
         field: &'static str,
@@ -510,7 +511,7 @@ mod tests {
             (NodeConfig { cores: 2, listen: "127.0.0.1:65535".parse().expect("valid"), ..good() }, "listen = 127"),
             (NodeConfig { cores: 2, ..good() }, "port 0"),
             (NodeConfig { mailbox_max: 0, ..good() }, "mailbox_max = 0"),
-            (NodeConfig { mailbox_max: usize::MAX, ..good() }, "mailbox_max = 18446744073709551615: allowed are 1 to"),
+            (NodeConfig { mailbox_max: usize::MAX, ..good() }, "mailbox_max = 18446744073709551615: must be from 1 to"),
             (NodeConfig { log_bytes_max: usize::MAX, ..good() }, "log_bytes_max = 18446744073709551615"),
             (NodeConfig { proposal_timeout: Duration::MAX, ..good() }, "proposal_timeout = 18446744073709551615"),
             (NodeConfig { connect_timeout: Duration::ZERO, ..good() }, "connect_timeout = 0ns"),

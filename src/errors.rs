@@ -1,4 +1,4 @@
-//! The causes within other errors, for programs that look into them.
+//! Error types that appear inside other errors, for programs that need to inspect the cause.
 
 pub use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced, SettingsError};
 pub use raftyard_runtime::core::{MachineError, OpenError as OpenCoreError};

@@ -22,57 +22,75 @@ use std::time::{Duration, Instant};
 /// Pause between two queries for the leader. Much shorter than an election.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// The answer to [`GroupHandle::propose`].
+/// The result of [`GroupHandle::propose`].
 pub type Propose = Pending<Result<Applied, ProposeError>>;
 
-/// The answer to [`GroupHandle::entries`].
+/// The result of [`GroupHandle::entries`].
 pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;
 
-/// The answer to [`GroupHandle::first_index`].
+/// The result of [`GroupHandle::first_index`].
 pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
-/// The answer to [`GroupHandle::last_position`].
+/// The result of [`GroupHandle::last_position`].
 pub type LastPosition = Pending<Result<LogPosition, Unavailable>>;
 
-/// The answer to [`GroupHandle::read`] and [`GroupHandle::read_stale`].
+/// The result of [`GroupHandle::read`] and [`GroupHandle::read_stale`].
 pub type Read = Pending<Result<ReadAnswer, ReadError>>;
 
-/// The answer to [`GroupHandle::transfer_leadership`].
+/// The result of [`GroupHandle::transfer_leadership`].
 pub type Transfer = Pending<Result<(), TransferError>>;
 
-/// The answer to [`GroupHandle::change_membership`].
+/// The result of [`GroupHandle::change_membership`].
 pub type ChangeMembership = Pending<Result<Changed, ChangeError>>;
 
-/// The answer to [`GroupHandle::change_membership_if`].
+/// The result of [`GroupHandle::change_membership_if`].
 pub type ChangeMembershipIf = Pending<Result<Changed, ChangeIfError>>;
 
-/// The answer to [`GroupHandle::campaign`].
+/// The result of [`GroupHandle::campaign`].
 pub type Campaign = Pending<Result<(), CampaignError>>;
 
-/// The answer to [`GroupHandle::force_membership`].
+/// The result of [`GroupHandle::force_membership`].
 pub type ForceMembership = Pending<Result<Changed, ForceError>>;
 
-/// The answer to [`GroupHandle::compact`].
+/// The result of [`GroupHandle::compact`].
 pub type Compact = Pending<Result<(), CompactError>>;
 
-/// The answer to [`GroupHandle::restart`].
+/// The result of [`GroupHandle::restart`].
 pub type Restart = Pending<Result<(), RestartError>>;
 
-/// The answer to [`GroupHandle::status`].
+/// The result of [`GroupHandle::status`].
 pub type Status = Pending<Result<GroupStatus, Unavailable>>;
 
-/// The answer to [`GroupHandle::locate`].
+/// The result of [`GroupHandle::locate`].
 pub type Locate = Pending<Result<GroupLocation, Unavailable>>;
 
-/// The answer to [`Node::remove_group`](crate::Node::remove_group).
+/// The result of [`Node::remove_group`](crate::Node::remove_group).
 pub type RemoveGroup = Pending<Result<(), RemoveError>>;
 
-/// The answer to [`Node::move_group`](crate::Node::move_group).
+/// The result of [`Node::move_group`](crate::Node::move_group).
 pub type MoveGroup = Pending<Result<(), MoveError>>;
 
-/// The answer to [`Node::create_group`](crate::Node::create_group) and [`Node::join_group`](crate::Node::join_group).
+/// The result of [`Node::create_group`](crate::Node::create_group) and [`Node::join_group`](crate::Node::join_group).
 pub type CreateGroup = Pending<Result<(), CreateGroupError>>;
 
-/// A handle of a group on this node. Cheap to clone, and usable from any thread and any executor.
+/// A handle to this node's replica of a group. Get one from [`Node::group`](crate::Node::group).
+///
+/// A handle is cheap to clone, and works on any thread and any async executor. Its methods send their request
+/// immediately and return a [`Pending`] result.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard::{Bytes, GroupHandle, ProposeError};
+///
+/// async fn write(group: &GroupHandle, command: &'static str) -> Result<Bytes, ProposeError> {
+///     Ok(group.propose(command).await?.response)
+/// }
+/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # let (_cluster, node) = example::leader();
+/// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+/// # assert_eq!(runtime.block_on(write(&node.group(raftyard::GroupId(1)), "increment"))?, "1");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct GroupHandle {
     group: GroupId,
@@ -88,29 +106,55 @@ impl GroupHandle {
         GroupHandle { group, cores }
     }
 
-    /// The group's id.
+    /// Returns the group's id.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.group
     }
 
-    /// Proposes a command. It is sent at once, whether or not the result is awaited. The answer comes when this node
-    /// has applied the command, which is then durable on a majority. Only the leader accepts proposals; any other node
-    /// answers with the name of the leader.
+    /// Proposes a command.
     ///
-    /// Dropping the result does not cancel the command.
+    /// The command is sent immediately, whether or not you await the result. Dropping the result does not cancel it.
+    /// The result resolves when this node has applied the command, which is then durable on a majority.
+    ///
+    /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`], which names the leader if
+    /// it is known.
+    ///
+    /// # Errors
+    /// - [`ProposeError::NotProposed`] means that this proposal will never be applied, so you can safely propose the
+    ///   command again.
+    /// - [`ProposeError::Unknown`] means that the command may have been applied, or may be applied later. Proposing it
+    ///   again can apply it twice. Use a [`SessionClient`](crate::SessionClient) to retry safely.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// match group.propose("increment").wait() {
+    ///     Ok(applied) => println!("applied at index {}: {:?}", applied.index, applied.response),
+    ///     Err(ProposeError::NotProposed(NotProposed::NotLeader { leader })) => println!("redirect to {leader:?}"),
+    ///     Err(ProposeError::NotProposed(reason)) => println!("safe to retry: {reason}"),
+    ///     Err(ProposeError::Unknown(reason)) => println!("may have been applied: {reason}"),
+    /// }
+    /// ```
     pub fn propose(&self, command: impl Into<Bytes>) -> Propose {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Propose { group: self.group, data: command.into(), reply })
     }
 
-    /// Blocks this thread until this node knows the group's leader, and returns the leader's node; `None` if there was
-    /// no leader for as long as `within`. A group has no leader until its members have elected one: when it is new,
-    /// after a start, and when its leader is lost. Don't call this on an executor or on a core: ask for the
-    /// [`status`](GroupHandle::status) there, or have the state machine notified
-    /// ([`StateMachine::on_leader_change`](crate::StateMachine::on_leader_change)).
+    /// Blocks this thread until this node knows the group's leader, and returns the leader's node id. Returns `None` if
+    /// no leader is known after `within`.
+    ///
+    /// A group has no leader until an election completes. That happens after the group is created, after a restart, and
+    /// after the previous leader fails.
+    ///
+    /// Do not call this on an async executor or on a core's thread. There, poll [`status`](GroupHandle::status) or
+    /// implement [`StateMachine::on_leader_change`](crate::StateMachine::on_leader_change).
     ///
     /// # Errors
-    /// The group can't process requests on this node.
+    /// Returns an error if the group cannot process requests on this node.
     pub fn wait_for_leader(&self, within: Duration) -> Result<Option<NodeId>, Unavailable> {
         let began = Instant::now();
         loop {
@@ -122,37 +166,74 @@ impl GroupHandle {
         }
     }
 
-    /// Sends a query to the group's state machine ([`StateMachine::read`](crate::StateMachine::read)) on this node,
-    /// without writing to the log. The answer reflects every command that any node had acknowledged before this call.
-    /// `mode` selects how this is ensured, and at what cost: [`ReadMode::Index`] needs one round of heartbeats, shared
-    /// by all reads of a turn; [`ReadMode::Lease`] needs nothing; [`ReadMode::Follower`] needs a request to the leader
-    /// in addition to the leader's round.
+    /// Performs a linearizable read, by passing `query` to [`StateMachine::read`](crate::StateMachine::read) on this
+    /// node.
+    ///
+    /// The response reflects every command that any node acknowledged before this call. The read does not write to the
+    /// log. `mode` selects how the replica confirms that it is up to date:
+    ///
+    /// | Mode | Served by | Cost |
+    /// |---|---|---|
+    /// | [`ReadMode::Index`] | The leader | One round of heartbeats, shared by concurrent reads |
+    /// | [`ReadMode::Lease`] | The leader | No messages, but it relies on bounded clock drift |
+    /// | [`ReadMode::Follower`] | Any replica with data | A request to the leader, plus the leader's round of heartbeats |
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// group.propose("increment").wait()?;
+    /// assert_eq!(group.read(ReadMode::Index, "count").wait()?.response, "1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn read(&self, mode: ReadMode, query: impl Into<Bytes>) -> Read {
         let mail = |reply| Mail::Read { group: self.group, mode, query: query.into(), reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Sends a query to the state machine of this node's replica, whatever its role, and accepts an old state: the answer
-    /// reflects every command that was acknowledged longer than `staleness_max` before this call, and perhaps later ones.
-    /// It comes at once if the replica knows that it is no older. The replica learns that from its leader: it asks with
-    /// the first such read, and again when half of `staleness_max` has passed, one question for all readers of the group.
-    /// So a replica that is read all the time, and loses its leader, serves on for about half of `staleness_max` or longer.
+    /// Reads from this node's replica with bounded staleness. The replica may have any role.
     ///
-    /// **The bound is a time on this node's clock** (`CLOCK_BOOTTIME`), from the question to the leader to this call.
-    /// Other nodes' clocks and the network's delays don't matter. If this machine is paused and its clock stands still
-    /// meanwhile, as a virtual machine's may, the state can be older by the length of the pause.
+    /// The response reflects every command that was acknowledged more than `staleness_max` before this call. It may
+    /// also reflect later commands.
     ///
-    /// The read fails if the replica may be older and its leader can't tell: with [`ReadError::NotLeader`] if none is
-    /// known, with [`ReadError::LeaderChanged`] or, after `proposal_timeout`, [`ReadError::TimedOut`] if it doesn't
-    /// answer.
+    /// If the replica knows that its state is fresh enough, it responds immediately. It confirms its freshness with the
+    /// leader on the first stale read, and again once half of `staleness_max` has passed. All readers of the group
+    /// share one confirmation. A replica that is read continuously can therefore keep serving for about half of
+    /// `staleness_max`, or longer, after it loses its leader.
+    ///
+    /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`), from the confirmation request to this call.
+    /// Network delays and the clocks of other nodes do not affect the bound. If this host is paused and its clock
+    /// stops, as can happen to a virtual machine, the state can be older by the length of the pause.
+    ///
+    /// # Errors
+    /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
+    /// [`ReadError::NotLeader`] if no leader is known. If the leader does not reply, it fails with
+    /// [`ReadError::LeaderChanged`], or with [`ReadError::TimedOut`] after `proposal_timeout`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let answer = group.read_stale(std::time::Duration::from_secs(5), "count").wait()?;
+    /// println!("{:?} as of index {}", answer.response, answer.index);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn read_stale(&self, staleness_max: Duration, query: impl Into<Bytes>) -> Read {
         let mail = |reply| Mail::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Reads committed entries of this node's log: those in `range`, as far as they are applied here, up to about
-    /// `bytes_max` bytes but at least one. An answer has at most 1 MiB, or a single larger entry, so ask again from behind
-    /// the last one. It is empty if there is none yet.
+    /// Reads the committed entries in `range` from this node's log, up to the last entry that this node has applied.
+    ///
+    /// The result holds about `bytes_max` bytes at most, and never more than 1 MiB. A single larger entry is returned
+    /// by itself. To read more, call again and start after the last returned entry. The result is empty if no entry in
+    /// the range has been applied yet.
     pub fn entries(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Entries {
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
@@ -168,25 +249,41 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// The index of the first entry that this node's log has, or will have: all before it are compacted. Reads nothing from
-    /// the disk.
+    /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
+    /// this is the index of its next entry. The call does not read from disk.
     pub fn first_index(&self) -> FirstIndex {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
     }
 
-    /// The term and index of the last entry in this node's log, committed or not. Reads nothing from the disk.
+    /// Returns the term and index of the last entry in this node's log, which may be uncommitted. The call does not
+    /// read from disk.
     pub fn last_position(&self) -> LastPosition {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::LastPosition { group: self.group, reply })
     }
 
-    /// Every committed entry from `first` on, as it is applied on this node: for change capture. On any member; the order
-    /// and the indexes are the same on all. The log is not kept for those who follow it: who falls behind what this node
-    /// retains is told that it was compacted, and needs a snapshot or a query of the state machine to begin anew.
+    /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
     ///
-    /// A position is valid only in one history of the group. After the group has been restored from a backup, the reader
-    /// fails with [`EntriesError::Compacted`] if it has read from the earlier history, or if `first` is beyond the entry
-    /// that is committed next. A new reader cannot detect an old position that the restored log has already reached, so
-    /// discard stored positions when you restore a group.
+    /// You can follow any member, because all members have the same entries at the same indexes. A reader does not
+    /// delay log compaction. If it falls behind the retained log, it gets [`EntriesError::Compacted`]. It must then
+    /// resynchronise from a snapshot or from a query of the state machine.
+    ///
+    /// A position is valid in only one history of the group, and restoring a backup starts a new history. After a
+    /// restore, a reader fails with [`EntriesError::Compacted`] if it has read from the earlier history, or if `first`
+    /// is beyond the next entry to be committed. A new reader cannot detect an old position that the restored log has
+    /// already reached, so **discard stored positions when you restore a group**.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let applied = group.propose("increment").wait()?;
+    /// let mut entries = group.follow(applied.index);
+    /// assert_eq!(entries.wait()?.content, EntryContent::Command("increment".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn follow(&self, first: LogIndex) -> CommittedEntries {
         CommittedEntries::new(self.clone(), first)
@@ -198,39 +295,60 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Transfers the leadership to the voter on node `to`. Proposals wait until the new leader has caught up and taken
-    /// over, and are then answered with its name. The answer to this call comes when the transfer is complete or has
-    /// failed. After an election time-out the old leader continues.
+    /// Transfers leadership to the voter on node `to`. The result resolves when the transfer has completed or failed.
     ///
-    /// The transfer is temporary. If another node is the preferred leader, the leadership goes back to it after a
-    /// while, unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second) is 0.
-    /// [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) sets the preferred leader permanently.
+    /// During the transfer, proposals wait for the target to catch up and take over. They then fail with an error that
+    /// names the new leader. If the target does not take over within an election timeout, the old leader continues. The
+    /// transfer also fails if the target is waiting for a snapshot, or if its state machine lags and does not catch up
+    /// within `election_timeout_max`.
+    ///
+    /// The transfer is temporary. If another node is the preferred leader, leadership later returns to that node,
+    /// unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second) is 0. Use
+    /// [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) to change the preferred leader permanently.
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
         let mail = |reply| Mail::TransferLeadership { group: self.group, to, reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Changes the members. Either all of `changes` take effect or none does (Raft paper, section 6). The answer comes
-    /// when the change is complete, including the second step that is needed when more than one voter changes. Each new
-    /// member's node must create its replica with [`Node::join_group`](crate::Node::join_group), before or after this
-    /// call. `context` is passed to every state machine with the new members
-    /// ([`StateMachine::apply_membership`](crate::StateMachine::apply_membership)).
+    /// Changes the group's membership atomically: either all `changes` take effect or none does. Call this on the
+    /// leader.
     ///
-    /// A new voter without any entries can delay commits. It is better to add a learner, and to promote it when it has
-    /// caught up.
+    /// If more than one voter changes, the group passes through a joint configuration (Raft paper, section 6). The
+    /// result resolves when the whole change is complete. Each new member's node must create its replica with
+    /// [`Node::join_group`](crate::Node::join_group), before or after this call. Every state machine receives `context`
+    /// in [`StateMachine::apply_membership`](crate::StateMachine::apply_membership).
+    ///
+    /// A new voter with an empty log can delay commits. Prefer [`MemberChange::AddVoterWhenCaughtUp`], or add a learner
+    /// and promote it after it has caught up.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::leader();
+    /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
+    /// let member = Member { replica: ReplicaId(2), node: NodeId(2) };
+    /// node_2.join_group(group.id(), member.replica).wait()?;
+    /// group.change_membership(vec![MemberChange::AddLearner(member)], "").wait()?;
+    /// assert!(group.status().wait()?.configuration.is_learner(member.replica));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn change_membership(&self, changes: Vec<MemberChange>, context: impl Into<Bytes>) -> ChangeMembership {
         let mail = |reply| Mail::ChangeMembership { group: self.group, changes, context: context.into(), reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Changes the members like [`change_membership`](GroupHandle::change_membership), but only if `expected` is still
-    /// the index of the group's configuration: a compare-and-swap, for callers that decide by the members they saw. The
-    /// leader checks that in the same step in which it proposes the change.
+    /// Changes the membership like [`change_membership`](GroupHandle::change_membership), but only if the group's
+    /// configuration index is still `expected`.
     ///
-    /// The index is that of [`GroupStatus::configuration_index`], [`Changed::index`] or
-    /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership); zero for the initial members. From a
-    /// status take it only if `commit_index` has reached it: before that, another leader's configuration may get the
-    /// same index.
+    /// This is a compare-and-swap for callers that base a change on the members that they last saw. The leader checks
+    /// the index and proposes the change in one atomic step.
+    ///
+    /// Take `expected` from [`GroupStatus::configuration_index`], [`Changed::index`] or
+    /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership). The initial configuration has index
+    /// zero. Use the index from a status only if that status's `commit_index` has reached it. Until then, a different
+    /// leader could write another configuration at the same index.
     pub fn change_membership_if(
         &self,
         expected: LogIndex,
@@ -242,48 +360,68 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Lets this node's replica campaign now. This has no effect on a leader that is in contact with a majority. The
-    /// answer comes when the campaign has begun.
+    /// Makes this node's replica start an election now. The result resolves when the election has started.
+    ///
+    /// This does not depose a leader that is in contact with a majority.
     pub fn campaign(&self) -> Campaign {
         let mail = |reply| Mail::Campaign { group: self.group, reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// **For a group that has permanently lost its majority.** Makes this node's replica the group's only voter and
-    /// `learners` its learners, without the consent of any other member. This is recorded in the group's log and logged
-    /// by the node.
+    /// Recovers a group that has **permanently lost its majority**. This can lose acknowledged commands.
     ///
-    /// Commands that the lost majority had acknowledged and that this replica does not have are lost. If a replica that
-    /// was left out ever starts again, the group exists twice. Therefore stop those replicas permanently; of the
-    /// remaining ones choose the replica with the highest last term and index ([`GroupHandle::last_position`]); force the
-    /// membership there and nowhere else; then add new members. If that one is a witness, name a member with data as its
-    /// learner, and promote it.
+    /// The call makes this node's replica the only voter and makes `learners` the learners, without the agreement of
+    /// any other member. The change is recorded in the group's log, and the node logs a warning. Any acknowledged
+    /// command that this replica does not have is lost.
+    ///
+    /// If an excluded replica ever starts again, two independent copies of the group can exist (split brain). Follow
+    /// these steps:
+    ///
+    /// 1. Permanently stop the replicas that you are going to exclude.
+    /// 2. Among the surviving replicas, choose the replica with the highest last term, and then the highest last index
+    ///    ([`GroupHandle::last_position`]).
+    /// 3. Force the membership on that replica only. If it is a witness, pass a member with data in `learners`, and
+    ///    promote that member afterwards.
+    /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
         let mail = |reply| Mail::ForceMembership { group: self.group, learners, reply };
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Compacts this node's log: durably discards the entries up to `index`, including those that are kept for peers
-    /// that lag behind ([`NodeConfig::retain_bytes`](crate::NodeConfig::retain_bytes)). A peer that needs them gets a
-    /// snapshot. For a state machine in memory, a snapshot is recorded first, which writes its whole state. Logs are
-    /// compacted automatically; call this only if you know better.
+    /// Compacts this node's log by durably discarding the entries up to and including `index`.
+    ///
+    /// This also discards entries that would be retained for lagging followers
+    /// ([`NodeConfig::retain_bytes`](crate::NodeConfig::retain_bytes)). A follower that needs those entries receives a
+    /// snapshot instead. For an in-memory state machine, the node first writes a snapshot of the whole state to the
+    /// log.
+    ///
+    /// Logs are compacted automatically, so most programs never call this.
     pub fn compact(&self, index: LogIndex) -> Compact {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Compact { group: self.group, index, reply })
     }
 
-    /// Restarts this node's replica after it has failed here ([`GroupStatus::failure`]) because its state machine
-    /// panicked or returned an error. The old state machine is dropped and a new one is opened. It gets missing
-    /// commands from this node's disk, and later ones from the group's leader. The answer comes when the replica is
-    /// open. Requests that waited when it failed were answered then.
+    /// Restarts this node's replica after its state machine has panicked or returned an error
+    /// ([`GroupStatus::failure`]).
     ///
-    /// If the state machine's own storage lost commands that this node's log no longer has, **the log is discarded here**,
-    /// and the other members send the replica everything. Put the right files back first if you have them.
+    /// The old state machine is dropped and a new state machine is opened. It replays missing commands from the local
+    /// log, and then receives newer commands from the leader. The result resolves when the replica is open. Requests
+    /// that were pending at the failure have already failed, and are not retried.
+    ///
+    /// If the state machine's storage has lost commands that were already compacted from the local log, **the restart
+    /// discards the local log**. The other members then re-replicate the whole state. If you still have the state
+    /// machine's correct files, restore them before you call this.
+    ///
+    /// A voter discards its log only after it sees that the group can have a leader without that log. If it does not
+    /// see this within six times `election_timeout_max`, it keeps the log and the call fails with
+    /// [`RestartError::NotOpened`]. The failure in the group's status then lists the remedies.
     pub fn restart(&self) -> Restart {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
     }
 
-    /// Asks what this node knows of where the group is: on which of its cores, or on which other nodes if its replica was
-    /// removed from here. For callers that were answered [`Unavailable::NoSuchGroup`] and look for the next node to ask.
+    /// Reports which core hosts the group on this node. If this node's replica was removed, reports the other nodes
+    /// that had replicas at that time.
+    ///
+    /// After [`Unavailable::NoSuchGroup`], use this to find the next node to try.
     pub fn locate(&self) -> Locate {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
     }
@@ -299,7 +437,19 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
     }
 
-    /// Requests the status of this node's replica of the group.
+    /// Returns the status of this node's replica.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let status = group.status().wait()?;
+    /// assert_eq!((status.role, status.leader), (RoleName::Leader, Some(NodeId(1))));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn status(&self) -> Status {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Status { group: self.group, reply })
     }

@@ -1,5 +1,6 @@
-//! How a node is doing, for programs that export metrics or show a status: [`Node::health`]. What happens between two
-//! looks is in [`Node::events`].
+//! Health information for programs that export metrics or display a status.
+//!
+//! [`Node::health`] returns the current state. [`Node::events`] reports changes as they happen.
 
 pub use raftyard_runtime::health::{
     ApplyHealth, CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup, WriteLatency,
@@ -11,41 +12,43 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// How a node is doing. Its size depends on the numbers of cores and peers, not on that of groups.
+/// A summary of a node's health. Its size depends on the number of cores and peers, and not on the number of groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
-    /// The groups of all cores.
+    /// The number of groups in each state, summed over all cores.
     pub groups: GroupCounts,
-    /// The worst of those that need attention, worst first: at most [`UnhealthyGroup::NAMED_MAX`].
+    /// Up to [`UnhealthyGroup::NAMED_MAX`] groups that need attention, with the most severe problem first.
     pub unhealthy: Vec<UnhealthyGroup>,
-    /// The other nodes, ordered by id. One counts as connected if it does for any core.
+    /// The other nodes, ordered by id. A node counts as connected if any local core is connected to it.
     pub peers: Vec<PeerHealth>,
-    /// The state machines of all cores.
+    /// The apply progress of the state machines on all cores.
     pub apply: ApplyHealth,
-    /// Each core, in order.
+    /// The health of each core, ordered by core number.
     pub cores: Vec<CoreHealth>,
 }
 
-/// The answer to [`Node::health`]. Await it on any executor, or call [`wait`](HealthQuery::wait).
+/// The result of [`Node::health`]. Await it on any executor, or call [`wait`](HealthQuery::wait).
 #[must_use = "it is the answer"]
 #[derive(Debug)]
 pub struct HealthQuery(Statuses<CoreHealth>);
 
 impl Node {
-    /// How this node's groups, peers and disks are doing. Each core counts its groups, a thousand in a turn, while it
-    /// goes on serving; no idle group is woken, and no message is sent. The answer also comes when a disk hangs or a log
-    /// has failed. A group that moves to another core meanwhile may be counted twice or not at all.
+    /// Returns the health of this node's groups, peers and disks.
+    ///
+    /// Each core counts its groups in batches of about a thousand, and keeps serving between batches. The query wakes
+    /// no idle groups and sends no network messages. It completes even if a disk hangs or a write-ahead log has failed.
+    /// A group that moves between cores during the query may be counted twice or not at all.
     pub fn health(&self) -> HealthQuery {
         HealthQuery(Statuses::begin(self.mailboxes(), |reply| Mail::Health { reply }))
     }
 }
 
 impl HealthQuery {
-    /// Blocks this thread until every core has answered. Don't call this on an executor or on a core.
+    /// Blocks this thread until every core has replied. Do not call this on an async executor or on a core's thread.
     ///
     /// # Errors
-    /// A core has ended, or is overloaded.
+    /// Returns an error if a core has stopped or is overloaded.
     pub fn wait(self) -> Result<Health, Unavailable> {
         self.0.wait().map(sum_up)
     }

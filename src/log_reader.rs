@@ -12,7 +12,7 @@ use std::pin::Pin;
 /// Bytes of entries that are requested at a time.
 const BYTES_MAX: usize = 256 << 10;
 
-/// Every committed entry of a group once, in order ([`GroupHandle::follow`]).
+/// A stream that returns each committed entry of a group once, in log order. See [`GroupHandle::follow`].
 #[derive(Debug)]
 pub struct CommittedEntries {
     group: GroupHandle,
@@ -29,17 +29,18 @@ impl CommittedEntries {
         CommittedEntries { group, next: first, read: VecDeque::new(), request: None, pin: HistoryPin::default() }
     }
 
-    /// The index of the entry that comes next. Store it to go on from there after a restart, on any node.
+    /// Returns the index of the next entry. Store it to resume from this position after a restart, on any node.
     #[must_use]
     pub fn position(&self) -> LogIndex {
         self.next
     }
 
-    /// The next entry, as soon as it is committed and applied on this node. On any executor; dropping the future loses
-    /// nothing.
+    /// Returns the next entry once it has been committed and applied on this node.
+    ///
+    /// The future works on any executor. It is cancel safe: dropping it does not lose an entry.
     ///
     /// # Errors
-    /// The entry can't be read on this node. Another call tries again.
+    /// Returns an error if the entry cannot be read on this node. The next call tries the same entry again.
     pub async fn next(&mut self) -> Result<LogEntry, EntriesError> {
         while self.read.is_empty() {
             let CommittedEntries { group, next, request, pin, .. } = self;
@@ -54,10 +55,10 @@ impl CommittedEntries {
         Ok(self.take())
     }
 
-    /// As [`next`](CommittedEntries::next), and blocks this thread until then. Not for code that runs on an executor.
+    /// Blocks this thread until the next entry is available. Do not call this on an async executor.
     ///
     /// # Errors
-    /// The same as for `next`.
+    /// Returns the same errors as [`next`](CommittedEntries::next).
     pub fn wait(&mut self) -> Result<LogEntry, EntriesError> {
         while self.read.is_empty() {
             let request =

@@ -31,13 +31,34 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A running node. Its groups are used through [`GroupHandle`]s.
+/// A running node, which hosts replicas of groups. Use [`Node::group`] to get a [`GroupHandle`] for a group.
 ///
-/// Dropping the node shuts it down, and blocks until that is complete, except on a thread of an async executor: one that
-/// tokio started, or one that awaited its last answer from a node. Then the node ends in the background, and the next
-/// [`Node::open`] of this process waits for that. If the process ends first, nothing that was acknowledged is lost, as after a
-/// crash. To know when the node has ended call [`shutdown`](Node::shutdown), or await
-/// [`begin_shutdown`](Node::begin_shutdown).
+/// # Shutdown
+/// Call [`shutdown`](Node::shutdown), or await [`begin_shutdown`](Node::begin_shutdown), if you need to know when the
+/// node has stopped.
+///
+/// Dropping a node also shuts it down, and normally blocks until the shutdown is complete. On an async executor's
+/// thread, the shutdown runs in the background instead, and the next [`Node::open`] in this process waits for it. A
+/// thread counts as an executor's thread if tokio started it, or if it last waited for a Raftyard result with `.await`.
+/// If the process exits before the shutdown completes, the effect is the same as a crash: no acknowledged command is
+/// lost.
+///
+/// # Examples
+///
+/// ```
+/// # use raftyard::*;
+/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # let (cluster, node) = example::node();
+/// // `node` comes from `Node::open`, or from `TestCluster::open` in a test.
+/// let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: node.id() }])?;
+/// node.create_group(GroupConfig { group: GroupId(7), configuration, preferred_leader: None }).wait()?;
+///
+/// let group = node.group(GroupId(7));
+/// group.wait_for_leader(std::time::Duration::from_secs(10))?;
+/// group.propose("increment").wait()?;
+/// node.shutdown()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct Node {
     cores: Vec<CoreRunning>,
@@ -47,74 +68,74 @@ pub struct Node {
     lock: Option<DataDirLock>,
 }
 
-/// The answer to [`Node::begin_shutdown`].
+/// The result of [`Node::begin_shutdown`].
 pub type Shutdown = Pending<Result<(), CoreLost>>;
 
-/// Why a node could not start.
+/// The reason why a node could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The configuration contains an invalid value.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The machine or the data directory does not meet the requirements.
+    /// The host or the data directory does not meet the requirements.
     #[error(transparent)]
     Preflight(#[from] PreflightError),
-    /// The data directory can't be opened for the log.
+    /// The data directory cannot be opened for the write-ahead log.
     #[error("data_dir = {}: {error}", path.display())]
     Disk {
         /// The directory.
         path: PathBuf,
-        /// The system's error.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The manifest can't be read or written.
+    /// The manifest file cannot be read or written.
     #[error("data_dir = {}: {error}", path.display())]
     Manifest {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         error: ManifestError,
     },
     /// The data directory belongs to another node.
-    #[error("data_dir = {}: it belongs to node {found}, this is node {expected}", path.display())]
+    #[error("data_dir = {}: the directory belongs to node {found}, but this is node {expected}", path.display())]
     OtherNode {
         /// The directory.
         path: PathBuf,
-        /// The node that it belongs to.
+        /// The node id that is stored in the directory.
         found: NodeId,
-        /// This node.
+        /// The configured node id.
         expected: NodeId,
     },
     /// The data directory belongs to another cluster.
-    #[error("data_dir = {}: it belongs to cluster {found}, this is cluster {expected}", path.display())]
+    #[error("data_dir = {}: the directory belongs to cluster {found}, but this is cluster {expected}", path.display())]
     OtherCluster {
         /// The directory.
         path: PathBuf,
-        /// The cluster that it belongs to.
+        /// The cluster id that is stored in the directory.
         found: u64,
-        /// This cluster.
+        /// The configured cluster id.
         expected: u64,
     },
-    /// The groups can't be redistributed to another number of cores.
-    #[error("data_dir = {}: its groups can't be given to {cores} cores: {error}", path.display())]
+    /// The number of cores has changed, and the groups could not be redistributed.
+    #[error("data_dir = {}: the groups cannot be redistributed to {cores} cores: {error}", path.display())]
     Redistribute {
         /// The directory.
         path: PathBuf,
         /// The number of cores in the configuration.
         cores: u16,
-        /// What is wrong.
+        /// The cause.
         error: RedistributeError,
     },
-    /// The record of the node's starts can't be read or written.
+    /// The file that records the node's startups cannot be read or written.
     #[error("data_dir = {}: {error}", path.display())]
     Starts {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// The cause.
         error: StartsError,
     },
-    /// The system returned no random numbers.
-    #[error("no random numbers: {0}")]
+    /// The operating system failed to provide random numbers.
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(io::Error),
     /// A core could not start.
     #[error(transparent)]
@@ -122,25 +143,46 @@ pub enum OpenError {
 }
 
 impl Node {
-    /// Starts a node: checks the configuration, the machine and the data directory, recovers what the directory holds,
-    /// and serves. Blocks until the node is serving. `machines` creates the state machine of each group in the log. A
-    /// group whose state machine can't be opened, or lost what its log no longer has, fails alone
-    /// ([`GroupStatus::failure`](crate::GroupStatus::failure), [`GroupHandle::restart`]).
+    /// Starts a node, and blocks until it is serving.
+    ///
+    /// The node first checks the configuration, the host and the data directory. It then recovers its groups from the
+    /// directory, and calls `machines` to open the state machine of each group.
+    ///
+    /// A group fails individually if its state machine cannot be opened, or has lost commands that are no longer in the
+    /// log. The other groups keep running. See [`GroupStatus::failure`](crate::GroupStatus::failure) and
+    /// [`GroupHandle::restart`].
     ///
     /// # Errors
-    /// The node could not start. No part of it is running, and its data is as usable as before.
+    /// Returns an error if the node could not start. In that case no part of the node is running, and its data remains
+    /// as usable as before.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use example::Counter;
+    /// use raftyard::{GroupId, Node, NodeConfig, NodeId};
+    ///
+    /// let config = NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() };
+    /// let node = Node::open(config, |_: GroupId| Counter::default())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(config: NodeConfig, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
         Node::open_with_options(config, NodeOptions::default(), machines)
     }
 
-    /// Starts a node like [`open`](Node::open), but `resolver` provides the addresses of the other nodes, anew for each
-    /// connection. Of [`NodeConfig::peers`] only the ids are used: these nodes are dialled from the beginning. Others that
-    /// the resolver finds are dialled as soon as a group names them, and may connect. So nodes can be added to a cluster
-    /// that runs. One that is gone, and that no group names any more, is forgotten after 5 to 10 times
-    /// `election_timeout_max`; one of `peers` only if it has answered since the start.
+    /// Starts a node like [`open`](Node::open), but asks `resolver` for a peer's address on every connection attempt.
+    /// This lets you add nodes to a running cluster.
+    ///
+    /// Only the ids in [`NodeConfig::peers`] are used, and the node connects to those peers at startup. Any other node
+    /// that the resolver knows may connect to this node. This node connects to it as soon as it is a member of a local
+    /// group.
+    ///
+    /// An unreachable node that is no longer a member of any local group is forgotten after 5 to 10 times
+    /// `election_timeout_max`. A node in `peers` is forgotten only if it has responded at least once since startup.
     ///
     /// # Errors
-    /// The same as for `open`.
+    /// Returns the same errors as [`open`](Node::open).
     pub fn open_with(
         config: NodeConfig,
         resolver: Arc<dyn Resolver>,
@@ -149,10 +191,10 @@ impl Node {
         Node::open_with_options(config, NodeOptions { resolver: Some(resolver), ..NodeOptions::default() }, machines)
     }
 
-    /// Starts a node like [`open`](Node::open), with further settings.
+    /// Starts a node like [`open`](Node::open), with additional settings.
     ///
     /// # Errors
-    /// The same as for `open`.
+    /// Returns the same errors as [`open`](Node::open).
     pub fn open_with_options(
         config: NodeConfig,
         options: NodeOptions,
@@ -209,7 +251,7 @@ impl Node {
             }
         }
         let (cores, all) = serve_cores(starting, forgetful)?;
-        tracing::info!(node = %config.node, address = %cores[0].address, cores = cores.len(), "the node serves");
+        tracing::info!(node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving");
         Ok(Node { cores, all, node: config.node, lock: Some(lock) })
     }
 
@@ -222,33 +264,60 @@ impl Node {
         &self.all
     }
 
-    /// This node's id.
+    /// Returns this node's id.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.node
     }
 
-    /// The address at which the first core listens for other nodes.
+    /// Returns the address at which core 0 listens for other nodes.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.cores[0].address
     }
 
-    /// The number of cores.
+    /// Returns the number of cores.
     #[must_use]
     pub fn cores(&self) -> u16 {
         u16::try_from(self.cores.len()).expect("checked when the node was opened")
     }
 
-    /// Creates this node's replica of a group. Every member's node must be given the same configuration. The answer
-    /// comes when the creation is durable.
+    /// Creates this node's replica of a new group. Call this on every member's node with the same configuration. The
+    /// result resolves when the creation is durable.
+    ///
+    /// The node reopens its groups automatically after a restart, so you create each group only once.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::node();
+    /// let config = cluster.group_of_all(GroupId(1));
+    /// node.create_group(config.clone()).wait()?;
+    /// assert_eq!(node.create_group(config).wait(), Err(CreateGroupError::Exists(GroupId(1))));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn create_group(&self, config: GroupConfig) -> CreateGroup {
         group::create(self.all.mailbox_of(config.group), config)
     }
 
-    /// Creates this node's replicas of many groups, with a single message to each core and many creations in each
-    /// durable write: a hundred thousand groups take seconds. One answer comes when every group is created or refused.
-    /// No group is refused because there are too many. Existing groups continue to be served meanwhile.
+    /// Creates this node's replicas of many groups. The result resolves when every group has been created or rejected.
+    ///
+    /// Each core receives one request and creates many groups per fsync, so 100,000 groups take seconds. The size of
+    /// the request never causes a group to be rejected. Existing groups keep serving in the meantime.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::node();
+    /// let configs = (1..=100).map(|id| cluster.group_of_all(GroupId(id))).collect();
+    /// node.create_groups(configs).wait()?;
+    /// assert_eq!(node.statuses().wait()?.len(), 100);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn create_groups(&self, configs: Vec<GroupConfig>) -> CreateGroups {
         let mut by_core = vec![Vec::new(); self.cores.len()];
         for config in configs {
@@ -257,116 +326,148 @@ impl Node {
         CreateGroups::begin(self.cores.iter().map(|core| &*core.mailbox).zip(by_core))
     }
 
-    /// Creates this node's replica of a group that exists on other nodes. The replica does nothing until a change of
-    /// members on the group's leader adds it ([`GroupHandle::change_membership`]); then the leader brings it up to
-    /// date. `replica` must be higher than every replica id that the group has ever had
-    /// ([`Configuration::highest_replica`](crate::Configuration)). The answer comes when the creation is durable.
+    /// Creates this node's replica of a group that already exists on other nodes. The result resolves when the creation
+    /// is durable.
+    ///
+    /// The replica stays idle until you add it with [`GroupHandle::change_membership`] on the group's leader. The
+    /// leader then brings it up to date. `replica` must be higher than every replica id that the group has ever used
+    /// ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
         group::join(self.all.mailbox_of(group), Joining { group, replica })
     }
 
-    /// Removes this node's replica of a group permanently. Requests under way are answered with
-    /// [`Unknown::GroupRemoved`](crate::Unknown), its disk space is freed, its state machine is told to delete its data
-    /// ([`StateMachine::destroy`](crate::StateMachine::destroy)), and its replica id can't be used on this node again. The removal is refused while the replica is a member, as far as this node knows the committed
-    /// members: change the members first. A replica that did not receive the change that removed it learns of it from
-    /// the other members, within a few election time-outs after its last contact with the leader. The answer comes when
-    /// the removal is durable.
+    /// Permanently removes this node's replica of a group. The result resolves when the removal is durable.
+    ///
+    /// Requests in flight fail with [`Unknown::GroupRemoved`](crate::Unknown::GroupRemoved). The node frees the
+    /// replica's disk space and calls [`StateMachine::destroy`](crate::StateMachine::destroy). The replica id can never
+    /// be used on this node again.
+    ///
+    /// Remove the replica from the group's membership first. The call fails while the replica is a member of the last
+    /// committed configuration that this node knows. A replica that missed the membership change learns of it from the
+    /// other members, within a few election timeouts after its last contact with the leader.
     ///
     /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
-    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). The replica has stopped, and the removal completes when
-    /// the engine responds. If the node stops before that, repeat the removal after the restart.
+    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). The replica has then stopped, and the removal
+    /// completes when the engine responds. If the node stops before that, repeat the removal after the restart.
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, false)
     }
 
-    /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is a member. For the other
-    /// members this is the same as losing this node's disk. Use it for a group that is abandoned on all its nodes, or
-    /// after [`force_membership`](GroupHandle::force_membership) on another node.
+    /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
+    ///
+    /// To the other members, this looks like the loss of this node's disk. Use it when you delete a group on all its
+    /// nodes, or after [`force_membership`](GroupHandle::force_membership) on another node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, true)
     }
 
-    /// The core that hosts a group on this node, or would host it.
+    /// Returns the core that hosts a group on this node. For a group that does not exist, returns the core that would
+    /// host it.
     #[must_use]
     pub fn core_of(&self, group: GroupId) -> CoreId {
         self.all.core_of(group)
     }
 
-    /// Moves this node's replica of a group to another core of the node while it serves. Its log is copied first. Then
-    /// the replica pauses for a few durable writes, and continues on the other core in the same role. All waiting
-    /// requests are answered. Commands proposed during the move may be applied in a different order. The answer comes
-    /// when the replica runs on the other core.
+    /// Moves this node's replica of a group to another core of this node. The result resolves when the replica runs on
+    /// the new core.
     ///
-    /// A replica with an engine keeps running until the engine has finished its current calls. If that takes longer than
-    /// [`NodeOptions::engine_stall_timeout`], the move fails with [`MoveError::Restless`](crate::MoveError::Restless).
+    /// The replica keeps serving while its log is copied. It then pauses for a few fsyncs, and resumes on the new core
+    /// in the same role. Every pending request receives a result. Commands that are proposed during the move may be
+    /// applied in a different order than they were proposed.
+    ///
+    /// If the replica has an engine, it pauses only after the engine has finished its current calls. If that takes
+    /// longer than [`NodeOptions::engine_stall_timeout`], the move fails with
+    /// [`MoveError::Restless`](crate::MoveError::Restless).
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
         group::move_to(self.all.mailbox_of(group), group, core)
     }
 
-    /// A handle of a group. Whether the group exists on this node is only known from the first answer.
+    /// Returns a handle to a group. This does not check that the group exists on this node. If it does not exist,
+    /// requests through the handle fail.
     #[must_use]
     pub fn group(&self, group: GroupId) -> GroupHandle {
         GroupHandle::new(group, Arc::clone(&self.all))
     }
 
-    /// Whether a core was lost, so that its groups are no longer served on this node. [`shutdown`](Node::shutdown)
-    /// returns the reason.
+    /// Returns whether a core has stopped, so that its groups are no longer served on this node. Call
+    /// [`shutdown`](Node::shutdown) to get the reason.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.cores.iter().any(CoreRunning::has_ended)
     }
 
-    /// The status of all groups on this node. This is one query to each core, however many groups there are, and the
-    /// groups continue to be served. For a hundred thousand groups it takes a fraction of a second.
+    /// Returns the status of every group on this node.
+    ///
+    /// This sends one request to each core, and the groups keep serving. For 100,000 groups it takes a fraction of a
+    /// second.
     pub fn statuses(&self) -> Statuses {
         self.ask_for_statuses(Only::Everybody)
     }
 
-    /// The groups on this node that need attention: those without a known leader, those that failed or were lost on
-    /// this node, and those led here with a member that is down, unreachable, or needs a snapshot
-    /// ([`down_replicas`](crate::GroupStatus::down_replicas), [`unreachable`](crate::GroupStatus::unreachable),
-    /// [`pending_replicas`](crate::GroupStatus::pending_replicas)). Groups with a
-    /// [stalled](crate::ApplyState::Stalled) state machine are included too; see [`GroupHandle::apply_status`]. A healthy
-    /// node has none.
+    /// Returns the status of the groups on this node that need attention. The list is empty on a healthy node.
+    ///
+    /// A group is listed in any of these cases:
+    ///
+    /// - It has no known leader.
+    /// - This node's replica has failed or was lost.
+    /// - This node leads it, and a member is [down](crate::GroupStatus::down_replicas), is
+    ///   [unreachable](crate::GroupStatus::unreachable) or [needs a snapshot](crate::GroupStatus::pending_replicas).
+    /// - Its state machine is [stalled](crate::ApplyState::Stalled), either on this node or on a member that this node
+    ///   leads. See [`GroupHandle::apply_status`].
     pub fn unhealthy_groups(&self) -> Statuses {
         self.ask_for_statuses(Only::Unhealthy)
     }
 
     /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
+    #[doc(hidden)]
     #[deprecated(note = "it is called unhealthy_groups")]
     pub fn ailing_groups(&self) -> Statuses {
         self.unhealthy_groups()
     }
 
-    /// How much work each core has under way, and which groups it works for most.
+    /// Returns each core's pending work and its busiest groups.
     pub fn load(&self) -> Statuses<CoreStatus> {
         Statuses::begin(self.mailboxes(), |reply| Mail::Load { reply })
     }
 
-    /// Lets this node send at most so many bytes of snapshots to others in a second, and take as many from them, so that
-    /// those who read and write keep the network and the disk. It holds from now on, also for transfers under way, and
-    /// until the node ends. Without it the limit is 100 MiB for each core. The cores share it equally.
+    /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
+    ///
+    /// The limit applies separately to sending and to receiving. Exports count as sent bytes, and imports count as
+    /// received bytes. The limit is divided equally among the cores, and each core divides its share equally among its
+    /// transfers.
+    ///
+    /// The limit takes effect immediately, including for transfers in progress, and lasts until the node stops. The
+    /// default is 100 MiB per second per core.
     pub fn limit_snapshots(&self, bytes_per_second: u64) {
         let bytes_per_second = bytes_per_second.div_ceil(self.cores.len() as u64).max(1);
         self.notify_cores(|| Mail::LimitSnapshots { bytes_per_second });
     }
 
-    /// Hands all leaderships of this node to other voters, before it is stopped or removed; `false` ends that, and so does a
-    /// restart. Returns at once: watch [`CoreStatus::leads`] in [`load`](Node::load). Proposals wait during a transfer, and
-    /// are answered with the new leader.
+    /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Drain a node before you
+    /// stop or remove it.
     ///
-    /// A draining node still votes and replicates. It keeps a group that no other member can lead, and campaigns only where
-    /// nobody else has won within twice `election_timeout_max`, or where a candidate lacks entries that it has. A core whose
-    /// disk is full hands over by itself.
+    /// This method returns immediately. To follow the progress, watch [`CoreStatus::leads`] in [`load`](Node::load).
+    /// Proposals wait during a transfer, and then fail with an error that names the new leader. Draining stops when you
+    /// pass `false` or restart the node.
+    ///
+    /// A draining node still votes and replicates, and it keeps leading a group that no other member can lead. It
+    /// starts an election in only two cases: no other member has won within twice `election_timeout_max`, or a
+    /// candidate is missing entries that this node has.
+    ///
+    /// A core whose disk is full transfers its leaderships automatically.
     pub fn set_draining(&self, draining: bool) {
         self.notify_cores(|| Mail::Drain { draining });
     }
 
-    /// Disconnects another node, and never dials it or lets it in again: for one that was removed from the cluster for good.
-    /// What this node remembers of its data directory is dropped. Groups that still name it count it as down.
+    /// Permanently bans a node that was removed from the cluster. **This cannot be undone.**
     ///
-    /// This can't be undone. It returns at once, and is durable with each core's next write. A crash may come before that,
-    /// so call it again after each start. A repeated call does nothing, nor does one with this node's own id.
+    /// This node closes its connections to `node`, never connects to it again, and rejects its connections. It also
+    /// discards what it has recorded about that node's data directory. Groups that still have a member on `node` treat
+    /// that member as down.
+    ///
+    /// The method returns immediately, and the ban becomes durable with each core's next write. A crash before that
+    /// write loses the ban, so repeat the call after every startup. Repeating the call is harmless. Passing this node's
+    /// own id has no effect.
     pub fn retire_node(&self, node: NodeId) {
         self.notify_cores(|| Mail::Retire { node });
     }
@@ -378,9 +479,29 @@ impl Node {
         }
     }
 
-    /// Subscribes to what happens on this node from now on: leaders and members that change, groups that fail or are
-    /// restarted, snapshots, peers that connect or can't be reached. For any number of subscribers; nobody waits for a
-    /// slow one. It begins without the present state, so ask for [`statuses`](Node::statuses) after this call.
+    /// Subscribes to this node's [events](crate::Event), such as leader changes, membership changes, group failures,
+    /// snapshots and peer connections.
+    ///
+    /// There can be any number of subscribers, and a slow subscriber never delays the node. The subscription includes
+    /// only future events. To get the current state without a gap, subscribe first and then call
+    /// [`statuses`](Node::statuses).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::node();
+    /// let mut events = node.events();
+    /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// while let Some(event) = events.wait() {
+    ///     if let Event::LeaderChanged { group, leader: Some(leader), .. } = event {
+    ///         println!("node {leader} leads group {group}");
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn events(&self) -> Events {
         self.all.events().subscribe()
@@ -394,20 +515,25 @@ impl Node {
         self.cores.iter().map(|core| &*core.mailbox)
     }
 
-    /// Stops the node: accepts no more proposals, completes those under way, and waits until all cores have ended.
-    /// Proposals that can't be completed in time are answered with `Unknown`. An engine on an apply thread completes the
-    /// call that it is in, however long that takes; one that still awaits on its core after ten seconds is unwound. To
-    /// bound the wait, use [`begin_shutdown`](Node::begin_shutdown) with [`Pending::wait_timeout`].
+    /// Shuts the node down, and blocks until all cores have stopped.
+    ///
+    /// The node rejects new proposals and completes the proposals in flight. A proposal that does not complete in time
+    /// fails with `Unknown`.
+    ///
+    /// An engine on an apply thread finishes its current call, however long that takes. An engine that runs on a core
+    /// and is still awaiting after ten seconds is cancelled by unwinding its stack. To bound the wait, use
+    /// [`begin_shutdown`](Node::begin_shutdown) with [`Pending::wait_timeout`].
     ///
     /// # Errors
-    /// A core was lost, before or during the shutdown. The others were shut down.
+    /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.
     pub fn shutdown(mut self) -> Result<(), CoreLost> {
         self.begin_to_end().wait()
     }
 
-    /// Stops the node like [`shutdown`](Node::shutdown), without blocking this thread: for programs that run on an async
-    /// executor. The answer comes when the node has ended, and another one can be opened on its directory and port. The
-    /// node ends also if nobody waits for that.
+    /// Shuts the node down like [`shutdown`](Node::shutdown), but without blocking. Use this on an async executor.
+    ///
+    /// When the result resolves, the node has stopped and another node can use its data directory and ports. The
+    /// shutdown completes even if you drop the result.
     pub fn begin_shutdown(mut self) -> Shutdown {
         let (reply, answer) = oneshot::channel();
         self.begin_to_end().in_background(move |ended| drop(reply.send(ended)));
@@ -461,7 +587,7 @@ fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Resu
     tracing::warn!(
         logs = manifest.wals.len(),
         cores,
-        "the groups are given to another number of cores; this takes time"
+        "the number of cores has changed; redistributing the groups, which may take a while"
     );
     with_logs(config, |disk, plan| redistribute(disk, &manifest, plan))
 }
@@ -477,7 +603,8 @@ fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64
 fn forget_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
     tracing::warn!(
         data_dir = %config.data_dir.display(),
-        "the data directory is an older copy of what this node had; the other nodes refill its replicas"
+        "the data directory is an older copy of this node's data; its replicas are discarded and re-replicated \
+         from the other nodes"
     );
     with_logs(config, |disk, plan| forget(disk, manifest, plan))
 }

@@ -9,42 +9,49 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Settings for [`Node::open_with_options`](crate::Node::open_with_options), which few programs need. Nodes of a cluster may
-/// differ in them. More may be added, so begin with [`NodeOptions::default`].
+/// Advanced settings for [`Node::open_with_options`](crate::Node::open_with_options). Most programs do not need them.
+///
+/// The nodes of a cluster may use different values. Later versions may add fields, so start from
+/// [`NodeOptions::default`] and assign the fields that you need.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct NodeOptions {
-    /// Says where the other nodes are, in the place of [`NodeConfig::peers`]: see [`Node::open_with`](crate::Node::open_with).
+    /// Looks up the addresses of other nodes, replacing the addresses in [`NodeConfig::peers`]. See
+    /// [`Node::open_with`](crate::Node::open_with). Default: None.
     pub resolver: Option<Arc<dyn Resolver>>,
-    /// Most bytes of entries in one message to a follower; a larger entry travels alone. 1 MiB by default, at most
-    /// [`NodeOptions::APPEND_BYTES_MAX`], and lowered to what [`NodeConfig::send_buffer_bytes_max`] has room for.
+    /// Maximum total size of the entries in one append message to a follower. A larger entry is sent in a message by
+    /// itself. The value must not exceed [`NodeOptions::APPEND_BYTES_MAX`]. It is lowered automatically to fit
+    /// [`NodeConfig::send_buffer_bytes_max`]. Default: 1 MiB.
     pub append_bytes_max: usize,
-    /// Most such messages of a group that one follower has not answered. 256 by default, at most 65,536.
+    /// Maximum number of unacknowledged append messages per group and follower. The value must not exceed 65,536.
+    /// Default: 256.
     pub inflight_appends_max: usize,
-    /// No further one leaves while so many bytes are unanswered. 8 MiB by default, and lowered likewise.
+    /// The leader stops sending a group's append messages to a follower while this many bytes are unacknowledged. The
+    /// value is lowered automatically to fit [`NodeConfig::send_buffer_bytes_max`]. Default: 8 MiB.
     pub inflight_bytes_max: usize,
-    /// Most bytes of entries that an [`Engine`](crate::Engine) is given in one call; a larger entry comes alone. As many
-    /// again may wait for it. 1 MiB by default.
+    /// Maximum total size of the entries that an [`Engine`](crate::Engine) receives in one call. A larger entry is
+    /// passed by itself. A second batch of the same size may be queued for the engine. Default: 1 MiB.
     pub apply_bytes_max: usize,
-    /// Most snapshots that all cores together send to other nodes at a time, and as many that they receive. The others wait.
-    /// By default only [`NodeConfig::snapshots_max`] of each core limits them.
+    /// Maximum number of concurrent snapshot transfers across all cores. The limit applies separately to sending and to
+    /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
+    /// unlimited.
     pub snapshot_transfers_max: usize,
     /// How long work may wait for a group's state machine before the replica counts as
     /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up. Choose
     /// a value above three times the longest [`Engine`](crate::Engine) call that you consider normal, because under load a
-    /// command waits for two earlier calls and for its own. Default: `None`, which means 3 seconds, or
-    /// [`NodeConfig::election_timeout_max`] if that is longer.
+    /// command waits for two earlier calls and for its own. `None` means 3 seconds, or
+    /// [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
     ///
     /// A leader whose engine was slow in its last `snapshot` or `on_leader_change` call gets up to five times as long for the
     /// next such call, because any other leader would have to repeat it.
     ///
-    /// Creating, restarting and removing a group wait for an engine call for this long or for twice
-    /// [`NodeConfig::proposal_timeout`], whichever is longer.
+    /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. That limit is
+    /// this value or twice [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
-    /// Receives timestamps along the way of proposals. None by default.
+    /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
-    /// Certificates for TLS with the other nodes. By default they talk in plain text, and whoever reaches their ports is
-    /// believed. With a certificate for another node the start fails with [`StartError::Bind`].
+    /// Certificates for TLS between nodes. Without TLS, traffic is unencrypted and the node trusts anyone who can reach
+    /// its ports. If the certificate belongs to another node, startup fails with [`StartError::Bind`]. Default: None.
     #[cfg(feature = "tls")]
     pub tls: Option<crate::NodeTls>,
 }
@@ -68,13 +75,13 @@ impl Default for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Highest `append_bytes_max`: half of the frame that every node accepts.
+    /// Maximum value of `append_bytes_max`. It is half of the frame size that every node accepts.
     pub const APPEND_BYTES_MAX: usize = 8 << 20;
 
-    /// Checks every value.
+    /// Checks that every setting is within its range.
     ///
     /// # Errors
-    /// The first invalid value, with its name and the allowed range.
+    /// Returns the first invalid setting, with its name and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
         if let Some(value) = self.engine_stall_timeout
             && (value.is_zero() || value > NodeConfig::DURATION_MAX)
@@ -103,7 +110,8 @@ impl NodeOptions {
         }
         if !address.ip().to_canonical().is_loopback() {
             tracing::warn!(
-                "nodes may connect to {address} without TLS: whoever reaches it can read and change all data; see docs/security.md"
+                "nodes may connect to {address} without TLS: anyone who can reach this address can read and \
+                 change all data; see docs/security.md"
             );
         }
         Ok(())
@@ -167,6 +175,6 @@ mod tests {
         assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
         assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
         let refused = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
-        assert_eq!(refused.to_string(), "inflight_appends_max = 0: allowed are 1 to 65536");
+        assert_eq!(refused.to_string(), "inflight_appends_max = 0: must be from 1 to 65536");
     }
 }

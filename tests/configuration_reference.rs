@@ -96,7 +96,7 @@ fn the_page_lists_every_field_with_its_type() {
 
 #[test]
 fn each_field_documents_the_same_default_as_the_page() {
-    for (name, source) in SOURCES.into_iter().take(1) {
+    for (name, source) in SOURCES {
         let fields = fields(name, source);
         for (setting, row) in rows(name) {
             let (_, doc) = &fields[setting];
@@ -122,6 +122,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
 
     let mut options = defaults!(NodeOptions:
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
+        engine_stall_timeout
     );
     options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
     #[cfg(feature = "tls")]
@@ -163,6 +164,9 @@ fn accepts(setting: &str, value: u64) -> bool {
         election_timeout_max heartbeat_interval proposal_timeout connect_timeout snapshot_timeout
     );
     assign!(options: append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max;);
+    if setting == "engine_stall_timeout" {
+        options.engine_stall_timeout = Some(Duration::from_nanos(value));
+    }
     config.validate().is_ok() && options.validate().is_ok()
 }
 

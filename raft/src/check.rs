@@ -10,16 +10,16 @@ use crate::types::{Entry, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Rep
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// It is for another group.
-    #[error("a message for group {0}")]
+    #[error("the message is for another group, {0}")]
     WrongGroup(GroupId),
     /// It is for another replica.
-    #[error("a message for replica {0}")]
+    #[error("the message is for another replica, {0}")]
     WrongReplica(ReplicaId),
     /// Its sender can't be: this replica itself, or nobody.
-    #[error("a message from replica {0}, which is no peer of this replica")]
+    #[error("the message is from replica {0}, which is not a peer of this replica")]
     NoPeer(ReplicaId),
     /// It came from another node than the one that holds its sender.
-    #[error("a message from replica {replica} came from node {node}, which doesn't hold it")]
+    #[error("a message from replica {replica} came from node {node}, which does not host that replica")]
     WrongNode {
         /// The sender.
         replica: ReplicaId,
@@ -30,7 +30,7 @@ pub enum MessageError {
     #[error("a term or an index of the message is out of range")]
     OutOfRange,
     /// The entries of an append don't follow each other, or not what is before them.
-    #[error("entry {found} of an append stands where entry {expected} should be")]
+    #[error("an append has entry {found} where entry {expected} was expected")]
     NotContiguous {
         /// The index that should be there.
         expected: LogIndex,
@@ -46,10 +46,10 @@ pub enum MessageError {
         term: Term,
     },
     /// An entry should hold a configuration and doesn't.
-    #[error("entry {0} of an append holds no configuration that this version knows")]
+    #[error("entry {0} of an append does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
     /// It contradicts what is committed here.
-    #[error("an append contradicts what is committed up to {commit} at index {index}")]
+    #[error("an append conflicts with the committed entry at index {index} (the commit index is {commit})")]
     ContradictsCommitted {
         /// Where.
         index: LogIndex,
@@ -57,7 +57,7 @@ pub enum MessageError {
         commit: LogIndex,
     },
     /// It is from a second leader of the term.
-    #[error("replica {from} leads term {term}, in which another replica is the leader")]
+    #[error("replica {from} claims to lead term {term}, but another replica leads that term")]
     SecondLeader {
         /// The sender.
         from: ReplicaId,
@@ -65,7 +65,7 @@ pub enum MessageError {
         term: Term,
     },
     /// It speaks of entries that this replica doesn't have, as if it had.
-    #[error("a message speaks of index {index}, but the log ends at {last}")]
+    #[error("a message refers to index {index}, but the log ends at {last}")]
     BeyondLog {
         /// The index in the message.
         index: LogIndex,

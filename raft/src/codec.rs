@@ -24,9 +24,9 @@ const VERSION: u8 = 1;
 const FLAG_FORCED: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 8;
 
-/// Bytes are no configuration of a version that this build knows.
+/// The bytes are not a configuration that this version can decode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes are no configuration that this version knows")]
+#[error("the bytes are not a configuration that this version can decode")]
 pub struct DecodeError;
 
 /// What an entry of kind [`EntryKind::Configuration`](crate::EntryKind::Configuration) holds.
@@ -41,10 +41,10 @@ pub struct ConfigurationEntry {
 }
 
 impl Configuration {
-    /// Bytes of the largest encoding.
+    /// Maximum size of an encoded configuration in bytes.
     pub const ENCODED_BYTES_MAX: usize = 24 + 16 * Configuration::MEMBERS_MAX;
 
-    /// Appends the encoding.
+    /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = u8::try_from(self.members().len()).expect("at most MEMBERS_MAX members");
         out.extend_from_slice(&[VERSION, count, self.preferred_place(), 0]);
@@ -58,10 +58,10 @@ impl Configuration {
         }
     }
 
-    /// Reads what [`encode`](Configuration::encode) wrote, all of `bytes`.
+    /// Decodes the output of [`encode`](Configuration::encode). `bytes` must contain exactly one configuration.
     ///
     /// # Errors
-    /// Bytes of another version, or that break a rule of a configuration.
+    /// Returns an error if the encoding has an unknown version or the configuration is invalid.
     pub fn decode(bytes: &[u8]) -> Result<Configuration, DecodeError> {
         decode(bytes).ok_or(DecodeError)
     }

@@ -6,11 +6,18 @@ use crate::types::{Member, NodeId, ReplicaId};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// The members of a group. In a joint configuration there are two sets of voters, and every decision needs a majority
-/// of both (Raft paper, section 6).
+/// The voters and learners of a group.
 ///
-/// Invariant: at most [`Configuration::MEMBERS_MAX`] members, sorted by replica, no replica twice, no id zero; no node
-/// holds two that stay. At least one voter, unless it is the empty one of a replica that has yet to learn of its group.
+/// A joint configuration has an old and a new set of voters, and every decision needs a majority of both sets (Raft
+/// paper, section 6).
+///
+/// Every configuration satisfies these invariants:
+///
+/// - It has at most [`Configuration::MEMBERS_MAX`] members, sorted by replica id.
+/// - Replica ids are unique, and no replica id or node id is zero.
+/// - A node hosts at most one member, not counting a member that is leaving in a joint configuration.
+/// - It has at least one voter. The only exception is the empty configuration of a [joining](Configuration::joining)
+///   replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: Box<[Member]>,
@@ -63,87 +70,90 @@ impl serde::Serialize for Configuration {
     }
 }
 
-/// One change of a group's members.
+/// One change to a group's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MemberChange {
-    /// A new replica that votes at once. Until it has caught up it can delay commits: rather
+    /// Adds a replica that votes immediately. It can delay commits until it has caught up, so prefer
     /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp).
     AddVoter(Member),
-    /// A new replica that begins as a learner and gets its vote by itself, from whoever leads then, as soon as it has
-    /// caught up (Raft thesis, section 4.2.1). The change is done when it is a learner; until it votes it can be demoted,
-    /// to stay one.
+    /// Adds a learner that the leader promotes automatically once it has caught up (Raft thesis, section 4.2.1).
+    ///
+    /// The membership change completes when the learner has been added. The pending promotion survives leader changes.
+    /// To cancel it, [demote](MemberChange::Demote) the learner.
     AddVoterWhenCaughtUp(Member),
-    /// A new replica that gets the log and has no vote.
+    /// Adds a learner, which receives the log but does not vote.
     AddLearner(Member),
-    /// A learner gets a vote.
+    /// Promotes a learner to a voter.
     Promote(ReplicaId),
-    /// A voter becomes a learner.
+    /// Demotes a voter to a learner.
     Demote(ReplicaId),
-    /// A replica leaves for ever.
+    /// Removes a replica permanently.
     Remove(ReplicaId),
-    /// This voter's node is to lead from now on, whenever it can. For as long as it has a member.
+    /// Makes this voter's node the preferred leader, which leads whenever it is available. The preference lasts as long
+    /// as that node hosts a member.
     PreferLeader(ReplicaId),
 }
 
-/// Why members are no configuration, or a change leads to none.
+/// The reason why a set of members, or the result of a change, is not a valid configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There would be no voter, or all voters would be witnesses.
     #[error("a group needs at least one voter that is not a witness")]
     Empty,
-    /// Too many members.
-    #[error("a group has at most {max} members, both halves of a change counted, not {count}", max = Configuration::MEMBERS_MAX)]
+    /// There would be more than [`Configuration::MEMBERS_MAX`] members.
+    #[error("a group can have at most {max} members, including old and new members during a change, but this one \
+         would have {count}", max = Configuration::MEMBERS_MAX)]
     TooMany {
-        /// How many.
+        /// The number of members.
         count: usize,
     },
     /// A replica or node id is zero.
     #[error("replica and node ids start at 1")]
     ZeroId,
-    /// One replica is named twice.
-    #[error("replica {0} is named twice")]
+    /// A replica id appears more than once.
+    #[error("replica {0} is listed twice")]
     ReplicaTwice(ReplicaId),
     /// One node would hold two replicas.
     #[error("node {0} would hold two replicas of one group")]
     NodeTwice(NodeId),
     /// The id of a new replica may have been used before.
-    #[error("replica id {replica} may have been used before; new ones start at {}", .highest.0 + 1)]
+    #[error("replica id {replica} may have been used before; new replica ids start at {}", .highest.0 + 1)]
     ReplicaIdUsed {
-        /// The id.
+        /// The rejected id.
         replica: ReplicaId,
-        /// The highest this group ever had.
+        /// The highest replica id that the group has ever used.
         highest: ReplicaId,
     },
     /// There is no such member.
-    #[error("replica {0} is no member")]
+    #[error("replica {0} is not a member")]
     NotMember(ReplicaId),
-    /// A promotion is for learners, and this one votes.
-    #[error("replica {0} votes already")]
+    /// The replica cannot be promoted, because it is already a voter.
+    #[error("replica {0} is already a voter")]
     NotLearner(ReplicaId),
-    /// A demotion is for voters, and this one has no vote.
-    #[error("replica {0} has no vote")]
+    /// The change requires a voter, but the replica is not a voter.
+    #[error("replica {0} is not a voter")]
     NotVoter(ReplicaId),
-    /// No change is asked for.
+    /// The request would change nothing.
     #[error("there is nothing to change")]
     Unchanged,
 }
 
 impl Configuration {
-    /// Most members of a group: voters of both halves and learners.
+    /// Maximum number of members in a group. This counts learners and both voter sets of a joint configuration.
     pub const MEMBERS_MAX: usize = 32;
 
-    /// A group of voters.
+    /// Creates a configuration that has only voters.
     ///
     /// # Errors
-    /// Says which rule of the invariant the members break.
+    /// Returns the invariant that the members violate.
     pub fn new(voters: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         Configuration::with_learners(voters, Vec::new())
     }
 
-    /// A group of voters and learners.
+    /// Creates a configuration with voters and learners.
     ///
     /// # Errors
-    /// Says which rule of the invariant the members break.
+    /// Returns the invariant that the members violate.
     pub fn with_learners(voters: Vec<Member>, learners: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         if voters.is_empty() {
             return Err(ConfigurationError::Empty);
@@ -153,7 +163,8 @@ impl Configuration {
         Configuration::assemble(all, &[], ReplicaId(0))
     }
 
-    /// What a replica knows that was created to join an existing group: nobody. It learns of the group from its leader.
+    /// Returns the empty configuration. A replica that joins an existing group has this configuration until it learns
+    /// the members from the leader.
     #[must_use]
     pub fn joining() -> Configuration {
         let (voters, outgoing, demoted, rising) = (0, 0, 0, 0);
@@ -161,27 +172,29 @@ impl Configuration {
         Configuration { members, voters, outgoing, demoted, rising, highest, preferred }
     }
 
-    /// The same members, of whom the one on `node` is to lead whenever it can. No member there: nobody is named.
+    /// Makes `node` the preferred leader. If `node` hosts no member, the result has no preferred leader.
     #[must_use]
     pub fn preferring(mut self, node: NodeId) -> Configuration {
         self.preferred = self.member_on(node).map_or(NodeId(0), |member| member.node);
         self
     }
 
-    /// The node that somebody named to lead the group. It may have no vote at present.
+    /// Returns the explicitly configured preferred leader. Its replica may currently be a learner.
     #[must_use]
     pub fn preferred_leader(&self) -> Option<NodeId> {
         (self.preferred.0 != 0).then_some(self.preferred)
     }
 
-    /// Its member's seat, counted from 1; zero if nobody is named. So it is written.
+    /// Returns the preferred leader as it is encoded: its position in [`members`](Configuration::members) plus one, or
+    /// zero if there is no preferred leader.
     #[must_use]
     pub fn preferred_place(&self) -> u8 {
         let seat = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
         seat.map_or(0, |seat| u8::try_from(seat + 1).expect("at most MEMBERS_MAX members"))
     }
 
-    /// As written; `None`: there is no such place, or it is written otherwise.
+    /// Sets the preferred leader from the value that [`preferred_place`](Configuration::preferred_place) returns.
+    /// Returns `None` if `place` is out of range or is not the canonical encoding.
     #[must_use]
     pub fn preferring_place(self, place: u8) -> Option<Configuration> {
         let Some(seat) = usize::from(place).checked_sub(1) else { return Some(self) };
@@ -189,69 +202,70 @@ impl Configuration {
         Some(self.preferring(node)).filter(|configuration| configuration.preferred_place() == place)
     }
 
-    /// All members, sorted by replica. A member's place here is its seat.
+    /// Returns all members, sorted by replica id.
     #[must_use]
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// Who votes; in a joint configuration the voters of the new half.
+    /// Returns the voters. In a joint configuration, returns the new set of voters.
     pub fn voters(&self) -> impl Iterator<Item = Member> + '_ {
         self.pick(self.voters)
     }
 
-    /// In a joint configuration the voters of the old half; nobody otherwise.
+    /// Returns the old set of voters of a joint configuration. It is empty for any other configuration.
     pub fn outgoing(&self) -> impl Iterator<Item = Member> + '_ {
         self.pick(self.outgoing)
     }
 
-    /// Who gets the log and has no vote.
+    /// Returns the learners, which receive the log but do not vote.
     pub fn learners(&self) -> impl Iterator<Item = Member> + '_ {
         self.pick(!(self.voters | self.outgoing))
     }
 
-    /// Those of the learners that get a vote as soon as they have caught up.
+    /// Returns the learners that will be promoted automatically once they have caught up.
     pub fn promoting(&self) -> impl Iterator<Item = Member> + '_ {
         self.pick(self.rising)
     }
 
-    /// Whether every decision needs two majorities.
+    /// Returns whether this is a joint configuration, in which every decision needs two majorities.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         self.outgoing != 0
     }
 
-    /// Whether no member is known yet.
+    /// Returns whether the configuration has no members, as for a joining replica.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Whether `replica` has a vote, in either half.
+    /// Returns whether `replica` is a voter. In a joint configuration, it may be in either set.
     #[must_use]
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some_and(|seat| (self.voters | self.outgoing) & (1 << seat) != 0)
     }
 
-    /// Whether `replica` will have a vote when the configuration is no longer joint.
+    /// Returns whether `replica` will be a voter after the group leaves the joint configuration.
     #[must_use]
     pub fn keeps_vote(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some_and(|seat| self.voters & (1 << seat) != 0)
     }
 
-    /// Whether `replica` is a member without a vote.
+    /// Returns whether `replica` is a learner.
     #[must_use]
     pub fn is_learner(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some() && !self.is_voter(replica)
     }
 
-    /// Whether `replica` is a learner that gets a vote as soon as it has caught up.
+    /// Returns whether `replica` is a learner that will be promoted automatically once it has caught up.
     #[must_use]
     pub fn is_promoting(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some_and(|seat| self.rising & (1 << seat) != 0)
     }
 
     /// The former name of [`promoting`](Configuration::promoting).
+    #[doc(hidden)]
     #[deprecated(note = "it is called promoting")]
     pub fn rising(&self) -> impl Iterator<Item = Member> + '_ {
         self.promoting()
@@ -259,6 +273,7 @@ impl Configuration {
 
     /// The former name of [`is_promoting`](Configuration::is_promoting).
     #[must_use]
+    #[doc(hidden)]
     #[deprecated(note = "it is called is_promoting")]
     pub fn is_rising(&self, replica: ReplicaId) -> bool {
         self.is_promoting(replica)
@@ -266,24 +281,26 @@ impl Configuration {
 
     /// The former name of [`member_index`](Configuration::member_index).
     #[must_use]
+    #[doc(hidden)]
     #[deprecated(note = "it is called member_index")]
     pub fn seat(&self, replica: ReplicaId) -> Option<usize> {
         self.member_index(replica)
     }
 
-    /// The index of `replica` among the [members](Configuration::members).
+    /// Returns the position of `replica` in [`members`](Configuration::members).
     #[must_use]
     pub fn member_index(&self, replica: ReplicaId) -> Option<usize> {
         self.members.binary_search_by_key(&replica, |m| m.replica).ok()
     }
 
-    /// The node that holds `replica`.
+    /// Returns the node that hosts `replica`.
     #[must_use]
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
         self.member_index(replica).map(|seat| self.members[seat].node)
     }
 
-    /// The member on `node`; of two during a change, the one that stays.
+    /// Returns the member on `node`. If the node has two members during a change, returns the member that remains
+    /// afterwards.
     #[must_use]
     pub fn member_on(&self, node: NodeId) -> Option<Member> {
         let mut on_node = self.members.iter().enumerate().filter(|(_, m)| m.node == node);
@@ -293,19 +310,23 @@ impl Configuration {
         Some(*other.unwrap_or(first).1)
     }
 
-    /// The highest replica id that this group ever had: a new replica's is above it.
+    /// Returns the highest replica id that the group has ever used. A new replica needs a higher id.
     #[must_use]
     pub fn highest_replica(&self) -> ReplicaId {
         self.highest
     }
 
-    /// The configuration that `changes` lead to, all in one step. It is joint if more than one voter changes; then
-    /// [`left`](Configuration::left) ends the step. A joint configuration can't be changed.
+    /// Returns the configuration that results from applying all `changes` in one step.
+    ///
+    /// If more than one voter changes, the result is a joint configuration, and [`left`](Configuration::left) returns
+    /// the final configuration. A joint configuration cannot be changed further.
     ///
     /// # Errors
-    /// Says which change can't be, or which rule of the invariant the result would break. Also if it could never be completed,
-    /// because a node would have to hold two replicas meanwhile: add the new one with
-    /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old one first.
+    /// Returns an error if a change is invalid or the result would violate an invariant.
+    ///
+    /// It also fails if the change could commit only while one node runs both an old and a new replica. In that case,
+    /// add the new replica with [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica
+    /// first.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Configuration, ConfigurationError> {
         assert!(!self.is_joint(), "one change after the other");
         if changes.is_empty() {
@@ -348,7 +369,7 @@ impl Configuration {
         }
     }
 
-    /// What a joint configuration becomes: its new half, and the learners.
+    /// Returns the configuration that follows this joint configuration: the new voters and the learners.
     #[must_use]
     pub fn left(&self) -> Configuration {
         let stays = |seat: usize| !self.leaving() & (1 << seat) != 0;
@@ -375,13 +396,15 @@ impl Configuration {
         Configuration::assemble(all.collect(), &[], self.highest)
     }
 
-    /// Whether the members for which `agrees` holds are a majority of the voters; of both halves if it is joint.
+    /// Returns whether the voters for which `agrees` returns true are a majority. A joint configuration needs a
+    /// majority of both sets.
     pub fn has_quorum(&self, agrees: impl Fn(ReplicaId) -> bool) -> bool {
         let seats = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
         self.is_quorum(seats.fold(0, |bits, (seat, _)| bits | 1 << seat))
     }
 
-    /// Whether these seats, as bits, are a majority; of both halves if it is joint.
+    /// Returns whether the given members are a majority. Bit `i` of `seats` selects position `i` in
+    /// [`members`](Configuration::members). A joint configuration needs a majority of both sets.
     #[must_use]
     pub fn is_quorum(&self, seats: u32) -> bool {
         let most = |half: u32| (seats & half).count_ones() > half.count_ones() / 2;
@@ -495,7 +518,7 @@ impl Configuration {
 }
 
 impl MemberChange {
-    /// Whom it is about.
+    /// Returns the replica that this change affects.
     #[must_use]
     pub const fn replica(&self) -> ReplicaId {
         match *self {

@@ -17,26 +17,27 @@ use bytes::Bytes;
 /// Election time-outs after which a replica without a vote doubts that it is a member.
 const UNSURE_AFTER: u32 = 10;
 
-/// Why a replica doesn't campaign.
+/// The reason why a replica cannot start an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CampaignError {
-    /// It leads.
-    #[error("this replica leads")]
+    /// The replica is already the leader.
+    #[error("this replica is already the leader")]
     Leads,
-    /// It has no vote, so it can't lead.
-    #[error("this replica has no vote in its group")]
+    /// The replica is not a voter, so it cannot lead.
+    #[error("this replica is not a voter in its group")]
     NotVoter,
-    /// It promised its leader, or may have before it was started, not to.
-    #[error("this replica promised a leader not to campaign yet")]
+    /// The replica has promised a leader not to start an election yet, or may have promised that before it restarted.
+    #[error("this replica has promised a leader not to start an election yet")]
     Promised {
-        /// Until when.
+        /// The time at which the promise expires.
         until: Instant,
     },
-    /// Its disk lost something that it may have acknowledged ([`DiskLoss`](crate::DiskLoss)), and it is not whole again.
-    #[error("this replica's disk lost part of its log, and it is not whole again")]
+    /// The replica's disk lost data that it may have acknowledged ([`DiskLoss`](crate::DiskLoss)), and the replica has
+    /// not been repaired yet.
+    #[error("this replica's disk lost part of its log, and the replica has not been repaired yet")]
     Limited,
-    /// There is no later term.
-    #[error("there is no later term")]
+    /// The term has reached its maximum value.
+    #[error("the term has reached its maximum value")]
     LastTerm,
 }
 

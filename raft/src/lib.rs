@@ -61,5 +61,6 @@ pub use types::{
 };
 
 /// The former name of [`DiskLoss`].
+#[doc(hidden)]
 #[deprecated(note = "it is called DiskLoss")]
 pub type Limit = DiskLoss;

@@ -27,13 +27,13 @@ pub enum ChangeError {
         leader: Option<Member>,
     },
     /// The change before is not finished.
-    #[error("a change of members is under way at index {index}; one after the other")]
+    #[error("a membership change is in progress at index {index}; wait until it completes")]
     Pending {
         /// Where it stands in the log.
         index: LogIndex,
     },
     /// This leader has committed nothing in its term yet; ask again soon.
-    #[error("the leader has committed nothing in its term yet; try again soon")]
+    #[error("the leader has not committed an entry in its term yet; try again soon")]
     NoCommitYet,
     /// The leadership is being given away; ask again soon.
     #[error("the leadership is being transferred to replica {to}")]
@@ -46,19 +46,20 @@ pub enum ChangeError {
     Configuration(#[from] ConfigurationError),
 }
 
-/// Why an operator can't force a configuration here.
+/// The reason why a configuration cannot be forced on this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForceError {
-    /// It leads: a majority still answers it.
-    #[error("this replica leads: a majority is there, change the members in the ordinary way")]
+    /// The replica is the leader, so a majority is still available.
+    #[error("this replica is the leader, so a majority is available; use an ordinary membership change")]
     Leads,
-    /// It hears a leader, or promised one not to campaign, or its disk lost part of its log.
+    /// The replica cannot start an election. It is in contact with a leader, has promised a leader to wait, or has lost
+    /// part of its log.
     #[error(transparent)]
     Campaign(#[from] CampaignError),
-    /// It knows nothing of its group.
-    #[error("this replica knows no member of its group")]
+    /// The replica does not know any members of its group.
+    #[error("this replica does not know any members of its group")]
     NotMember,
-    /// The members are no configuration.
+    /// The requested members are not a valid configuration.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
 }

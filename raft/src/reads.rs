@@ -46,13 +46,13 @@ pub enum ReadError {
         leader: Option<Member>,
     },
     /// This leader has committed nothing in its term yet, so it can't tell what is committed; ask again soon.
-    #[error("the leader has committed nothing in its term yet; try again soon")]
+    #[error("the leader has not committed an entry in its term yet; try again soon")]
     NoCommitYet,
     /// Leases are off ([`Settings::leases`](crate::Settings::leases)).
-    #[error("leases are off")]
+    #[error("leases are disabled")]
     LeasesOff,
     /// No majority has promised, lately and durably, to elect nobody else; or the leadership was being given away.
-    #[error("the leader holds no lease now")]
+    #[error("the leader currently holds no lease")]
     NoLease,
 }
 

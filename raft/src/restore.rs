@@ -47,19 +47,21 @@ pub struct Paged {
     pub configurations: Vec<(LogIndex, Configuration)>,
 }
 
-/// What is before the first entry of a log.
+/// A log position together with the membership at that position. It describes the state from which a log or a state
+/// machine continues.
 #[derive(Clone, Debug)]
 pub struct Base {
-    /// Where the log begins; zero unless it was compacted.
+    /// The last entry that the state includes, or zero for the initial state. The log continues with the next entry.
     pub position: LogPosition,
-    /// The members at that position.
+    /// The membership at that position.
     pub configuration: Arc<Configuration>,
-    /// Index of the entry that made them so; zero for the initial members.
+    /// The index of the entry that contains `configuration`, or zero for the initial configuration.
     pub configuration_index: LogIndex,
 }
 
 impl Base {
-    /// The beginning of a group of these members; [`Configuration::joining`] for a replica that joins one.
+    /// Returns the base of a new group with this configuration. Pass [`Configuration::joining`] for a replica that
+    /// joins an existing group.
     #[must_use]
     pub fn initial(configuration: Arc<Configuration>) -> Base {
         Base { position: LogPosition::default(), configuration, configuration_index: LogIndex(0) }
@@ -83,73 +85,80 @@ impl Restored {
     }
 }
 
-/// Why a replica can't be opened with what was read.
+/// The reason why a replica cannot be opened from its stored state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// A setting can't be.
+    /// A setting is invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The entries have a gap, or don't start after the base.
-    #[error("entry {found} stands where entry {expected} should be")]
+    /// The entries have a gap, or do not start directly after the base.
+    #[error("found entry {found} where entry {expected} was expected")]
     NotContiguous {
-        /// The index that should be there.
+        /// The expected index.
         expected: LogIndex,
-        /// The index that is.
+        /// The index that was found.
         found: LogIndex,
     },
-    /// An entry's term is zero, below that of the entry before it, or above the replica's.
-    #[error("entry {index} has term {term}, but the term before it is {before} and the replica's is {current}")]
+    /// An entry's term is zero, is lower than the previous entry's term, or is higher than the replica's current term.
+    #[error(
+        "entry {index} has term {term}, but the previous entry has term {before} and the replica's current term \
+         is {current}"
+    )]
     TermOutOfOrder {
-        /// The entry.
+        /// The entry's index.
         index: LogIndex,
-        /// Its term.
+        /// The entry's term.
         term: Term,
-        /// The term of the entry before it.
+        /// The previous entry's term.
         before: Term,
-        /// The term of the hard state.
+        /// The replica's stored current term.
         current: Term,
     },
-    /// An entry should hold a configuration and doesn't.
-    #[error("entry {0} holds no configuration that this version knows")]
+    /// A configuration entry cannot be decoded.
+    #[error("entry {0} does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
-    /// A configuration is told of an index at which no paged entry is, or out of order, or it is no entry's.
-    #[error("no paged entry {0} can have brought these members")]
+    /// A configuration that was recovered from the on-disk log is invalid, is out of order, or has an index outside
+    /// that log.
+    #[error("the configuration at index {0} does not match the on-disk log")]
     NoPagedConfiguration(LogIndex),
-    /// The base is no position: an index without a term, a configuration after it, or joint members at the beginning.
+    /// The log's base is invalid. It has an index without a term, a configuration index after its position, or a joint
+    /// initial configuration.
     #[error("the base of the log is out of range")]
     Base,
-    /// The state machine is at no position of a log, or the members there came after it.
+    /// The state machine reported an invalid position, or a configuration index after its position.
     #[error("the position of the state machine is out of range")]
     Machine,
-    /// The state machine of a new replica holds data, which no entry would bring to the others.
+    /// The state machine of a new replica already contains data. That data is not in the log, so the other members
+    /// would never receive it.
     #[error(
-        "its state machine holds data that other members would lack: export that, empty the machine, and import it"
+        "its state machine already contains data that the other members would not receive: export the data, empty \
+         the state machine, and import the file"
     )]
     NotEmpty,
-    /// The node already has a replica of the group, which started from other members or another state.
+    /// The node already has a replica of the group that started with different members or a different initial state.
     #[error("this node has a replica that started from other members or another state; remove that replica first")]
     OtherHistory,
-    /// The bound of a limit is no position of a log of this replica's term.
-    #[error("the bound of the limit is out of range")]
+    /// The record of a data loss contains a log position that is invalid for the replica's term.
+    #[error("the position in the replica's data loss record is out of range")]
     Bound,
-    /// A replica whose log lost something is opened with a machine of which only the index is known.
-    #[error("the log lost something, so the term of the applied index {applied} must be told too")]
+    /// The replica's log has lost data, and the state machine supplied its applied index without the term.
+    #[error("the log has lost data, so the term of the applied index {applied} is required")]
     AppliedUnknown {
-        /// What the machine holds.
+        /// The state machine's applied index.
         applied: LogIndex,
     },
     /// The term is above [`Term::MAX`].
     #[error("term {0} is out of range")]
     TermOutOfRange(Term),
-    /// The state machine is ahead of the log, or behind its base.
+    /// The state machine's applied index is higher than the log's last index, or lower than the log's base.
     #[error("applied index {applied} is not within the log, from {base} to {last}")]
     AppliedOutsideLog {
-        /// What the machine holds.
+        /// The state machine's applied index.
         applied: LogIndex,
         /// The log's base.
         base: LogIndex,
-        /// What the log holds.
+        /// The log's last index.
         last: LogIndex,
     },
 }

@@ -41,13 +41,13 @@ impl Default for Settings {
     }
 }
 
-/// Which setting can't be.
+/// An invalid Raft setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
-    /// The minimum is zero.
+    /// `election_timeout_min` is zero.
     #[error("election_timeout_min must be above zero")]
     ElectionTimeoutMin,
-    /// The maximum is not above the minimum, or so long that it is no time-out.
+    /// `election_timeout_max` is not greater than `election_timeout_min`, or exceeds 24 hours.
     #[error(
         "election_timeout_max must be above election_timeout_min ({min:?}) and at most {most:?}, not {max:?}",
         most = Settings::ELECTION_TIMEOUT_MOST
@@ -58,19 +58,19 @@ pub enum SettingsError {
         /// The maximum.
         max: Duration,
     },
-    /// No bytes in an append.
+    /// `append_bytes_max` is zero.
     #[error("append_bytes_max must be above zero")]
     AppendBytesMax,
-    /// No append, or more than can be tracked.
+    /// `inflight_appends_max` is zero or exceeds 65,536.
     #[error("inflight_appends_max must be from 1 to {most}, not {0}", most = Settings::INFLIGHT_APPENDS_MOST)]
     InflightAppendsMax(usize),
-    /// No bytes on the way.
+    /// `inflight_bytes_max` is zero.
     #[error("inflight_bytes_max must be above zero")]
     InflightBytesMax,
-    /// No uncommitted bytes.
+    /// `uncommitted_bytes_max` is zero.
     #[error("uncommitted_bytes_max must be above zero")]
     UncommittedBytesMax,
-    /// A drift that no clock has, or that leaves no lease.
+    /// `clock_drift_max_ppm` is zero or exceeds 200,000.
     #[error("clock_drift_max_ppm must be from 1 to {most}, not {0}", most = Settings::CLOCK_DRIFT_MOST_PPM)]
     ClockDriftMaxPpm(u32),
 }

@@ -33,7 +33,10 @@ pub enum CompactError {
     },
     /// This replica joined the group and was sent its log from the beginning: who was a member then is in no entry. A
     /// snapshot at that index could not tell.
-    #[error("the members at index {index} are not known here; compact the log at the first change of them or after it")]
+    #[error(
+        "the membership at index {index} is not known on this node; compact at or after the first membership \
+         change"
+    )]
     MembersUnknown {
         /// The index asked for.
         index: LogIndex,

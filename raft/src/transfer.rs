@@ -31,10 +31,10 @@ pub enum TransferError {
         leader: Option<Member>,
     },
     /// It leads already.
-    #[error("this replica leads already")]
+    #[error("this replica is already the leader")]
     AlreadyLeads,
     /// That replica has no vote, or is about to lose it.
-    #[error("replica {0} has no vote in this group")]
+    #[error("replica {0} is not a voter in this group")]
     NotVoter(ReplicaId),
     /// Another transfer is under way.
     #[error("the leadership is being transferred to replica {to}")]

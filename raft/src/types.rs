@@ -20,32 +20,33 @@ macro_rules! newtype {
 }
 
 newtype!(
-    /// Names one Raft group in the whole cluster.
+    /// Identifies a Raft group. The id is the same on every node of the cluster.
     GroupId
 );
 newtype!(
-    /// Names one process of the cluster. Zero names nobody and is refused wherever a node is configured.
+    /// Identifies a node, which is one process of the cluster. Zero is not a valid node id.
     NodeId
 );
 newtype!(
-    /// Names one member of a group. An id is never used twice in a group, not even on the same node. Zero names nobody.
+    /// Identifies a member of a group. A group never reuses a replica id, even on the same node. Zero is not a valid
+    /// replica id.
     ReplicaId
 );
 newtype!(
-    /// A term of the Raft paper (section 5.1). Zero is before the first election.
+    /// A Raft term (Raft paper, section 5.1). The term is zero before the first election.
     Term
 );
 newtype!(
-    /// A position in a group's log; the first entry has index 1, zero is before it.
+    /// An index in a group's log. The first entry has index 1, and zero means "before the first entry".
     LogIndex
 );
 
 impl Term {
-    /// No term is above this one: a message or a disk that names a higher one lies. Adding to a term below it can't
-    /// overflow.
+    /// The maximum valid term. A higher term in a message or on disk indicates corruption. The limit leaves enough
+    /// headroom that additions cannot overflow.
     pub const MAX: Term = Term(u64::MAX >> 1);
 
-    /// The term after this one.
+    /// Returns the next term.
     #[must_use]
     pub const fn next(self) -> Term {
         Term(self.0 + 1)
@@ -53,24 +54,24 @@ impl Term {
 }
 
 impl LogIndex {
-    /// No index is above this one, as [`Term::MAX`].
+    /// The maximum valid index. It serves the same purpose as [`Term::MAX`].
     pub const MAX: LogIndex = LogIndex(u64::MAX >> 1);
 
-    /// The index after this one.
+    /// Returns the next index.
     #[must_use]
     pub const fn next(self) -> LogIndex {
         LogIndex(self.0 + 1)
     }
 
-    /// The index before this one; zero stays zero.
+    /// Returns the previous index, or zero if this index is zero.
     #[must_use]
     pub const fn previous(self) -> LogIndex {
         LogIndex(self.0.saturating_sub(1))
     }
 }
 
-/// An entry's index together with its term: two logs that agree on a position agree on everything before it
-/// (Raft paper, section 5.3, log matching).
+/// The index and term of a log entry. If two logs contain the same position, they are identical up to that position
+/// (the Log Matching property; Raft paper, section 5.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LogPosition {
     /// Index of the entry.
@@ -80,7 +81,8 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Whether a log that ends here is at least as up to date as one that ends at `other` (Raft paper, section 5.4.1).
+    /// Returns whether a log that ends at this position is at least as up to date as a log that ends at `other` (Raft
+    /// paper, section 5.4.1).
     #[must_use]
     pub fn at_least_as_new_as(self, other: LogPosition) -> bool {
         (self.term, self.index) >= (other.term, other.index)
@@ -172,12 +174,12 @@ pub struct HardState {
     pub vote: Option<ReplicaId>,
 }
 
-/// One member of a group: a replica and the node that holds it.
+/// A member of a group: a replica and the node that hosts it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Member {
     /// The replica.
     pub replica: ReplicaId,
-    /// The node it lives on.
+    /// The node that hosts the replica.
     pub node: NodeId,
 }

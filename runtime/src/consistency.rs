@@ -84,9 +84,9 @@ impl ConsistencyReport {
 pub struct ReplicaChecksum {
     /// The replica.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The replica's node.
     pub node: NodeId,
-    /// Its checksum, or the reason why there is none.
+    /// The replica's checksum, or the reason why it reported no checksum.
     pub outcome: ChecksumOutcome,
 }
 

@@ -1,4 +1,5 @@
-//! State machines that block: storage engines. They run on threads of their own, so that no core ever waits for one.
+//! State machines that may block, such as storage engines. They run on separate threads, so that a core never waits for
+//! them.
 
 use crate::consistency::Checksum;
 use crate::core::jobs::Job;
@@ -13,95 +14,166 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// A state machine whose calls may block and may fail: a storage engine, or a partition of one. It is a
-/// [`StateMachine`] that runs on [`ApplyThreads`] instead of its group's core. Calls to one engine come one at a time and
-/// in order; other engines run beside it.
+/// A state machine whose methods may block and may fail, such as a storage engine or one partition of a storage engine.
 ///
-/// An error or a panic stops the group on this node, with that reason ([`GroupStatus::failure`]); its other replicas
-/// continue.
+/// An engine has the same contract as a [`StateMachine`], but runs on [`ApplyThreads`] instead of its group's core.
+/// Calls to one engine are made one at a time and in order. Different engines run concurrently.
 ///
-/// A call that hangs does not stop the group. The replica counts as [stalled](crate::apply::ApplyState::Stalled), health
-/// reports it, and a stalled leader transfers its leadership to a replica that keeps up.
+/// An error or a panic stops the group's replica on this node, and
+/// [`GroupStatus::failure`](crate::group::GroupStatus::failure) reports the reason. The group's other replicas keep
+/// running.
 ///
-/// [`GroupStatus::failure`]: crate::group::GroupStatus::failure
+/// A call that hangs does not stop the replica. The replica is reported as
+/// [stalled](crate::apply::ApplyState::Stalled), and a stalled leader transfers leadership to a replica that keeps up.
+///
+/// # Examples
+///
+/// This engine keeps a counter in a file. It stores the log position atomically with the count, so a restart never
+/// counts a command twice. A complete engine also implements [`snapshot`](Engine::snapshot) and
+/// [`restore`](Engine::restore), which new and lagging replicas need. The `raftyard` crate exports all the types that
+/// the example uses.
+///
+/// ```
+/// # use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Term};
+/// # use raftyard_runtime::{engine::*, group::*};
+/// use std::fs::{self, File};
+/// use std::io::{self, Write};
+/// use std::path::PathBuf;
+///
+/// struct FileCounter {
+///     path: PathBuf,
+///     count: u64,
+///     position: LogPosition,
+/// }
+///
+/// impl FileCounter {
+///     fn open(path: PathBuf) -> io::Result<FileCounter> {
+///         let bytes = if path.try_exists()? { fs::read(&path)? } else { vec![0; 24] };
+///         let ([count, index, term], []) = bytes.as_chunks() else { return Err(io::ErrorKind::InvalidData.into()) };
+///         let [count, index, term] = [*count, *index, *term].map(u64::from_le_bytes);
+///         Ok(FileCounter { path, count, position: LogPosition { index: LogIndex(index), term: Term(term) } })
+///     }
+/// }
+///
+/// impl Engine for FileCounter {
+///     fn durable(&self) -> io::Result<Option<Base>> {
+///         // `apply` fsyncs before it returns, so the last applied position is durable.
+///         Ok(Some(Base { position: self.position, ..Base::initial(Configuration::joining().into()) }))
+///     }
+///
+///     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
+///         for command in commands {
+///             self.count += 1;
+///             self.position = LogPosition { index: command.index, term: command.term };
+///             responses.push(self.count.to_string().into());
+///         }
+///         // Replace the file atomically, once per batch.
+///         let temporary = self.path.with_extension("new");
+///         let mut file = File::create(&temporary)?;
+///         file.write_all(&[self.count, self.position.index.0, self.position.term.0].map(u64::to_le_bytes).concat())?;
+///         file.sync_all()?;
+///         fs::rename(&temporary, &self.path)?;
+///         File::open(self.path.with_file_name("."))?.sync_all()
+///     }
+/// }
+///
+/// # let temporary = tempfile::tempdir()?;
+/// # let directory = temporary.path().to_owned();
+/// # let new = FileCounter::open(directory.join("1"))?;
+/// # assert_eq!(new.durable()?.map(|base| base.position.index), Some(LogIndex(0)));
+/// // Pass this value to `Node::open`.
+/// let engines = ApplyThreads::new(4, move |group: GroupId| FileCounter::open(directory.join(group.0.to_string())));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait Engine: Send {
-    /// What the engine holds durably: see [`StateMachine::durable`]. `None`: it is kept in memory. It is asked after every
-    /// run of commands, so it should know the answer. An engine that syncs later is asked again while its log is due for
-    /// compaction or the disk is full, and when a compaction is requested.
+    /// Returns the log position up to which the engine's data has been fsynced, or `None` for an in-memory engine. See
+    /// [`StateMachine::durable`] for the full contract.
+    ///
+    /// Raftyard compacts the log only up to this position, and replays every entry **after** it when the engine is
+    /// opened. The method is called after every batch of commands, so it should return a cached value.
+    ///
+    /// An engine may fsync in the background. Raftyard calls this method again while the log is due for compaction,
+    /// while the disk is full, and when you request a compaction.
     ///
     /// # Errors
-    /// Its storage can't be read.
+    /// Return an error if the storage cannot be read.
     fn durable(&self) -> io::Result<Option<Base>> {
         Ok(None)
     }
 
-    /// Whether it holds no data: see [`StateMachine::is_empty`].
+    /// Returns whether the engine contains no data. See [`StateMachine::is_empty`].
     ///
     /// # Errors
-    /// Its storage can't be read.
+    /// Return an error if the storage cannot be read.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(true)
     }
 
-    /// What the replica begins with: see [`StateMachine::on_open`].
+    /// Called once when the replica opens, before any command is applied. See [`StateMachine::on_open`].
     ///
     /// # Errors
-    /// The engine can't begin with that.
+    /// Return an error if the engine cannot start from `base`.
     fn on_open(&mut self, base: &Base, term: Term) -> io::Result<()> {
         let _ = (base, term);
         Ok(())
     }
 
-    /// Applies committed commands in order, each exactly once. Push one response for each command; missing responses are
-    /// empty. While an engine is busy its next commands gather, so a slow one gets more at a time, up to a megabyte.
+    /// Applies a batch of committed commands in log order. See [`StateMachine::apply`].
+    ///
+    /// Push one response per command. A command without a pushed response gets an empty response. After a restart, the
+    /// engine **receives again** every command after its [`durable`](Engine::durable) position.
+    ///
+    /// Commands accumulate while the engine is busy, so a slow engine receives larger batches.
+    /// `NodeOptions::apply_bytes_max` limits a batch, by default to 1 MiB.
     ///
     /// # Errors
-    /// The commands can't be applied.
+    /// Return an error if the commands cannot be applied. This stops the replica, so report an invalid command in its
+    /// response instead.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
 
-    /// Answers a query without changing anything. The default returns an empty answer.
+    /// Serves a query. It must not change the replicated state. The default returns an empty response.
     ///
     /// # Errors
-    /// The storage can't be read. The group stops, so a query that makes no sense is better answered with a response that
-    /// says so.
+    /// Return an error if the storage cannot be read. This stops the replica, so report an invalid query in the
+    /// response instead.
     fn read(&mut self, query: &Bytes) -> io::Result<Bytes> {
         let _ = query;
         Ok(Bytes::new())
     }
 
-    /// The members changed: see [`StateMachine::apply_membership`].
+    /// Called for each committed membership change. See [`StateMachine::apply_membership`].
     ///
     /// # Errors
-    /// The change can't be stored.
+    /// Return an error if the change cannot be stored.
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) -> io::Result<()> {
         let _ = (index, configuration, context);
         Ok(())
     }
 
-    /// Another node leads, or none: see [`StateMachine::on_leader_change`].
+    /// Called when this replica's view of the leader changes. See [`StateMachine::on_leader_change`].
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {
         let _ = (leader, term);
     }
 
-    /// The group has failed on this node: see [`StateMachine::on_fatal`].
+    /// Called when the replica has failed on this node. See [`StateMachine::on_fatal`].
     fn on_fatal(&mut self, reason: &str) {
         let _ = reason;
     }
 
-    /// This node's replica is being removed for good: delete everything that the engine has stored. See
+    /// Deletes all data that the engine has stored, because this node's replica is being removed permanently. See
     /// [`StateMachine::destroy`].
     ///
     /// # Errors
-    /// Something could not be deleted. The removal continues, and the node logs the reason.
+    /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.
     fn destroy(self: Box<Self>) -> io::Result<()> {
         Ok(())
     }
 
-    /// A consistent snapshot of the present state: see [`StateMachine::snapshot`]. It is read between further
-    /// commands.
+    /// Returns a consistent snapshot of the current state, or `None` if no snapshot is available now. Raftyard applies
+    /// further commands between its reads of the snapshot. See [`StateMachine::snapshot`].
     ///
     /// # Errors
-    /// The storage can't be read.
+    /// Return an error if the storage cannot be read.
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
         Ok(None)
     }
@@ -115,40 +187,50 @@ pub trait Engine: Send {
         Ok(None)
     }
 
-    /// A sink for a snapshot that will replace this engine: see [`StateMachine::restore`].
+    /// Returns a sink that builds a replacement engine from a snapshot. See [`StateMachine::restore`].
+    ///
+    /// `Ok(None)` means that the engine cannot accept a snapshot now, and the leader tries again later.
     ///
     /// # Errors
-    /// There is no room for one.
+    /// Return an error if the sink cannot be created, for example because the disk is full. This stops the replica.
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
         Ok(None)
     }
 }
 
-/// Assembles a snapshot that will replace an engine. If it is dropped before it is finished, it must leave no trace.
+/// Builds an engine from the chunks of a snapshot.
+///
+/// If the sink is dropped before [`finish`](EngineSink::finish), it must discard everything that it has written.
 pub trait EngineSink: Send {
-    /// Takes the next piece. Pieces may be split differently than the source returned them.
+    /// Receives the next chunk. Chunk boundaries may differ from the boundaries that the source produced.
     ///
     /// # Errors
-    /// The piece can't be stored.
+    /// Return an error if the chunk cannot be stored.
     fn write(&mut self, piece: &[u8]) -> io::Result<()>;
 
-    /// Called after the last piece: makes an engine of the snapshot, durable at `base` if it keeps anything durably. The
-    /// engine before it is dropped then.
+    /// Called after the last chunk. Returns the new engine, which replaces the old engine. The old engine is then
+    /// dropped.
+    ///
+    /// An engine with durable storage must fsync the restored data before this returns. Its [`Engine::durable`] must
+    /// then return `base`.
     ///
     /// # Errors
-    /// The snapshot is not a valid state.
+    /// Return an error if the snapshot is invalid.
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>>;
 }
 
-/// Opens the engine of a group: when the group is created, and at every start for each group in the log.
+/// Opens the engine of each group. Any closure `Fn(GroupId) -> io::Result<impl Engine>` is a factory.
+///
+/// Raftyard calls the factory when a group is created or restarted, and for every existing group at startup.
 pub trait EngineFactory: Send + Sync {
     /// Opens the engine of `group`.
     ///
     /// # Errors
-    /// It can't be opened. That group stops on this node, with this reason; the others serve.
+    /// Return an error if the engine cannot be opened. That group then fails on this node with the error as its reason,
+    /// and the other groups keep running.
     fn open(&self, group: GroupId) -> io::Result<Box<dyn Engine>>;
 
-    /// Settings of `group` on this node: see [`StateMachineFactory::options`].
+    /// Returns the options of `group` on this node. See [`StateMachineFactory::options`].
     fn options(&self, group: GroupId) -> GroupOptions {
         let _ = group;
         GroupOptions::default()
@@ -165,7 +247,7 @@ where
     }
 }
 
-/// The threads that a node's engines run on. Pass it to `Node::open` in the place of a state machine's factory.
+/// The thread pool that runs a node's engines. Pass it to `Node::open` instead of a state machine factory.
 pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
     threads: Threads,
@@ -210,8 +292,10 @@ impl Drop for HostingCore {
 }
 
 impl ApplyThreads {
-    /// Engines on so many threads, which all cores of the node share. As many engines as there are threads can block
-    /// before others wait for them. With 0 they run on their cores, which is faster for those that never block.
+    /// Creates a pool of `threads` threads, which all cores of the node share.
+    ///
+    /// If `threads` engines block at the same time, all other engines wait. With 0 threads, engines run directly on
+    /// their cores, which is faster for engines that never block.
     pub fn new(threads: usize, engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
@@ -223,13 +307,16 @@ impl ApplyThreads {
         }
     }
 
-    /// Engines on their groups' cores, and no threads: for those with async I/O and a share of the data for each core.
-    /// glommio runs them. Whatever an engine awaits, it awaits with [`block_on`](crate::block_on), which makes it alone
-    /// wait: other engines and the core's groups go on meanwhile. But while it computes they wait, and one that blocks in
-    /// another way blocks them all.
+    /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
+    /// thread-per-core engines with async I/O.
     ///
-    /// An engine stays on the core on which it was opened, so it may hold what is bound to a thread, in a wrapper that is
-    /// `Send` and checks that. If its group moves to another core, the engine follows with the next start.
+    /// An engine must wait for futures with [`block_on`](crate::block_on). That suspends only the calling engine, while
+    /// the core's groups and other engines continue. The whole core stalls while an engine computes or blocks in any
+    /// other way.
+    ///
+    /// An engine stays on the core that opened it. It may therefore hold thread-bound values, in a wrapper that is
+    /// `Send` and checks the thread at run time. If its group moves to another core, the engine moves at the node's
+    /// next startup.
     #[cfg(feature = "executor")]
     pub fn on_cores(engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads { cores: Some(Arc::default()), ..ApplyThreads::new(0, engines) }
@@ -285,9 +372,10 @@ impl ApplyThreads {
 
 impl StateMachineFactory for ApplyThreads {
     /// # Panics
-    /// Always: engines are no state machines for a core. Wrap the factory of the engines, not this.
+    /// Always panics, because `ApplyThreads` opens engines and not state machines. Pass it directly to the node. To add
+    /// a wrapper, wrap the engine factory instead.
     fn open(&self, _: GroupId) -> Box<dyn StateMachine> {
-        panic!("ApplyThreads must be passed to the node itself: it opens engines, no state machines")
+        panic!("ApplyThreads must be passed directly to the node: it opens engines, not state machines")
     }
 
     fn options(&self, group: GroupId) -> GroupOptions {

@@ -1,51 +1,56 @@
-//! What happens on a node, for programs that watch it as a whole: dashboards, schedulers, tests.
+//! Events for programs that observe a whole node, such as dashboards, schedulers and tests.
 
 use crate::core::port::CoreId;
 use crate::group::Failure;
 use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId, Term};
 use std::sync::Arc;
 
-/// Something that happened on this node, or that it learned of. Each node reports what its own replicas see.
+/// An event on this node. Each node reports only what its own replicas observe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// This node's replica follows another leader, leads itself, or knows of no leader. It is reported after the fact, so
-    /// more may have changed by then. The same leader may be reported twice: after a snapshot or a restart of the group.
+    /// The replica's view of the leader has changed.
+    ///
+    /// The event comes after the change, so the leader may already have changed again. The same leader may be reported
+    /// twice after a snapshot is installed or the group restarts.
     #[non_exhaustive]
     LeaderChanged {
         /// The group.
         group: GroupId,
-        /// The node that leads, if known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
-        /// The term in which it leads. Without a leader it is the term of the last one.
+        /// The leader's term. If there is no leader, this is the previous leader's term.
         term: Term,
     },
-    /// A change of members is complete, and applied here. Of changes in quick succession only the last may be reported.
+    /// A membership change has completed and has been applied on this node. If several changes happen in quick
+    /// succession, only the last change may be reported.
     #[non_exhaustive]
     MembersChanged {
         /// The group.
         group: GroupId,
-        /// The members from now on.
+        /// The new configuration.
         configuration: Arc<Configuration>,
-        /// Index of the entry that contains them.
+        /// The index of the entry that contains the configuration.
         index: LogIndex,
     },
-    /// This node's replica stopped: its state machine failed, or the disk lost part of its log. In the second case it is
-    /// restarted by itself; if it can't be, this event follows once more. Until it is restarted it follows no leader.
+    /// This node's replica has stopped, because its state machine failed or the disk lost part of its log.
+    ///
+    /// After a loss on disk, the replica restarts automatically. If that restart fails, this event is sent again. A
+    /// stopped replica follows no leader.
     #[non_exhaustive]
     GroupFailed {
         /// The group.
         group: GroupId,
-        /// Why.
+        /// The reason for the failure.
         failure: Box<Failure>,
     },
-    /// This node's replica runs again after it had failed, or a new one has taken its place.
+    /// This node's replica is running again after a failure, or a new replica has replaced it.
     #[non_exhaustive]
     GroupRestarted {
         /// The group.
         group: GroupId,
     },
-    /// A member of a group that is led here lacked entries that the log no longer has, and has the snapshot now.
+    /// This node, as the leader, has finished sending a snapshot to a member that needed compacted entries.
     #[non_exhaustive]
     SnapshotSent {
         /// The group.
@@ -60,28 +65,28 @@ pub enum Event {
         group: GroupId,
         /// The node that sent it.
         from: NodeId,
-        /// The last entry that it includes.
+        /// The index of the last entry that the snapshot includes.
         index: LogIndex,
     },
-    /// Messages can be sent to a core of another node. Every core has connections of its own, one to each core of the
-    /// other node, and each is reported.
+    /// A local core has connected to a core of another node. Each pair of cores has its own connection, and each
+    /// connection is reported separately.
     #[non_exhaustive]
     PeerConnected {
         /// The other node.
         node: NodeId,
-        /// This node's core that is connected.
+        /// The local core.
         core: CoreId,
     },
-    /// Messages no longer reach a core of another node. This node goes on trying to connect, and reports nothing more
-    /// before it succeeds.
+    /// A local core has lost its connection to a core of another node. It keeps trying to reconnect, and does not
+    /// report the failed attempts.
     #[non_exhaustive]
     PeerUnreachable {
         /// The other node.
         node: NodeId,
-        /// This node's core that was connected.
+        /// The local core.
         core: CoreId,
     },
-    /// The log of a core failed. None of its groups is served on this node until it is started again.
+    /// A core's write-ahead log has failed. The core's groups are unavailable on this node until the node restarts.
     #[non_exhaustive]
     CoreFailed {
         /// The core.
@@ -111,11 +116,11 @@ pub enum Event {
         /// The error or the panic message.
         reason: String,
     },
-    /// The subscriber was too slow: this many events were dropped here. Those that follow are the newest. Ask for the
-    /// present state, for example with `Node::statuses`.
+    /// The subscriber was too slow, so the oldest events in its queue were dropped. Query the current state to
+    /// resynchronise, for example with `Node::statuses`.
     #[non_exhaustive]
     Missed {
-        /// How many events were dropped.
+        /// The number of dropped events.
         events: u64,
     },
 }

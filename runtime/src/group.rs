@@ -1,4 +1,4 @@
-//! What users see of a group: its configuration, its status, and its state machine.
+//! The public view of a group: its configuration, its status and its state machine.
 
 use crate::consistency::Checksum;
 use crate::engine::ApplyThreads;
@@ -11,22 +11,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A group to create. Every member's node must be given the same configuration.
+/// The configuration of a new group. Pass the same value on every member's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupConfig {
-    /// The group's id; the same on all nodes.
+    /// The group's id, which is the same on all nodes.
     pub group: GroupId,
-    /// Its members.
+    /// The initial members.
     pub configuration: Configuration,
-    /// The preferred leader. It campaigns at once, so that a thousand new groups neither wait for an election time-out
-    /// nor hold rival elections, and it gets the leadership back after an absence. Pass the same on every node. It is
-    /// kept with the members, and [`MemberChange::PreferLeader`](raftyard_raft::MemberChange::PreferLeader) changes it.
-    /// Any voter can lead in the meantime. `None`: a voter chosen by the group's id, so that leaders spread evenly.
+    /// The node that should lead the group whenever it is available. If this is `None`, a voter is chosen from the
+    /// group's id so that leaders are spread evenly.
+    ///
+    /// The preferred leader starts an election as soon as the group is created. New groups therefore do not wait for an
+    /// election timeout or hold competing elections. Any voter can lead while the preferred leader is unavailable, and
+    /// leadership returns to it afterwards.
+    ///
+    /// Pass the same value on every node. It is stored with the membership, and
+    /// [`MemberChange::PreferLeader`](raftyard_raft::MemberChange::PreferLeader) changes it.
     pub preferred_leader: Option<NodeId>,
 }
 
-/// A replica to create on this node, for a group that exists on other nodes. It knows no members and does nothing until
-/// a change of members adds it; then the group's leader contacts it.
+/// A replica to create on this node for a group that already exists on other nodes. The replica knows no members. It
+/// stays idle until a membership change adds it and the leader contacts it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Joining {
     /// The group's id.
@@ -39,18 +44,18 @@ pub struct Joining {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 pub enum RoleName {
-    /// Follows a leader, or waits for an election.
+    /// The replica follows a leader, or waits for an election.
     Follower,
-    /// Asks the other voters whether it could win an election.
+    /// The replica is asking the other voters whether it could win an election (pre-vote).
     PreCandidate,
-    /// Asks the other voters for their votes.
+    /// The replica is asking the other voters for their votes.
     Candidate,
-    /// Leads the group.
+    /// The replica leads the group.
     Leader,
-    /// This node's disk lost it. The group's leader has it replaced by a new replica on this node. If so many members
-    /// are lost that no leader can be elected, an operator must intervene.
+    /// This node's disk has lost the replica. The group's leader automatically replaces it with a new replica on this
+    /// node. If too many replicas are lost to elect a leader, an operator must intervene.
     Lost,
-    /// Stopped on this node; [`GroupStatus::failure`] holds the reason.
+    /// The replica has stopped on this node. [`GroupStatus::failure`] contains the reason.
     Failed,
 }
 
@@ -62,22 +67,22 @@ pub struct GroupStatus {
     pub group: GroupId,
     /// This node's replica.
     pub replica: ReplicaId,
-    /// Its role.
+    /// The replica's role.
     pub role: RoleName,
-    /// Its term.
+    /// The replica's current term.
     pub term: Term,
     /// The node of the current leader, if known.
     pub leader: Option<NodeId>,
-    /// The node that should lead the group whenever it is available. `None`: no member is known yet.
+    /// The node that should lead the group whenever it is available, or `None` if the replica knows no members yet.
     pub preferred_leader: Option<NodeId>,
     /// The group's members according to the newest configuration in this replica's log, committed or not. A replica that
     /// has learned of its removal is not listed, even if its log lacks the entry that removed it.
     pub configuration: Arc<Configuration>,
-    /// Index of the entry that contains this configuration; zero for the initial members.
+    /// The index of the entry that contains `configuration`, or zero for the initial configuration.
     pub configuration_index: LogIndex,
-    /// Index of its last entry.
+    /// The index of the last entry in this replica's log.
     pub last_index: LogIndex,
-    /// Highest index durable on this node.
+    /// The highest index that has been fsynced to this node's log.
     pub durable_index: LogIndex,
     /// Highest index known to be committed.
     pub commit_index: LogIndex,
@@ -85,38 +90,38 @@ pub struct GroupStatus {
     pub applied_index: LogIndex,
     /// The status of the other members. Empty unless this replica is the leader, because only the leader knows it.
     pub peers: Vec<PeerStatus>,
-    /// Why the replica is stopped on this node; `None` if it runs.
+    /// The reason why the replica has stopped on this node, or `None` if it is running.
     pub failure: Option<Box<Failure>>,
 }
 
 impl GroupStatus {
-    /// Members that have stopped answering their leader; [`PeerStatus::down_for`] is for how long.
+    /// Returns the members that have stopped responding to the leader. [`PeerStatus::down_for`] gives the duration.
     pub fn down_replicas(&self) -> impl Iterator<Item = &PeerStatus> {
         self.peers.iter().filter(|peer| peer.down_for.is_some())
     }
 
-    /// Members whose nodes can't be reached.
+    /// Returns the members whose nodes are unreachable.
     pub fn unreachable(&self) -> impl Iterator<Item = &PeerStatus> {
         self.peers.iter().filter(|peer| !peer.reachable)
     }
 
-    /// Members that need a snapshot to catch up.
+    /// Returns the members that need a snapshot to catch up.
     pub fn pending_replicas(&self) -> impl Iterator<Item = &PeerStatus> {
         self.peers.iter().filter(|peer| peer.pending)
     }
 }
 
-/// The status of another member, as its leader knows it.
+/// The status of another member, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct PeerStatus {
-    /// The member.
+    /// The member's replica id.
     pub replica: ReplicaId,
-    /// Its node.
+    /// The member's node.
     pub node: NodeId,
-    /// The member has every entry up to this index, durably.
+    /// The member has durably stored every entry up to this index.
     pub match_index: LogIndex,
-    /// How long the member has acknowledged no heartbeat, if that is longer than `election_timeout_max`. A new leader
+    /// The time since the member last acknowledged a heartbeat, if that exceeds `election_timeout_max`. A new leader
     /// counts from its election.
     pub down_for: Option<Duration>,
     /// Whether this node is connected to the core that hosts the member.
@@ -126,7 +131,7 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    /// Whether the member answers its leader and can follow the log without a snapshot.
+    /// Returns whether the member responds to the leader and can catch up without a snapshot.
     pub fn is_healthy(&self) -> bool {
         self.reachable && self.down_for.is_none() && !self.pending
     }
@@ -136,24 +141,26 @@ impl PeerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct CoreStatus {
-    /// Its number.
+    /// The core's number.
     pub core: u16,
-    /// Groups it hosts.
+    /// The number of groups on this core.
     pub groups: usize,
-    /// Groups it leads.
+    /// The number of groups that this core leads.
     pub leads: usize,
-    /// Groups that it leads although another node is their preferred leader. They are transferred when that node is
-    /// available.
+    /// The number of groups that this core leads although another node is their preferred leader. Their leadership is
+    /// transferred when that node is available.
     pub leads_for_others: usize,
-    /// Proposals accepted and not answered yet; at most `proposals_max`.
+    /// The number of proposals in flight, which is at most `proposals_max`.
     pub proposals: usize,
-    /// Reads waiting for an answer; at most `reads_max`.
+    /// The number of pending reads, which is at most `reads_max`.
     pub reads: usize,
-    /// Bytes of log entries in memory. Above `log_bytes_max` the core accepts no proposals.
+    /// The total size of the log entries in memory. Above `log_bytes_max`, the core rejects proposals.
     pub log_bytes: usize,
-    /// The few groups that the core worked for most, busiest first. They are counted over windows of ten seconds; this
-    /// is the last complete window, or the first one while it lasts. Among many groups one is counted only from when a
-    /// sample has found it.
+    /// The core's busiest groups, in descending order of load.
+    ///
+    /// Load is measured in windows of ten seconds. The list describes the last complete window, or the first window
+    /// while that is still in progress. On a core with many groups, sampling selects the groups to measure, and a
+    /// group's load is counted only after it is selected.
     pub busiest: Vec<GroupLoad>,
 }
 
@@ -163,123 +170,246 @@ pub struct CoreStatus {
 pub struct GroupLoad {
     /// The group.
     pub group: GroupId,
-    /// Bytes of entries recorded in the log.
+    /// The total size of the entries that were written to the log.
     pub bytes: u64,
-    /// Time spent in its state machine.
+    /// The time spent in the group's state machine.
     pub apply_time: Duration,
 }
 
-/// Why a replica is stopped on this node. The group's other replicas continue;
-/// [`Mail::Restart`](crate::mail::Mail::Restart) restarts this one.
+/// The reason why a replica has stopped on this node.
+///
+/// The group's other replicas keep running. Call `GroupHandle::restart` to restart this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 pub struct Failure {
-    /// The error or the panic message of the state machine.
+    /// A description of the failure, such as the state machine's error or panic message.
     pub reason: String,
-    /// The last entry that the state machine had taken from its [`Commands`]; zero if the state machine is not the
-    /// cause.
+    /// The index of the last command that the state machine took from [`Commands`], or zero if the state machine did
+    /// not cause the failure.
     pub index: LogIndex,
-    /// How many times in a row it has failed at this entry. If this is above one, a restart alone does not help,
-    /// because the state machine can't apply the entry.
+    /// The number of consecutive failures at this index. If it is above one, the state machine cannot apply this entry,
+    /// and another restart will not help.
     pub times: u32,
 }
 
-/// The application's part of a group. It runs on the group's core and must not block, because a blocked core serves
-/// none of its groups: what blocks is an [`Engine`](crate::engine::Engine). It is `Send`, because it moves along when its group moves to another core of the node.
+/// The application's replicated state in one group.
+///
+/// Every replica applies the same commands in the same order, so [`apply`](StateMachine::apply) must be deterministic.
+///
+/// A state machine runs on its group's core and **must not block**, because that would stall every group on the core.
+/// If your code performs blocking I/O, implement [`Engine`](crate::engine::Engine) instead. The trait requires `Send`
+/// because a group can move to another core.
+///
+/// Only `apply` is required. Without [`snapshot`](StateMachine::snapshot) and [`restore`](StateMachine::restore),
+/// however, the log of an in-memory state machine grows without limit.
+///
+/// # Examples
+///
+/// This in-memory counter supports reads and snapshots. The `raftyard` crate exports all the types that it uses.
+///
+/// ```
+/// # use {bytes::Bytes, raftyard_raft::Base, raftyard_runtime::group::*};
+/// use std::io;
+///
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
+///         for _command in commands {
+///             self.0 += 1;
+///             responses.push(self.0.to_string().into());
+///         }
+///     }
+///
+///     fn read(&mut self, _query: &Bytes) -> Bytes {
+///         self.0.to_string().into()
+///     }
+///
+///     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
+///         Some(Box::new(Source(Some(self.0))))
+///     }
+///
+///     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
+///         Some(Box::new(Sink(Vec::new())))
+///     }
+/// }
+///
+/// /// Holds a copy of the count, so that later commands do not change the snapshot.
+/// struct Source(Option<u64>);
+///
+/// impl SnapshotSource for Source {
+///     fn next(&mut self, _bytes_max: usize) -> io::Result<Option<Bytes>> {
+///         Ok(self.0.take().map(|count| Bytes::copy_from_slice(&count.to_le_bytes())))
+///     }
+/// }
+///
+/// struct Sink(Vec<u8>);
+///
+/// impl SnapshotSink for Sink {
+///     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+///         self.0.extend_from_slice(chunk);
+///         Ok(())
+///     }
+///
+///     fn finish(self: Box<Self>, _base: &Base) -> io::Result<Box<dyn StateMachine>> {
+///         let bytes = self.0.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+///         Ok(Box::new(Counter(u64::from_le_bytes(bytes))))
+///     }
+/// }
+///
+/// // A snapshot reproduces the state in another state machine.
+/// let mut source = Counter(5).snapshot().ok_or("no snapshot")?;
+/// let mut sink = Counter(0).restore().ok_or("no sink")?;
+/// while let Some(chunk) = source.next(1024)? {
+///     sink.write(&chunk)?;
+/// }
+/// # let base = Base::initial(raftyard_raft::Configuration::joining().into());
+/// assert_eq!(sink.finish(&base)?.read(&Bytes::new()), "5");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub trait StateMachine: Send {
-    /// What a state machine with its own durable storage holds: the log position up to which it is durable, and the
-    /// members at that position, if it keeps them ([`Configuration::joining`] if not). The position may be ahead of the
-    /// log, and behind what was applied. Missing entries are applied again, so a command above this position may be
-    /// applied a second time after a restart. A new state machine returns position zero.
+    /// Returns the log position up to which the state machine's own storage has been fsynced. An in-memory state
+    /// machine returns `None`, which is the default.
     ///
-    /// `None`: the state machine is kept in memory. After a restart the log is applied to it again. If the log was
-    /// compacted, the state machine is first restored from the snapshot that the log keeps.
+    /// # State machines with their own storage
+    /// The effects of every command up to and including the returned position must survive a power failure. Raftyard
+    /// compacts the log only up to that position. When the replica opens, Raftyard replays every entry **after** that
+    /// position.
+    ///
+    /// - A new state machine returns position zero.
+    /// - The position may be lower than the last applied index. If the storage also contains the effects of later
+    ///   commands, those commands are applied a second time after a restart, so they must be idempotent. To avoid that,
+    ///   store the position atomically with the data.
+    /// - The position may be higher than the last entry in the local log.
+    /// - Include the membership at that position if you store it. Otherwise use [`Configuration::joining`].
+    ///
+    /// # In-memory state machines
+    /// After a restart, Raftyard rebuilds the state. It restores the snapshot that is stored in the log, if the log was
+    /// compacted, and then replays the remaining entries.
     fn durable(&self) -> Option<Base> {
         None
     }
 
-    /// Whether it holds no data. Asked whenever it is opened at position zero. If it has some, a new group is refused and one
-    /// that exists fails here: no entry of the log would bring that data to other members. Implement it if the storage may be
-    /// older than the group; `export_state` and `Node::import_group` begin a group with such data.
+    /// Returns whether the state machine contains no data. The default returns `true`.
+    ///
+    /// Raftyard calls this whenever it opens a state machine at position zero. Data at that position is not in the log,
+    /// so the other members would never receive it. If this returns `false`, creating the group fails, and an existing
+    /// replica fails on this node.
+    ///
+    /// Implement this method if the storage may be older than the group. To start a group from existing data, use
+    /// `export_state` and `Node::import_group`.
     fn is_empty(&self) -> bool {
         true
     }
 
-    /// The replica is opened with this state machine: its group is created or joined, the node starts, or the group
-    /// restarts after a failure. Called once, before any command. `base` is the position that it goes on from, and the
-    /// members there; later changes of them follow with [`apply_membership`](StateMachine::apply_membership). The members
-    /// are empty if the replica joins a group and knows none yet. `term` is the last one that the replica has taken part
-    /// in; zero if there was none.
+    /// Called once when the replica opens, before any command is applied. A replica opens when its group is created or
+    /// joined, when the node starts, and when the group restarts after a failure.
     ///
-    /// A state machine that a snapshot from another node made is not told: [`SnapshotSink::finish`] got the same base.
+    /// `base` contains the position after which commands will be applied, and the membership at that position. Later
+    /// membership changes arrive through [`apply_membership`](StateMachine::apply_membership). The membership is empty
+    /// if the replica is joining a group and knows no members yet. `term` is the latest term that the replica has taken
+    /// part in, or zero if there is none.
+    ///
+    /// This is not called on a state machine that was created from another node's snapshot. [`SnapshotSink::finish`]
+    /// receives the base in that case.
     fn on_open(&mut self, base: &Base, term: Term) {
         let _ = (base, term);
     }
 
-    /// Applies committed commands in order, each exactly once. Push one response for each command; missing responses
-    /// are empty.
+    /// Applies a batch of committed commands in log order.
+    ///
+    /// Push one response per command, in the same order. A command without a pushed response gets an empty response.
+    /// The resulting state must depend only on the previous state and the commands.
+    ///
+    /// One instance of a state machine receives each command at most once. After a restart, however, a new instance
+    /// **receives commands again**: every command after its [`durable`](StateMachine::durable) position, or after the
+    /// last snapshot if it is in memory. Side effects outside the state machine can therefore be repeated.
+    ///
+    /// A panic stops this node's replica. The node's other groups keep running.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
 
-    /// For a machine with small commands or queries that can take long: a quick function that estimates their time. When
-    /// the estimates of a core's groups add up to 10 ms, those with costly work go on in later turns, in order.
-    /// Heartbeats, elections and the other groups are not held up.
+    /// Returns a function that estimates how long a command or query takes to execute. Implement this if a small
+    /// command can take a long time. The function itself must be fast.
     ///
-    /// Replicas need not estimate alike. By default a turn is bounded in bytes only.
+    /// When the estimates for a core's groups add up to 10 ms, the core defers the remaining expensive work to later
+    /// iterations of its event loop, in order. This keeps heartbeats, elections and other groups responsive.
+    ///
+    /// Replicas may use different estimates. By default, the work per iteration is limited only by its size in bytes.
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> std::time::Duration> {
         None
     }
 
-    /// Answers a query without changing anything ([`read`](crate::mail::Mail::Read)). The default returns an empty
-    /// answer.
+    /// Serves a query from `GroupHandle::read` or `GroupHandle::read_stale`. It must not change the replicated state.
+    /// The default returns an empty response.
     fn read(&mut self, query: &Bytes) -> Bytes {
         let _ = query;
         Bytes::new()
     }
 
-    /// The members changed at this position in the order of the commands. `context` is the data that was proposed with
-    /// the change.
+    /// Called for each committed membership change, in log order with the commands. `context` is the data that the
+    /// caller passed with the change.
     ///
-    /// A change of more than one voter causes two calls. The first has the joint configuration
-    /// ([`Configuration::is_joint`]) and the caller's context. The second has the final configuration and an empty context.
-    /// To use the context when the change is complete, keep it in the state machine's state between the two calls.
+    /// A change of more than one voter causes two calls. The first call has the joint configuration and the caller's
+    /// context. The second call has the final configuration and an empty context. [`Configuration::is_joint`]
+    /// distinguishes the two calls. If you need the context when the change completes, keep it in the state machine's
+    /// state between the calls.
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         let _ = (index, configuration, context);
     }
 
-    /// This replica follows another leader now, has become the leader itself (`leader` is then this node), or knows of
-    /// no leader. It is called after the fact, so more may have changed by then, but every lasting state is reported.
-    /// Use it to prepare for leadership or to route requests. It does not guarantee that no other node leads.
+    /// Called when this replica's view of the leader changes. `leader` is this node if the replica has become the
+    /// leader, and `None` if no leader is known.
+    ///
+    /// The call comes after the change, so the leader may already have changed again. Short-lived states may be
+    /// skipped, but the latest state is always reported. Use it to prepare for leadership or to route requests. It does
+    /// **not** guarantee that no other node is the leader.
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {
         let _ = (leader, term);
     }
 
-    /// The group has failed on this node, because this state machine or a snapshot of it panicked or returned an error. It
-    /// is the last call: the state may be half changed, and a restart opens another state machine.
+    /// Called when the replica fails because this state machine, or one of its snapshot sources or sinks, panicked or
+    /// returned an error.
+    ///
+    /// This is the last call on this instance, and the state may be partially updated. A restart opens a new instance.
     fn on_fatal(&mut self, reason: &str) {
         let _ = reason;
     }
 
-    /// This node's replica of the group is being removed for good: delete everything that this state machine has stored.
-    /// It must be deleted durably: the group can't come back to this node while there is something left of it.
-    /// If it is dropped without this call, it will be opened again. Called before the removal is durable; if the node ends
-    /// just then, the next start may find the group without its data, and the removal has to be repeated.
+    /// Deletes all data that the state machine has stored, because this node's replica is being removed permanently.
+    ///
+    /// The deletion must be durable. The group cannot be added to this node again while any of the data remains. If a
+    /// state machine is dropped without this call, it must keep its data, because it will be opened again.
+    ///
+    /// This is called before the removal is durable. If the node crashes at that moment, the next startup may find the
+    /// group without its data, and you must remove the group again.
     ///
     /// # Errors
-    /// Something could not be deleted. The removal continues, and the node logs the reason.
+    /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.
     fn destroy(self: Box<Self>) -> io::Result<()> {
         Ok(())
     }
 
-    /// A consistent snapshot of the present state, which is read piece by piece while the state machine continues.
-    /// `None`: no snapshot is available now; the core asks again later. As long as none ever is, the log can't be
-    /// compacted, and peers that need compacted entries can't catch up.
+    /// Returns a consistent snapshot of the current state.
+    ///
+    /// Raftyard reads the snapshot in chunks while it continues to apply commands. Those later commands must not affect
+    /// the snapshot's contents.
+    ///
+    /// `None` means that no snapshot is available now, and Raftyard asks again later. The default always returns
+    /// `None`. Without snapshots, the log of an in-memory state machine cannot be compacted, and a follower that needs
+    /// compacted entries cannot catch up.
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         None
     }
 
-    /// A sink for a snapshot of this group from another node, which will replace this state machine as a whole. Until
-    /// then this one continues. `None`: snapshots are not supported; a replica that needs entries that the others have
-    /// compacted can't catch up then.
+    /// Returns a sink that builds a new state machine from a snapshot. The new state machine replaces this instance
+    /// when the sink finishes. Until then, this instance stays in use.
+    ///
+    /// The snapshot comes from another node, from an imported file, or from the local log when an in-memory state
+    /// machine is reopened.
+    ///
+    /// `None` means that the state machine cannot accept a snapshot now. The leader **tries again later**, and the
+    /// replica cannot catch up until this method returns a sink. For an import or a snapshot from the local log, `None`
+    /// makes the operation fail. The default always returns `None`.
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
         None
     }
@@ -292,47 +422,68 @@ pub trait StateMachine: Send {
     }
 }
 
-/// A snapshot of a state machine. An error or a panic stops the group on this node.
+/// Produces a snapshot of a state machine in chunks. An error or a panic stops the group's replica on this node.
 pub trait SnapshotSource {
-    /// The next piece, ideally of about `bytes_max` bytes; `None` at the end. Called until it returns `None`.
+    /// Returns the next chunk, or `None` after the last chunk. A chunk should have about `bytes_max` bytes.
     ///
     /// # Errors
-    /// The snapshot can't be read.
+    /// Return an error if the snapshot cannot be read.
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>>;
 }
 
-/// Assembles a snapshot. If it is dropped before it is finished, it must leave no trace. An error or a panic stops the
-/// group on this node.
+/// Builds a state machine from the chunks of a snapshot.
+///
+/// If the sink is dropped before [`finish`](SnapshotSink::finish), it must discard everything that it has written. An
+/// error or a panic stops the group's replica on this node.
 pub trait SnapshotSink {
-    /// Takes the next piece. Pieces may be split differently than the source returned them.
+    /// Receives the next chunk. Chunk boundaries may differ from the boundaries that the source produced.
     ///
     /// # Errors
-    /// The piece can't be stored.
+    /// Return an error if the chunk cannot be stored.
     fn write(&mut self, piece: &[u8]) -> io::Result<()>;
 
-    /// Called after the last piece: makes a state machine of the snapshot. It replaces the old one, which is dropped. A
-    /// state machine with its own durable storage must be durable at `base` when this returns, and report that from
-    /// [`StateMachine::durable`].
+    /// Called after the last chunk. Returns the new state machine, which replaces the old state machine. The old state
+    /// machine is then dropped.
+    ///
+    /// A state machine with its own storage must fsync the restored data before this returns. Its
+    /// [`StateMachine::durable`] must then return `base`.
     ///
     /// # Errors
-    /// The snapshot is not a valid state.
+    /// Return an error if the snapshot is invalid.
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn StateMachine>>;
 }
 
-/// Creates the state machine of a group: when the group is created, and at every start for each group in the log.
-/// Called on the group's core. A panic stops that group alone.
+/// Opens the state machine of each group. Any closure `Fn(GroupId) -> impl StateMachine` is a factory.
+///
+/// Raftyard calls the factory when a group is created or restarted, and for every existing group at startup. The call
+/// runs on the group's core. A panic stops only that group.
 pub trait StateMachineFactory: Send + Sync {
     /// Opens the state machine of `group`.
     fn open(&self, group: GroupId) -> Box<dyn StateMachine>;
 
-    /// Settings of `group` on this node. Called whenever a replica of it is opened, so they may change with each start.
+    /// Returns the options of `group` on this node. This is called whenever the replica is opened, so the options can
+    /// change at each restart.
     fn options(&self, group: GroupId) -> GroupOptions {
         let _ = group;
         GroupOptions::default()
     }
 
-    /// This factory, with other options for its groups. It is how a closure gets some:
-    /// `(|_: GroupId| Counter::default()).with_options(|group| ..)`.
+    /// Wraps this factory with a function that returns each group's options. Use this to set options when the factory
+    /// is a closure.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use {raftyard_raft::GroupId, raftyard_runtime::group::*};
+    /// # struct Counter(u64);
+    /// # impl StateMachine for Counter { fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {} }
+    /// let machines = (|_: GroupId| Counter(0)).with_options(|group| {
+    ///     let mut options = GroupOptions::default();
+    ///     options.witness = group == GroupId(7);
+    ///     options
+    /// });
+    /// assert!(machines.options(GroupId(7)).witness);
+    /// ```
     fn with_options<O>(self, options: O) -> WithOptions<Self, O>
     where
         Self: Sized,
@@ -348,38 +499,50 @@ pub trait StateMachineFactory: Send + Sync {
     }
 }
 
-/// Settings of one group on this node. What is `None` is as the node's configuration has it. More may be added, so begin
-/// with [`GroupOptions::default`].
+/// The settings of one group on this node. Return them from [`StateMachineFactory::options`].
+///
+/// Later versions may add fields, so start from [`GroupOptions::default`] and assign the fields that you need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupOptions {
-    /// Roughly how many bytes of applied entries the group's log keeps for peers that lag behind, in the place of
-    /// `NodeConfig::retain_bytes`. A log is compacted once it holds twice as much.
+    /// Overrides `NodeConfig::retain_bytes` for this group. This is the approximate total size of the applied entries
+    /// that the log retains for lagging followers. The log is compacted when it holds twice this amount. Default: None.
     pub retain_bytes: Option<u64>,
-    /// Most applied entries that it keeps for them, in the place of `NodeConfig::retain_entries`.
+    /// Overrides `NodeConfig::retain_entries` for this group. This is the maximum number of applied entries that the
+    /// log retains for lagging followers. Default: None.
     pub retain_entries: Option<u64>,
-    /// Whether the log is compacted only when the application asks for it (`GroupHandle::compact`), so that it decides
-    /// when snapshots are made. On a full disk the node compacts it all the same.
+    /// Whether to disable automatic compaction. The application then calls `GroupHandle::compact`, and so controls when
+    /// snapshots are taken. The node still compacts the log if its disk is full. Default: false.
     pub compact_by_hand: bool,
-    /// How much this node's replica should lead, from 0 to 254. When the group needs a leader, a replica
-    /// refuses its pre-vote to one with an equal log and a lower priority, and campaigns itself. It deposes no leader, and a
-    /// majority may still elect another, or a leader hand over to another.
-    /// Above 0 it keeps the leadership when leaders are spread over the nodes, and gives it
-    /// only to a leader that the members name ([`GroupConfig::preferred_leader`]).
-    pub election_priority: u8,
-    /// Whether this node is only a witness of the group: its replica votes and keeps the log, and no state machine is opened.
-    /// Two members with data and a witness go on while any one of the three is away, for the price of two copies. A witness
-    /// has no snapshot to give: a member that lacks more than the witness's log retains waits for another one with data.
-    /// Witnesses must be fewer than half of the voters.
+    /// The election priority of this node's replica, from 0 to 254. A higher value makes the replica more likely to
+    /// lead.
     ///
-    /// A witness refuses proposals and reads with `NotLeader`. If it is elected, it brings the others what they lack and hands
-    /// over. To get the data to this node after all, start it without this option; if its log was
-    /// compacted the group then fails here, and `GroupHandle::restart` has the others refill it. That discards
-    /// its log, so do it while a member with data has caught up.
+    /// When the group needs a leader, a replica rejects the pre-vote of a candidate that has an equal log and a lower
+    /// priority. It then starts an election itself. Priority is only a preference. It never deposes a leader, a
+    /// majority can still elect another replica, and a leader can transfer leadership to any voter.
+    ///
+    /// Automatic leader balancing moves leadership away from a replica with a priority above 0 only if the group has an
+    /// explicit [`GroupConfig::preferred_leader`]. Default: 0.
+    pub election_priority: u8,
+    /// Whether this node's replica is a witness. A witness votes and stores the log, but has no state machine.
+    ///
+    /// Two members with data plus one witness tolerate the failure of any one node, while storing only two copies of
+    /// the data. Witnesses must be fewer than half of the voters.
+    ///
+    /// A witness cannot send snapshots, so it retains the entries that a lagging voter with data still needs. While
+    /// such a voter is down, the witness's log **grows until its disk is full**, and is only then compacted. A member
+    /// that needs compacted entries must wait for another member with data.
+    ///
+    /// A witness rejects proposals and reads with `NotLeader`. If it is elected, it sends the other members their
+    /// missing entries and then transfers leadership.
+    ///
+    /// To convert a witness into a member with data, restart its node without this option. If its log was compacted,
+    /// the replica then fails, and you must call `GroupHandle::restart` to re-replicate the state. That call discards
+    /// the local log, so make it only while a member with data is up to date. Default: false.
     pub witness: bool,
 }
 
-/// A factory of state machines, and the options of their groups: see [`StateMachineFactory::with_options`].
+/// A state machine factory combined with a function for group options. See [`StateMachineFactory::with_options`].
 #[derive(Clone, Copy, Debug)]
 pub struct WithOptions<M, O> {
     machines: M,
@@ -414,25 +577,25 @@ where
     }
 }
 
-/// One committed command.
+/// A committed command.
 #[derive(Clone, Copy, Debug)]
 pub struct Command<'a> {
-    /// Its index in the log.
+    /// The command's index in the log.
     pub index: LogIndex,
-    /// Its term.
+    /// The term in which the command was proposed.
     pub term: Term,
-    /// The proposed bytes. Cloning shares them.
+    /// The proposed bytes. Cloning them does not copy the data.
     pub data: &'a Bytes,
 }
 
 /// A committed entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its index in the log.
+    /// The entry's index in the log.
     pub index: LogIndex,
-    /// Its term.
+    /// The entry's term.
     pub term: Term,
-    /// What it contains.
+    /// The entry's content.
     pub content: EntryContent,
 }
 
@@ -441,14 +604,14 @@ pub struct LogEntry {
 pub enum EntryContent {
     /// The proposed bytes of a command.
     Command(Bytes),
-    /// A change of members.
+    /// A membership change.
     Membership {
-        /// The members from this entry on.
+        /// The configuration that takes effect with this entry.
         configuration: Configuration,
         /// The data that was proposed with the change.
         context: Bytes,
     },
-    /// Nothing: a leader began its term with it.
+    /// The empty entry that a leader appends at the start of its term.
     Empty,
 }
 
@@ -466,7 +629,7 @@ impl LogEntry {
     }
 }
 
-/// Committed commands, in order.
+/// An iterator over a batch of committed commands, in log order.
 #[derive(Clone, Debug)]
 pub struct Commands<'a> {
     entries: std::iter::Chain<std::slice::Iter<'a, raftyard_raft::Entry>, std::slice::Iter<'a, raftyard_raft::Entry>>,
@@ -490,7 +653,7 @@ impl<'a> Iterator for Commands<'a> {
     }
 }
 
-/// The responses to a run of commands, in the same order.
+/// The responses to a batch of commands, in the same order as the commands.
 #[derive(Debug, Default)]
 pub struct Responses {
     responses: Vec<Bytes>,

@@ -1,48 +1,48 @@
-//! How a core is doing, in figures whose size does not depend on its number of groups. Counts of what happened begin at
-//! zero with each start of the node.
+//! Health information about a core. Its size does not depend on the number of groups. Counters restart from zero when
+//! the node restarts.
 
 use crate::group::CoreStatus;
 use raftyard_raft::{GroupId, NodeId};
 use std::ops::AddAssign;
 use std::time::Duration;
 
-/// How a core is doing.
+/// The health of a core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct CoreHealth {
-    /// Its number, the work under way, and its busiest groups.
+    /// The core's number, its pending work and its busiest groups.
     pub load: CoreStatus,
-    /// Its groups.
+    /// The number of groups in each state.
     pub groups: GroupCounts,
-    /// The worst of those that need attention, worst first: at most [`UnhealthyGroup::NAMED_MAX`].
+    /// Up to [`UnhealthyGroup::NAMED_MAX`] groups that need attention, with the most severe problem first.
     pub unhealthy: Vec<UnhealthyGroup>,
-    /// The other nodes that it knows, ordered by id.
+    /// The other nodes that this core knows, ordered by id.
     pub peers: Vec<PeerHealth>,
-    /// Its state machines.
+    /// The apply progress of the core's state machines.
     pub apply: ApplyHealth,
-    /// Its log.
+    /// The state of the core's write-ahead log.
     pub disk: DiskHealth,
-    /// Snapshots that it has sent to other nodes.
+    /// The number of snapshots sent to other nodes.
     pub snapshots_sent: u64,
-    /// Snapshots that it could not send.
+    /// The number of snapshots that could not be sent.
     pub snapshots_failed: u64,
-    /// Snapshots that it has installed.
+    /// The number of snapshots installed.
     pub snapshots_installed: u64,
 }
 
-/// Groups by the state of their replica here. Each is counted once.
+/// The number of groups by the state of their local replica. Each group is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct GroupCounts {
-    /// This node leads them.
+    /// Groups that this node leads.
     pub led: u64,
-    /// Another node leads them.
+    /// Groups that another node leads.
     pub followed: u64,
-    /// No leader is known.
+    /// Groups without a known leader.
     pub leaderless: u64,
-    /// The replica is stopped, or the disk lost it.
+    /// Groups whose local replica has stopped or was lost from disk.
     pub failed: u64,
     /// The replica is no longer a member of its group, and has not been deleted yet.
     pub removed: u64,
@@ -86,28 +86,28 @@ impl AddAssign for ApplyHealth {
     }
 }
 
-/// A group that needs attention. The worse of two is the smaller one.
+/// A group that needs attention. Groups with more severe problems sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct UnhealthyGroup {
-    /// The worst that is wrong with it.
+    /// The group's most severe problem.
     pub problem: GroupProblem,
     /// The group.
     pub group: GroupId,
 }
 
 impl UnhealthyGroup {
-    /// How many are named; the others are only counted.
+    /// Maximum number of unhealthy groups that a health report lists. Further groups appear only in the counts.
     pub const NAMED_MAX: usize = 16;
 }
 
-/// What is wrong with a group, worst first.
+/// A problem with a group. More severe problems sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum GroupProblem {
-    /// The replica is stopped; the group's status says why.
+    /// The replica has stopped. The group's status contains the reason.
     #[error("failed on this node")]
     Failed,
     /// This node's disk lost the replica.
@@ -119,13 +119,13 @@ pub enum GroupProblem {
     /// The state machine on this node is [stalled](crate::apply::ApplyState::Stalled).
     #[error("state machine stalled on this node")]
     EngineStalled,
-    /// See [`PeerHealth::replicas_down`].
+    /// The replica on the given node is down. See [`PeerHealth::replicas_down`].
     #[error("down on node {0}")]
     ReplicaDown(NodeId),
     /// See [`PeerHealth::replicas_stalled`].
     #[error("state machine stalled on node {0}")]
     ReplicaStalled(NodeId),
-    /// See [`PeerHealth::replicas_lagging`].
+    /// The replica on the given node is lagging. See [`PeerHealth::replicas_lagging`].
     #[error("lagging on node {0}")]
     ReplicaLagging(NodeId),
     /// The replica is no longer a member of its group. `Node::remove_group` deletes it.
@@ -133,21 +133,24 @@ pub enum GroupProblem {
     Removed,
 }
 
-/// Another node. Only a leader knows how the other replicas of its group are doing, so the sums over all nodes of a
-/// cluster count each follower once.
+/// The health of another node, as seen from this node.
+///
+/// The replica counts cover only the groups that this node leads, because only a leader knows the state of its
+/// followers. Summing them over all nodes therefore counts each follower once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct PeerHealth {
     /// The node.
     pub node: NodeId,
-    /// Whether there is a connection to it, and its last heartbeat is at most `election_timeout_max` old.
+    /// Whether the peer is connected and has sent a heartbeat within the last `election_timeout_max`.
     pub connected: bool,
-    /// Its replicas of the groups that are led here.
+    /// The number of the peer's replicas in groups that this node leads.
     pub replicas: u64,
-    /// Those that can't be reached, or have not answered for `election_timeout_max`.
+    /// How many of those replicas are unreachable, or have not responded for `election_timeout_max`.
     pub replicas_down: u64,
-    /// Those that answer, but need a snapshot or lack more than [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
+    /// How many of those replicas respond, but need a snapshot or are missing more than
+    /// [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
     pub replicas_lagging: u64,
     /// The replicas that respond, but whose state machines are [stalled](crate::apply::ApplyState::Stalled).
     pub replicas_stalled: u64,
@@ -157,30 +160,30 @@ pub struct PeerHealth {
 }
 
 impl PeerHealth {
-    /// How many committed entries a replica may lack before it counts as lagging.
+    /// Maximum number of committed entries that a replica can be missing without counting as lagging.
     pub const LAG_ENTRIES_MAX: u64 = 1000;
 }
 
-/// The log of a core.
+/// The state of a core's write-ahead log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct DiskHealth {
-    /// Why it failed. The core then serves no group until the node is started again.
+    /// The reason why the log has failed, if it has. The core then serves no groups until the node restarts.
     pub failure: Option<String>,
-    /// Whether the disk has no room for another segment, so that proposals are refused.
+    /// Whether the disk has no space for another segment. Proposals are rejected while this is true.
     pub full: bool,
-    /// Bytes of its files.
+    /// The total size of the log's files.
     pub file_bytes: u64,
-    /// Bytes of the records in them that are still needed.
+    /// The total size of the records that are still needed.
     pub live_bytes: u64,
-    /// Entries that were appended, as a leader or as a follower.
+    /// The number of entries appended, as a leader or as a follower.
     pub appended_entries: u64,
-    /// Their bytes.
+    /// The total size of the appended entries.
     pub appended_bytes: u64,
-    /// How long its batches took to become durable.
+    /// A histogram of the time that batches took to become durable.
     pub writes: WriteLatency,
-    /// How long the oldest batch that is not durable yet has been under way; zero if there is none.
+    /// The age of the oldest write that is not durable yet, or zero if no write is in flight.
     pub pending_for: Duration,
 }
 
@@ -189,8 +192,8 @@ pub struct DiskHealth {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct WriteLatency {
-    /// For each of [`BOUNDS_MICROS`](Self::BOUNDS_MICROS) the writes that took at most so long, and longer than the
-    /// bound before it. The last one counts all slower writes.
+    /// The number of writes in each bucket. Bucket `i` counts durations above bound `i - 1` and up to bound `i` of
+    /// [`BOUNDS_MICROS`](Self::BOUNDS_MICROS). The last bucket counts all slower writes.
     pub counts: [u64; WriteLatency::BOUNDS_MICROS.len() + 1],
     /// The sum of all durations.
     pub sum: Duration,

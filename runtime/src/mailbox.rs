@@ -63,7 +63,7 @@ pub enum SendError {
     #[error("{1}")]
     Full(Mail, Overload),
     /// The core is gone.
-    #[error("the core is gone")]
+    #[error("the core has stopped")]
     Closed(Mail),
 }
 

@@ -10,45 +10,45 @@ use std::time::Duration;
 pub struct Applied {
     /// The command's index in the group's log.
     pub index: LogIndex,
-    /// The term it was proposed in.
+    /// The term in which the command was proposed.
     pub term: Term,
     /// The state machine's response.
     pub response: Bytes,
 }
 
-/// Why a proposal was not answered with [`Applied`].
+/// The reason why a proposal did not return [`Applied`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// The command was not proposed, or another leader's entry replaced it. It will never be applied.
+    /// The command was rejected, or another leader's entry replaced it. This proposal will never be applied.
     #[error("not proposed: {0}")]
     NotProposed(NotProposed),
-    /// The command may have been applied, may still be, or may never be. Proposing it again may apply it twice.
+    /// The command may have been applied, may be applied later, or may never be applied. Proposing it again can apply
+    /// it twice, unless it belongs to a [`Session`](crate::session::Session).
     #[error("outcome unknown: {0}")]
     Unknown(Unknown),
 }
 
-/// Why a group on this node can't process a request.
+/// The reason why a group cannot process a request on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// A queue is full. Try again after the suggested delay.
     #[error(transparent)]
     Overloaded(Overload),
-    /// The group is not on this node. [`Mail::Locate`](crate::mail::Mail::Locate) asks where it may be
-    /// (`GroupHandle::locate`).
+    /// The group is not on this node. `GroupHandle::locate` may know which nodes have it.
     #[error("no such group on this node")]
     NoSuchGroup,
-    /// The group failed on this node.
+    /// This node's replica has failed. The group's status contains the reason.
     #[error("the group failed on this node; see its status")]
     GroupFailed,
-    /// The core's log failed. The core serves no more requests.
+    /// The core's write-ahead log has failed, so the core no longer serves requests.
     #[error("this core's write-ahead log failed; see the node's log")]
     WalFailed,
-    /// The node is shutting down, or its core has ended.
+    /// The node is shutting down, or the group's core has stopped.
     #[error("the node stopped")]
     Stopped,
 }
 
-/// What a node knows of where a group is.
+/// The location of a group, as far as this node knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupLocation {
@@ -58,17 +58,19 @@ pub enum GroupLocation {
         /// The core that hosts it.
         core: CoreId,
     },
-    /// This node had a replica of the group, and it was removed.
+    /// This node had a replica of the group, but the replica was removed.
     #[non_exhaustive]
     Removed {
-        /// The replica. Its id, and those below it, can't be used on this node again.
+        /// The removed replica. Neither this id nor any lower id can be used for the group on this node again.
         replica: ReplicaId,
-        /// The nodes of the other members when it was removed. The group may have moved on since, but whoever is there
-        /// may know where. Empty if the node has forgotten them: it remembers them until it ends, and thousands for each
-        /// core.
+        /// The nodes of the other members at the time of the removal. The group may have moved since then, but those
+        /// nodes may know its new location.
+        ///
+        /// The list is empty if this node no longer remembers the members. Each core remembers them for several
+        /// thousand groups, and only until the node stops.
         nodes: Vec<NodeId>,
     },
-    /// This node knows nothing of the group: it never had a replica of it, or lost all trace of one.
+    /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
     Unknown,
 }
 
@@ -97,46 +99,50 @@ impl From<Unknown> for Unavailable {
     }
 }
 
-/// The guarantee that a read requires. All of them are linearizable: a read observes every write that was acknowledged
-/// before the read was requested.
+/// How a read confirms that the replica is up to date.
+///
+/// Every mode is linearizable: a read observes every write that was acknowledged before the read was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ReadMode {
-    /// The leader answers after a round of heartbeats has confirmed that it still leads (Raft thesis, section 6.4).
+    /// The leader serves the read after a round of heartbeats confirms that it is still the leader. This is the
+    /// ReadIndex protocol (Raft thesis, section 6.4).
     Index,
-    /// The leader answers at once, because a majority has promised not to elect another leader yet (Raft thesis,
-    /// section 6.4.1). This is safe as long as the clocks drift no more than configured.
+    /// The leader serves the read immediately, because a majority has promised not to elect another leader yet (Raft
+    /// thesis, section 6.4.1). This requires `NodeConfig::leases`, and is safe only while clock drift stays within the
+    /// configured bound.
     Lease,
-    /// This node's replica answers, whatever its role, after asking the leader for the read index.
+    /// This node's replica asks the leader for the read index, and serves the read once it has applied that index. The
+    /// replica may have any role.
     Follower,
 }
 
-/// A state machine's answer to a read.
+/// The result of a successful read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadAnswer {
-    /// The applied index at which it answered.
+    /// The applied index at which the state machine served the read.
     pub index: LogIndex,
-    /// The answer.
+    /// The state machine's response.
     pub response: Bytes,
 }
 
-/// Why a read failed. Reads can always be repeated.
+/// The reason why a read failed. It is always safe to retry a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This replica is not the leader; or, for [`ReadMode::Follower`], it knows of no leader.
+    /// This replica is not the leader. For [`ReadMode::Follower`], it means that the replica has no known leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// The node that leads, if known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
     },
     /// The leader has not committed an entry in its term yet, so it does not know the commit index.
-    #[error("the leader has committed nothing in its term yet; try again soon")]
+    #[error("the leader has not committed an entry in its term yet; try again soon")]
     NoCommitYet,
-    /// [`ReadMode::Lease`] was requested, and leases are off.
-    #[error("leases are off (leases); read with another mode")]
+    /// [`ReadMode::Lease`] was requested, but `NodeConfig::leases` is false.
+    #[error("leases are disabled (leases = false); use another read mode")]
     LeasesOff,
-    /// [`ReadMode::Lease`] was requested, and the leader holds no lease: no majority has recently given a durable
-    /// promise not to elect another leader.
-    #[error("the leader holds no lease now; read with another mode, or try again soon")]
+    /// [`ReadMode::Lease`] was requested, but the leader currently holds no lease. A lease requires a recent, durable
+    /// promise from a majority not to elect another leader.
+    #[error("the leader currently holds no lease; use another read mode, or try again soon")]
     NoLease,
     /// The leader changed or could not confirm its leadership. A read on a follower also fails with this error while the
     /// follower waits for a snapshot.
@@ -145,38 +151,38 @@ pub enum ReadError {
     /// The read was not confirmed, or the state machine did not answer it, within `proposal_timeout`.
     #[error("not confirmed in time (proposal_timeout), or not answered by a busy state machine")]
     TimedOut,
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// A completed change of members.
+/// A completed membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Changed {
     /// Index of the entry that contains the new configuration.
     pub index: LogIndex,
 }
 
-/// Why a change of members failed, or has an unknown outcome.
+/// The reason why a membership change failed or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// Nothing was changed, and this change never will be made.
+    /// The membership is unchanged, and this request will never take effect.
     #[error("not changed: {0}")]
     NotChanged(NotChanged),
-    /// The change may be complete, may still complete, or may never be made. The group's status shows its present
-    /// members.
+    /// The change may have completed, may complete later, or may never take effect. The group's status shows the
+    /// current members.
     #[error("outcome unknown: {0}")]
     Unknown(Unknown),
 }
 
-/// Why a change of members will not be made.
+/// The reason why a membership change will never take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotChanged {
     /// The change was not proposed, or another leader's entry replaced it.
     #[error(transparent)]
     NotProposed(#[from] NotProposed),
-    /// The previous change is not complete.
-    #[error("a change of members is under way at index {index}; only one is possible at a time")]
+    /// The previous membership change has not completed yet.
+    #[error("a membership change is in progress at index {index}; wait until it completes")]
     Pending {
         /// Index of the previous change's entry.
         index: LogIndex,
@@ -186,49 +192,56 @@ pub enum NotChanged {
         "the leader has not committed an entry in its term, or has not heard from the remaining voters; try again soon"
     )]
     NoCommitYet,
-    /// The change would not lead to a valid configuration.
+    /// The change would result in an invalid configuration.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
-    /// A new member is on a node that is not among this node's peers.
-    #[error("node {0} is not among this node's peers: add it there first")]
+    /// A new member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and
+    /// restart this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
+    #[error(
+        "node {0} is not among this node's peers; add it to `peers` and restart this node, or make the resolver \
+         return its address"
+    )]
     UnknownNode(NodeId),
 }
 
-/// Why a change of members that names the configuration it expects failed, or has an unknown outcome.
+/// The reason why a conditional membership change failed or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeIfError {
-    /// The leader has another configuration than the expected one. Nothing was changed.
-    #[error("not changed: the group's members are those of the configuration at index {index}, not at {expected}")]
+    /// The leader's configuration index differs from the expected index. The membership is unchanged.
+    #[error("not changed: the group's configuration index is {index}, not {expected}")]
     Changed {
         /// The index that the caller expected.
         expected: LogIndex,
-        /// Index of the entry that contains the leader's configuration; zero for the initial members. If it is below
-        /// the expected one, that was never committed, or another replica leads by now and this one has yet to learn it.
+        /// The index of the leader's configuration, or zero for the initial configuration.
+        ///
+        /// It can be lower than `expected` for two reasons. Either the expected configuration was never committed, or
+        /// this replica has been deposed and does not know it yet.
         index: LogIndex,
     },
-    /// The change failed for a reason that any change can have.
+    /// The change failed for a reason that is unrelated to the condition.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
 
-/// Why a transfer of leadership failed.
+/// The reason why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// The node that leads, if known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
     },
-    /// The node is the leader already.
-    #[error("this node is the leader already")]
+    /// The target is already the leader.
+    #[error("this node is already the leader")]
     AlreadyLeads,
     /// The group has no voter on that node, or that voter is about to be demoted or removed.
-    #[error("node {0} has no voter of this group")]
+    #[error("node {0} is not a voter in this group")]
     NotVoter(NodeId),
-    /// Another transfer is under way, or the same one, and a thousand callers wait for it.
-    #[error("the leadership is being transferred to replica {to} already")]
+    /// A transfer to another target is in progress. This error also occurs if about a thousand callers already wait for
+    /// a transfer to the same target.
+    #[error("a leadership transfer to replica {to} is already in progress")]
     InProgress {
         /// The target of that transfer.
         to: ReplicaId,
@@ -237,44 +250,44 @@ pub enum TransferError {
     /// node is still the leader.
     #[error("the target has not caught up or did not take over in time; this node is still the leader")]
     TimedOut,
-    /// Another node became the leader.
+    /// A node other than the target became the leader.
     #[error("another node became the leader{}", leader_hint(.leader))]
     LeaderChanged {
-        /// The node that leads, if known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
     },
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a replica did not campaign.
+/// The reason why a replica did not start an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CampaignError {
-    /// The protocol does not permit it at present.
+    /// The replica's current state does not allow an election.
     #[error(transparent)]
     Refused(#[from] raftyard_raft::CampaignError),
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a membership was not forced, or has an unknown outcome.
+/// The reason why a forced membership change failed or has an unknown outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForceError {
-    /// The protocol does not permit it here or at present.
+    /// The replica's current state does not allow a forced change.
     #[error(transparent)]
     Refused(#[from] raftyard_raft::ForceError),
-    /// The change may be complete, may still complete, or may never be made. The group's status shows its present
-    /// members.
+    /// The change may have completed, may complete later, or may never take effect. The group's status shows the
+    /// current members.
     #[error("outcome unknown: {0}")]
     Unknown(Unknown),
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a log was not compacted.
+/// The reason why a log was not compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
     /// The index is above the applied index. Only applied entries can be discarded.
@@ -285,70 +298,74 @@ pub enum CompactError {
         /// The applied index.
         applied: LogIndex,
     },
-    /// The state machine has its own durable storage, and what it holds there does not reach this index yet.
-    #[error("index {index} is above what the state machine holds durably, {durable}")]
+    /// The state machine has its own storage, and has not reported this index as durable yet.
+    #[error("index {index} is above the state machine's durable index {durable}")]
     NotDurable {
         /// The requested index.
         index: LogIndex,
         /// The index up to which the state machine is durable.
         durable: LogIndex,
     },
-    /// The log was compacted up to this index before.
-    #[error("index {index} is below the log's base {base}")]
+    /// The log has already been compacted beyond this index.
+    #[error("index {index} is below the log's base {base}, so it is already compacted")]
     Compacted {
         /// The requested index.
         index: LogIndex,
-        /// The index at which the log begins.
+        /// The last index that has been compacted.
         base: LogIndex,
     },
-    /// The members at this index are unknown here. This replica joined the group and received the log from the
-    /// beginning, but no entry before this index contains the members.
-    #[error("the members at index {index} are not known here; compact the log at the first change of them or after it")]
+    /// This replica does not know the membership at this index. It joined the group later and received the log from the
+    /// start, and no entry up to this index contains a configuration.
+    #[error(
+        "the membership at index {index} is not known on this node; compact at or after the first membership \
+         change"
+    )]
     MembersUnknown {
         /// The requested index.
         index: LogIndex,
     },
-    /// The state machine is kept in memory and returned no snapshot.
+    /// An in-memory state machine returned no snapshot, or made no progress on its snapshot for `snapshot_timeout`. Its
+    /// log cannot be compacted without a snapshot.
     #[error("the state machine returned no snapshot, and the log can't be compacted without one")]
     NoSnapshot,
     /// The leader is sending a snapshot that replaces the whole log.
     #[error("the leader is sending a snapshot that replaces the log")]
     Overtaken,
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a snapshot was not read from a group, or not given to a new one.
+/// The reason why a snapshot could not be exported from a group or imported into a new group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// The state machine has no snapshot now, or never gives any.
+    /// The state machine returned no snapshot. It is not ready to produce one, or does not support snapshots.
     #[error("the state machine returned no snapshot")]
     None,
-    /// As many snapshots are under way as the core allows (`snapshots_max`). Try again later.
-    #[error("as many snapshots are under way as the core allows (snapshots_max); try again later")]
+    /// The core has reached its limit of concurrent snapshots (`snapshots_max`). Try again later.
+    #[error("the core has reached its limit of concurrent snapshots (snapshots_max); try again later")]
     Busy,
-    /// It stood still for too long, or somebody else began anew.
-    #[error("the snapshot was interrupted; begin again")]
+    /// The operation made no progress for too long, or a newer attempt replaced it.
+    #[error("the snapshot was interrupted; try again")]
     Interrupted,
-    /// The group has a state already.
-    #[error("the group has a state already; only a new one can be given one")]
+    /// The group already has state, or was started from a different file, so this file cannot be imported into it.
+    #[error("the group already has state; a file can only be imported into a new group")]
     HasState,
-    /// The state machine did not take the snapshot.
-    #[error("the state machine did not take the snapshot; this node's log says more")]
+    /// The state machine did not accept the snapshot.
+    #[error("the state machine did not accept the snapshot; see this node's log")]
     Refused,
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a command will never be applied.
+/// The reason why a proposal will never be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotProposed {
     /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// The node that leads, if known.
+        /// The leader's node, if known.
         leader: Option<NodeId>,
     },
     /// A queue or the memory for log entries is full. Try again after the suggested delay.
@@ -358,9 +375,9 @@ pub enum NotProposed {
     #[error("no such group on this node")]
     NoSuchGroup,
     /// The command is larger than `entry_bytes_max`.
-    #[error("the command has {bytes} bytes, at most {bytes_max} are allowed (entry_bytes_max)")]
+    #[error("the command has {bytes} bytes, but at most {bytes_max} are allowed (entry_bytes_max)")]
     TooLarge {
-        /// Its size in bytes.
+        /// The size of the command in bytes.
         bytes: usize,
         /// The limit.
         bytes_max: usize,
@@ -371,13 +388,14 @@ pub enum NotProposed {
     /// Another leader's entry replaced the command in the log.
     #[error("another leader's entry replaced it")]
     Superseded,
-    /// The disk of the core's log is full. Reads still work, and writes continue when the disk has space again.
-    #[error("the disk of this core's write-ahead log is full; free some space, and writes continue by themselves")]
+    /// The disk that holds the core's write-ahead log is full. Reads still work, and writes resume when space is
+    /// available.
+    #[error("the disk of this core's write-ahead log is full; free some space, and writes resume automatically")]
     DiskFull,
-    /// The core's log failed. The core accepts no more commands.
+    /// The core's write-ahead log has failed, so the core no longer accepts commands.
     #[error("this core's write-ahead log failed; see the node's log")]
     WalFailed,
-    /// The group failed on this node.
+    /// This node's replica has failed. The group's status contains the reason.
     #[error("the group failed on this node; see its status")]
     GroupFailed,
     /// The node is shutting down.
@@ -385,22 +403,23 @@ pub enum NotProposed {
     ShuttingDown,
 }
 
-/// Why the outcome of a proposal is unknown.
+/// The reason why the outcome of a proposal is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// The command was not applied within `proposal_timeout`. It may be uncommitted, or it may be committed and waiting for
-    /// a busy state machine. The group's status shows the commit index and the applied index.
+    /// The command was not applied within `proposal_timeout`, or within the caller's own timeout. It may be
+    /// uncommitted, or it may be committed and waiting for a busy state machine. The group's status shows the commit
+    /// index and the applied index.
     #[error("not applied in time (proposal_timeout); it may be committed and waiting for the state machine")]
     TimedOut,
-    /// The node shut down, or its core ended, before the proposal was complete.
+    /// The node shut down, or the group's core stopped, before the proposal completed.
     #[error("the node stopped before the outcome was known")]
     Stopped,
-    /// The core's log failed before the proposal was complete.
+    /// The core's write-ahead log failed before the proposal completed.
     #[error("this core's write-ahead log failed; see the node's log")]
     WalFailed,
-    /// The replica that accepted the command lost its leadership, and does not know whether the command is committed or
-    /// will be.
-    #[error("the replica that accepted it lost its leadership before it was known to be committed")]
+    /// The leader that accepted the command lost its leadership. It does not know whether the new leader will commit
+    /// the command.
+    #[error("the leader lost its leadership before it knew whether the command was committed")]
     LeaderChanged,
     /// The group failed before the proposal was complete.
     #[error("the group failed on this node; see its status")]
@@ -410,18 +429,18 @@ pub enum Unknown {
     GroupRemoved,
 }
 
-/// A limit was reached. The request was refused and had no effect.
+/// A limit was reached, so the request was rejected and had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("overloaded: {limit} is full; try again in {retry_after:?}")]
 pub struct Overload {
-    /// The limit.
+    /// The limit that was reached.
     pub limit: Limit,
-    /// When there will probably be room, estimated from the core's present pace. An earlier attempt is likely to be
-    /// refused again.
+    /// The suggested delay before a retry, estimated from the core's current throughput. An earlier retry will probably
+    /// be rejected again.
     pub retry_after: Duration,
 }
 
-/// A limit that can refuse requests.
+/// A limit that can cause a request to be rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Limit {
     /// `mailbox_max`: requests in the core's mailbox.
@@ -430,7 +449,7 @@ pub enum Limit {
     /// `mailbox_bytes_max`: bytes of the requests in the core's mailbox.
     #[error("the core's mailbox (mailbox_bytes_max)")]
     MailboxBytes,
-    /// `proposals_max`: proposals that the core has accepted and not answered yet.
+    /// `proposals_max`: proposals in flight on the core.
     #[error("the core's queue of proposals (proposals_max)")]
     Proposals,
     /// `log_bytes_max`: bytes of entries in the core's memory.
@@ -439,13 +458,13 @@ pub enum Limit {
     /// `reads_max`: reads that wait for confirmation.
     #[error("the core's queue of reads (reads_max)")]
     Reads,
-    /// Compaction requests that wait.
+    /// The core's queue of pending compaction requests.
     #[error("the core's queue of compaction requests")]
     Compactions,
-    /// Groups that are moving to another core.
-    #[error("the core's list of groups that move")]
+    /// The number of groups that are moving to another core.
+    #[error("the core's queue of group moves")]
     Moves,
-    /// Status queries over all groups.
+    /// The core's queue of status queries that cover all groups.
     #[error("the core's queue of status queries")]
     Surveys,
     /// `uncommitted_bytes_max`: bytes of a group's uncommitted entries.
@@ -453,32 +472,34 @@ pub enum Limit {
     Uncommitted,
 }
 
-/// Why entries of a group's log were not read.
+/// The reason why entries could not be read from a group's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntriesError {
-    /// This node's log was compacted beyond the first entry that was asked for. A caller that follows the log also gets this
-    /// error if the group was restored from a backup and the caller's position belongs to the earlier history.
-    #[error("the log was compacted; it begins with entry {first}")]
+    /// The first requested entry has been compacted from this node's log.
+    ///
+    /// A caller that follows the log also gets this error if the group was restored from a backup and the caller's
+    /// position belongs to the earlier history.
+    #[error("the log was compacted; it now starts at entry {first}")]
     Compacted {
-        /// The first entry that the log has, or will have.
+        /// The index at which the log now starts.
         first: LogIndex,
     },
-    /// The disk can't read them now, or lost them. Another member has them.
-    #[error("the disk can't read these entries now; try again soon, or on another node")]
+    /// The entries are temporarily unreadable on this node's disk, or the disk has lost them. Another member has them.
+    #[error("these entries cannot be read from disk; try again soon, or on another node")]
     Unreadable,
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a group was not created.
+/// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CreateGroupError {
-    /// The group exists on this node, or its removal is not durable yet.
+    /// The group already exists on this node, or its removal is not durable yet.
     #[error("group {0} exists on this node")]
     Exists(GroupId),
-    /// The initial configuration is joint. A group must begin with one set of voters.
-    #[error("a group can't begin with a joint configuration")]
+    /// The initial configuration is a joint configuration. A group must start with a single set of voters.
+    #[error("a group cannot start with a joint configuration")]
     Joint,
     /// A replica id is 0. Replica ids start at 1.
     #[error("replica ids start at 1")]
@@ -491,8 +512,12 @@ pub enum CreateGroupError {
         /// This node.
         node: NodeId,
     },
-    /// A member is on a node that is not among this node's peers, so the two could never connect.
-    #[error("group {group} has a member on node {node}, which is not among this node's peers: add it there first")]
+    /// A member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and restart
+    /// this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
+    #[error(
+        "group {group} has a member on node {node}, which is not among this node's peers; add it to `peers` and \
+         restart this node, or make the resolver return its address"
+    )]
     UnknownNode {
         /// The group.
         group: GroupId,
@@ -507,7 +532,7 @@ pub enum CreateGroupError {
     Machine {
         /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         error: RestoreError,
     },
     /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
@@ -525,79 +550,85 @@ pub enum CreateGroupError {
         "overloaded: the core's mailbox (mailbox_max) or its queue of creations is full, or the engine did not open in time; try again later"
     )]
     Overloaded,
-    /// The disk of the core's log is full.
+    /// The disk that holds the core's write-ahead log is full.
     #[error("the disk of this core's write-ahead log is full; free some space, then try again")]
     DiskFull,
-    /// This replica, or a later one of the group, was removed from this node before.
-    #[error("replica {replica} of group {group} was removed from this node, and a replica id is never used twice")]
+    /// A replica of this group with the same id or a higher id was previously removed from this node.
+    #[error("replica {replica} of group {group} was removed from this node, and replica ids cannot be reused")]
     Removed {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// This node may once have had a replica of this group that voted: one of its logs lost records of unknown groups,
-    /// or a peer knows the node by another data directory. Instead, add the node through the group's leader, as a
-    /// learner or with [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins
-    /// by itself under a new replica id.
-    #[error("this node lost records, perhaps of group {group}: once it is a member, the node joins by itself")]
+    /// This node has lost data, and may previously have had a voting replica of this group. Creating the replica again
+    /// could let it vote twice.
+    ///
+    /// This happens when a write-ahead log has lost records of unidentified groups, or when a peer knows this node with
+    /// a different data directory. Instead of creating the group, add this node on the group's leader, as a learner or
+    /// with [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins
+    /// automatically with a new replica id.
+    #[error(
+        "this node lost records that may belong to group {group}; add the node as a member on the group's leader, \
+         and it joins automatically"
+    )]
     Forgetful {
         /// The group.
         group: GroupId,
     },
-    /// The core's log failed. The group may exist after a restart.
+    /// The core's write-ahead log has failed. The group may exist after a restart.
     #[error("this core's write-ahead log failed; the group may exist after a restart")]
     WalFailed,
-    /// The node is shutting down, or its core has ended. The group may exist after a restart.
+    /// The node is shutting down, or the group's core has stopped. The group may exist after a restart.
     #[error("the node stopped; the group may exist after a restart")]
     Stopped,
 }
 
-/// A group that was not created, in a request for many.
+/// A group that a bulk request failed to create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotCreated {
     /// The group.
     pub group: GroupId,
-    /// Why it was not created.
+    /// The reason why the group was not created.
     pub error: CreateGroupError,
 }
 
-/// Why a group was not removed from this node.
+/// The reason why a group was not removed from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
-    /// As far as this node knows, its replica is still a member of the group. Change the members first, or force the
-    /// removal, which is the same as losing the replica's disk.
-    #[error("replica {replica} is a member of group {group}; change the members first, or remove it anyway")]
+    /// As far as this node knows, its replica is still a member of the group. Change the membership first.
+    /// `Node::remove_group_anyway` skips this check, with the same effect on the group as losing the replica's disk.
+    #[error("replica {replica} is a member of group {group}; change the membership first, or use remove_group_anyway")]
     Member {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a group was not restarted.
+/// The reason why a group was not restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestartError {
     /// The group has not failed on this node, or is running again.
     #[error("the group has not failed on this node")]
     NotFailed,
-    /// Another restart of the group is under way.
-    #[error("the group is being restarted already")]
+    /// Another restart of the group is in progress.
+    #[error("the group is already being restarted")]
     InProgress,
-    /// The state machine can't be opened, or can't be restored from what the disk holds. If an engine merely did not open in
-    /// time, the restart continues in the background.
+    /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
+    /// the reason. If an engine only failed to open in time, the restart continues in the background.
     #[error("the group can't be opened again on this node; see its status")]
     NotOpened,
-    /// The group can't process requests.
+    /// The group cannot process requests on this node.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }
 
-/// Why a group was not moved to another core. It continues on its present core.
+/// The reason why a group was not moved to another core. The group stays on its current core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MoveError {
     /// The node has no such core.
@@ -608,14 +639,14 @@ pub enum MoveError {
         /// The number of cores.
         cores: u16,
     },
-    /// The group is being moved already.
-    #[error("the group is being moved already")]
+    /// The group is already being moved.
+    #[error("the group is already being moved")]
     InProgress,
     /// The log was compacted or replaced too many times while it was copied, or the group's engine did not finish its
     /// current work within `engine_stall_timeout`.
     #[error("the group's log changed too often while it was copied, or its engine is stalled; try again")]
     Restless,
-    /// The group or the other core can't process requests.
+    /// The group or the target core cannot process requests.
     #[error(transparent)]
     Unavailable(#[from] Unavailable),
 }

@@ -19,7 +19,10 @@ pub struct Publisher {
     queues: Mutex<Vec<Arc<Queue>>>,
 }
 
-/// The events of a node from the subscription on, in the order of each core.
+/// A subscription to a node's events. Events from the same core arrive in order.
+///
+/// Up to 65,536 events are queued. A subscriber that falls further behind loses the oldest events and receives
+/// [`Event::Missed`].
 pub struct Events {
     queue: Arc<Queue>,
     publisher: Arc<Publisher>,
@@ -78,12 +81,14 @@ impl Publisher {
 }
 
 impl Events {
-    /// The next event; `None` when the node has ended. On any executor; dropping the future loses nothing.
+    /// Returns the next event, or `None` after the node has stopped.
+    ///
+    /// The future works on any executor. It is cancel safe: dropping it does not lose an event.
     pub async fn next(&mut self) -> Option<Event> {
         poll_fn(|context| self.poll_next(context)).await
     }
 
-    /// As [`next`](Events::next), for those who implement a stream.
+    /// Polls for the next event. Use this to implement a `Stream`.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         let mut backlog = lock(&self.queue.backlog);
         let next = backlog.take();
@@ -93,7 +98,8 @@ impl Events {
         next
     }
 
-    /// As [`next`](Events::next), and blocks this thread until then. Not for code that runs on an executor or on a core.
+    /// Blocks this thread until the next event arrives, and returns `None` after the node has stopped. Do not call this
+    /// on an async executor or on a core's thread.
     pub fn wait(&mut self) -> Option<Event> {
         let mut backlog = lock(&self.queue.backlog);
         loop {

@@ -43,7 +43,7 @@ impl Threads {
         });
         let started = started.count();
         if started < count {
-            tracing::warn!(wanted = count, started, "the system gives no more apply threads");
+            tracing::warn!(wanted = count, started, "the operating system could not start all apply threads");
         }
         Threads { queue, count: started }
     }

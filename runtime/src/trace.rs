@@ -1,21 +1,22 @@
-//! Timestamps along the way of proposals, for programs that measure where the time goes.
+//! Timestamps for the stages of a proposal, for programs that analyse latency.
 //!
-//! Cores write them and never read them. An entry is named by its group and index, which every replica knows, so nothing
-//! is added to messages or logs. Timestamps of different nodes can be compared only if these run on one machine.
+//! Cores write the timestamps and never read them. Each timestamp identifies its entry by group and index, so tracing
+//! adds nothing to messages or logs. Timestamps from different nodes are comparable only if the nodes run on the same
+//! host.
 
 use crossbeam_queue::ArrayQueue;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-/// A queue of timestamps. Clones share it, so one can serve all nodes of a process.
+/// A queue of timestamps. Clones share the queue, so all nodes in a process can use one trace.
 #[derive(Clone, Debug)]
 pub struct Trace {
     events: Arc<ArrayQueue<TraceEvent>>,
     one_in: NonZeroU32,
 }
 
-/// An entry has reached a point on a node.
+/// The time at which an entry reached a stage on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceEvent {
     /// The entry's group.
@@ -24,41 +25,43 @@ pub struct TraceEvent {
     pub index: LogIndex,
     /// The node that took the timestamp.
     pub node: NodeId,
-    /// What happened.
+    /// The stage that the entry reached.
     pub point: TracePoint,
-    /// When, in nanoseconds of the clock of [`Trace::now_nanos`].
+    /// The time in nanoseconds, on the clock of [`Trace::now_nanos`].
     pub at_nanos: u64,
 }
 
-/// The points on the way of an entry. One that is sent again passes some of them again.
+/// The stages of an entry. A retransmitted entry passes some stages more than once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TracePoint {
     /// The leader has appended the proposal to its log in memory.
     Proposed,
-    /// The turn in which the leader did so has ended.
+    /// The leader has finished the event loop iteration in which it appended the entry.
     TurnEnded,
     /// A follower has decoded a message with the entry.
     Received,
-    /// The core has learnt that its own write of the entry is durable.
+    /// The core has learned that its local write of the entry is durable.
     Durable,
-    /// The leader has decoded this follower's acknowledgement, and the entry was not committed before.
+    /// The leader has decoded this follower's acknowledgement of an entry that was not committed yet.
     Acknowledged(NodeId),
-    /// The leader's state machine has applied it. Not reported for engines.
+    /// The leader's state machine has applied the entry. This stage is not reported for engines.
     Applied,
 }
 
 impl Trace {
-    /// Most events that wait for [`poll_event`](Trace::poll_event). Further ones are dropped: a core never waits for room.
+    /// Maximum number of events that wait for [`poll_event`](Trace::poll_event). Further events are dropped, so that a
+    /// core never waits.
     pub const EVENTS_MAX: usize = 1 << 18;
 
-    /// Traces one in `one_in` entries. Each event costs its core one reading of the clock and one push.
+    /// Creates a trace that samples one in every `one_in` entries. Each event costs its core one clock read and one
+    /// queue push.
     #[must_use]
     pub fn new(one_in: NonZeroU32) -> Trace {
         Trace { events: Arc::new(ArrayQueue::new(Self::EVENTS_MAX)), one_in }
     }
 
-    /// Whether this entry is traced.
+    /// Returns whether this entry is sampled.
     #[must_use]
     pub fn samples(&self, group: GroupId, index: LogIndex) -> bool {
         // Hashed, or a group's batches of a regular size would always be sampled at the same position.
@@ -67,13 +70,14 @@ impl Trace {
         (hash * u64::from(self.one_in.get())) >> 32 == 0
     }
 
-    /// Takes the oldest event. All events that led to the answer to a proposal are here before that answer is.
+    /// Removes and returns the oldest event. All events that led to a proposal's result are queued before the caller
+    /// receives that result.
     #[must_use]
     pub fn poll_event(&self) -> Option<TraceEvent> {
         self.events.pop()
     }
 
-    /// Reads the clock of the events.
+    /// Returns the current time on the clock that events use.
     #[cfg(feature = "driver")]
     #[must_use]
     pub fn now_nanos() -> u64 {

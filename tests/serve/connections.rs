@@ -145,7 +145,7 @@ fn each_core_serves_its_own_port() {
     let moved: BTreeSet<u16> = moved.collect();
     assert!(!moved.is_empty() && moved.is_subset(&cores), "{said}");
     let log = cluster.end(0);
-    assert!(!log.contains("did not end in time") && !log.contains("panicked"), "{log}");
+    assert!(!log.contains("tasks did not finish before") && !log.contains("panicked"), "{log}");
 }
 
 #[test]

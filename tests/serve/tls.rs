@@ -26,7 +26,8 @@ fn a_node_of_another_authority_is_told_why_and_gets_in_after_a_reload() {
         cluster.flags[place] = vec!["--tls-dir".into(), directory.into()];
         cluster.spawn(place);
     }
-    let complaint = |node| format!("TLS to node {node} failed: the two ends trust no authority in common");
+    let complaint =
+        |node| format!("TLS to node {node} failed: the two nodes do not trust a common certificate authority");
     eventually("both ends say why", || {
         cluster.log(0).contains(&complaint(3)) && cluster.log(2).contains(&complaint(1))
     });

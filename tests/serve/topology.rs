@@ -219,7 +219,7 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
     for back in [false, true] {
         cluster.kill(2);
         cluster.copy_directory(2, back);
-        let (logged, words) = (cluster.log(2).len(), if back { "a new one takes its place" } else { " ready " });
+        let (logged, words) = (cluster.log(2).len(), if back { "replacing it with a new replica" } else { " ready " });
         cluster.spawn(2);
         eventually(words, || cluster.log(2)[logged..].contains(words));
     }

@@ -47,7 +47,7 @@ impl Core {
             // The disk lost the snapshot. The replica keeps only the record of what it may have acknowledged, and its
             // peers send it everything else.
             Some(Err(WalError::Unreadable { .. })) if self.host.log.wal.has_room() => {
-                tracing::error!(group = %id, "the disk lost the snapshot of the state machine; peers refill the replica");
+                tracing::error!(group = %id, "the disk lost the state machine's snapshot; the replica will be re-replicated from its peers");
                 (lost, group) = self.host.log.wal.record_loss(id, group.replica, LogIndex(0));
                 None
             }
@@ -243,7 +243,7 @@ impl Core {
             return self.lifecycle.note_loss(slot, loss);
         }
         let group = held.raft.group();
-        tracing::error!(%group, ?loss, "this replica may have acknowledged what it lacks; its peers refill it");
+        tracing::error!(%group, ?loss, "this replica may have lost entries that it acknowledged; it will be repaired from its peers");
         self.stop_to_reopen(slot, loss);
     }
 
@@ -436,7 +436,7 @@ impl Core {
         let machine = match machine {
             Ok(machine) => machine,
             Err(reason) => {
-                tracing::error!(%group, %reason, "the replica that the disk lost can't be replaced");
+                tracing::error!(%group, %reason, "cannot replace the replica that the disk lost");
                 // The old state machine is gone already. Restarting the group tries again.
                 match slot {
                     Some(slot) if self.host.groups[slot].runs() => {
@@ -451,7 +451,7 @@ impl Core {
                 return;
             }
         };
-        tracing::warn!(%group, %replica, "the disk lost this node's replica; a new one takes its place");
+        tracing::warn!(%group, %replica, "the disk lost this node's replica; replacing it with a new replica");
         if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
             tracing::warn!(
                 %group,

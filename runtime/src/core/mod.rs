@@ -77,15 +77,15 @@ use transport::links::Links;
 /// Deadlines handled in one turn; the others are handled in the next.
 const DUE_MAX: usize = 4096;
 
-/// Why a core can't be opened.
+/// The reason why a core cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// The log's records of a group contradict each other or its state machine.
+    /// The log's records for a group are inconsistent with each other or with the group's state machine.
     #[error("group {group} can't be restored from the log: {error}")]
     Restore {
         /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         error: RestoreError,
     },
     /// A state machine can't be restored.
@@ -93,15 +93,15 @@ pub enum OpenError {
     Machine {
         /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         error: MachineError,
     },
-    /// The snapshot that the log keeps of a state machine can't be read.
+    /// The state machine's snapshot in the log cannot be read.
     #[error("the log's snapshot of group {group} can't be read: {error}")]
     Snapshot {
         /// The group.
         group: GroupId,
-        /// What is wrong.
+        /// The cause.
         error: WalError,
     },
 }

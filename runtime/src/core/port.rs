@@ -11,7 +11,7 @@ use raftyard_storage::starts::LogMark;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// A core of a node, counted from 0. Its replication socket listens on the node's replicate port plus this number.
+/// The number of a core within its node, starting at 0. The core listens on the node's `listen` port plus this number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u16);
 
@@ -200,8 +200,8 @@ impl Extend<Answer> for VecDeque<Output> {
 pub enum Notice {
     /// The core's log failed. The core acknowledges nothing any more.
     #[error(
-        "core {}: the log failed and acknowledges nothing more: {failure}; see to the disk of data_dir, then start this \
-         node again", core.0
+        "core {}: the log failed and no longer acknowledges writes: {failure}; check the disk that holds \
+         data_dir, then restart this node", core.0
     )]
     WalFailed {
         /// The core.
@@ -213,8 +213,8 @@ pub enum Notice {
     /// The driver must record this there ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)); the next
     /// start then discards what can't be relied on.
     #[error(
-        "core {}: data_dir is an older copy: another node has seen this one further on (start {met}). What it acknowledged since is missing; \
-         start it again, and the other nodes refill its replicas", core.0
+        "core {}: data_dir is an older copy: another node has seen a later state of this node (start {met}), so \
+         acknowledged writes are missing here; restart this node, and the other nodes re-replicate its groups", core.0
     )]
     Outdated {
         /// The core.

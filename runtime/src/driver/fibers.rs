@@ -42,9 +42,10 @@ struct Running {
     waker: Waker,
 }
 
-/// Waits for a future within a call to an [`Engine`](crate::engine::Engine). On a core
-/// ([`ApplyThreads::on_cores`](crate::engine::ApplyThreads::on_cores)) only the engine waits, and the core goes on. Anywhere
-/// else it blocks the thread.
+/// Waits for a future from inside a method of an [`Engine`](crate::engine::Engine).
+///
+/// If the engine runs on a core ([`ApplyThreads::on_cores`](crate::engine::ApplyThreads::on_cores)), this suspends only
+/// the engine, and the core keeps running. Anywhere else, it blocks the thread.
 #[expect(unsafe_code)]
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let Some(Running { way_out, mut waker }) = RUNNING.with_borrow(Clone::clone) else {
@@ -98,7 +99,7 @@ async fn new_stack() -> DefaultStack {
     loop {
         match DefaultStack::new(STACK_BYTES) {
             Ok(stack) => return stack,
-            Err(error) => tracing::warn!("no stack for an engine: {error}"),
+            Err(error) => tracing::warn!("cannot allocate a stack for an engine, retrying: {error}"),
         }
         glommio::timer::sleep(Duration::from_millis(100)).await;
     }

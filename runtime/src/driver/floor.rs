@@ -1,5 +1,7 @@
-//! Measures the lower limit of every latency on this machine: the cost of one durable write and of one network round
-//! trip, using the same device, socket and wake-up code as a core, or plain system calls.
+//! Measures this host's hardware baseline: the latency of one durable write and of one network round trip.
+//!
+//! No replicated write can be faster than this baseline. The measurements use either the same disk, socket and wake-up
+//! code as a core, or plain system calls.
 
 mod probe;
 mod raw;
@@ -34,35 +36,38 @@ const WARM_UP: usize = 50;
 /// Takes the time of each round, and returns whether another shall follow.
 type Rounds<'a> = &'a mut (dyn FnMut(Duration) -> bool + Send);
 
-/// Why the floor could not be measured.
+/// The reason why the hardware baseline could not be measured.
 #[derive(Debug, thiserror::Error)]
 pub enum FloorError {
-    /// A socket, an eventfd or a thread can't be created, or failed.
-    #[error("measuring the floor failed: {0}")]
+    /// A socket, an eventfd or a thread could not be created, or failed.
+    #[error("measuring the hardware baseline failed: {0}")]
     System(#[from] io::Error),
     /// The disk failed.
-    #[error("measuring the floor failed: {0}")]
+    #[error("measuring the hardware baseline failed: {0}")]
     Disk(#[from] IoError),
     /// One of the measuring threads panicked.
-    #[error("measuring the floor failed: a thread panicked")]
+    #[error("measuring the hardware baseline failed: a thread panicked")]
     Panicked,
 }
 
-/// Measures `samples` durable writes of 4 KiB, one after the other, and returns the time of each. They go to a
-/// zero-filled file that is created in `dir` (which must exist) and removed afterwards. Blocks.
+/// Performs `samples` sequential durable writes of 4 KiB, and returns the duration of each. This call blocks.
+///
+/// The writes go to a temporary, zero-filled file in `dir`. The directory must exist.
 ///
 /// # Errors
-/// A system call or the disk failed, or a measuring thread panicked.
+/// Returns an error if a system call or the disk failed, or if a measuring thread panicked.
 pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorError> {
     collect(samples, |go_on| on_thread("raftyard-floor", || durable_writes(dir.to_owned(), 0, go_on)))
 }
 
-/// Measures `samples` round trips of 128 B over loopback TCP between two threads, and returns the time of each. Blocks.
-/// If the machine has two CPUs, each thread is pinned to its own, as if they were two nodes. On a single CPU a round
-/// trip would mean two switches between threads, which says nothing about a network.
+/// Performs `samples` round trips of 128 bytes over loopback TCP between two threads, and returns the duration of each.
+/// This call blocks.
+///
+/// If the host has at least two CPUs, each thread is pinned to a separate CPU, as two nodes would be. On a single CPU,
+/// a round trip would measure two context switches instead of the network.
 ///
 /// # Errors
-/// A system call failed, or a measuring thread panicked.
+/// Returns an error if a system call failed or a measuring thread panicked.
 pub fn loopback_rtt(samples: usize) -> Result<Vec<Duration>, FloorError> {
     collect(samples, |go_on| over_loopback(Via::Runtime, go_on))
 }

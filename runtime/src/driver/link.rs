@@ -138,7 +138,7 @@ impl Driver {
         let (now, addresses) = (clock::now(), self.resolver.addresses(node, core));
         let connect = |address| {
             let begun = socket::connect(address).and_then(|socket| self.ring.connect(socket));
-            begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "dialling failed: {error}")).ok()
+            begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "connecting failed: {error}")).ok()
         };
         let Some(place) = self.links.addresses.dial((node, core), addresses, connect) else {
             self.links.links.insert(link, Link::Failed);

@@ -43,19 +43,21 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Finds the addresses of the cores of other nodes.
+/// Looks up the network addresses of other nodes.
 pub trait Resolver: Send + Sync {
-    /// The address at which a core of another node listens, if known. Called on a core, so it must not block.
+    /// Returns the address at which a core of another node listens, if known. This is called on a core's thread, so it
+    /// must not block.
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr>;
 
-    /// All addresses at which that core may listen, such as those of a name, always in the same order. When a connection
-    /// fails, the next address is tried. By default there is only [`address`](Resolver::address).
+    /// Returns all addresses at which the core may listen, such as all addresses of a DNS name. The order must be
+    /// stable. When a connection attempt fails, the node tries the next address. The default returns only
+    /// [`address`](Resolver::address).
     fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
         self.address(node, core).into_iter().collect()
     }
 }
 
-/// A map with the address of each node's first core. Each further core listens one port higher.
+/// Maps each node to the address of its core 0. Core `n` listens on that port plus `n`.
 impl Resolver for BTreeMap<NodeId, SocketAddr> {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
         address_of_core(*self.get(&node)?, core)
@@ -154,7 +156,7 @@ struct Ready {
     address: SocketAddr,
 }
 
-/// Why a core could not start.
+/// The reason why a core could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process uses the port.
@@ -168,7 +170,7 @@ pub enum StartError {
     Bind {
         /// The address.
         address: SocketAddr,
-        /// The system's error.
+        /// The operating system's error.
         error: io::Error,
     },
     /// The core can't listen on the port that it is bound to.
@@ -176,10 +178,10 @@ pub enum StartError {
     Listen {
         /// The core.
         core: CoreId,
-        /// The system's error.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// The thread can't be pinned.
+    /// The core's thread cannot be pinned to its CPU.
     #[error("core {} can't be pinned to CPU {cpu}", core.0)]
     Pin {
         /// The core.
@@ -191,18 +193,18 @@ pub enum StartError {
     #[error("can't start a thread: {0}")]
     Thread(io::Error),
     /// An eventfd can't be created.
-    #[error("can't make an eventfd: {0}")]
+    #[error("can't create an eventfd: {0}")]
     Bell(io::Error),
-    /// An io_uring ring can't be set up, either the log's or the one that the core sleeps on.
+    /// An io_uring instance cannot be created, either for the write-ahead log or for the core's event loop.
     #[error("can't set up io_uring: {0}")]
     Ring(io::Error),
-    /// The executor for engines on their cores can't be created.
+    /// The executor for engines that run on cores cannot be created.
     #[error("can't set up the executor: {0}")]
     Executor(io::Error),
-    /// The log can't be opened.
+    /// The write-ahead log cannot be opened.
     #[error(transparent)]
     Wal(WalError),
-    /// The core can't be opened.
+    /// The core's groups cannot be recovered.
     #[error(transparent)]
     Core(OpenError),
     /// The thread panicked while starting.
@@ -210,31 +212,33 @@ pub enum StartError {
     Panicked,
 }
 
-/// Why a core ended without being shut down.
+/// The reason why a core stopped without a shutdown request.
 #[derive(Debug, thiserror::Error)]
 pub enum CoreLost {
-    /// One of its tasks panicked. This is a defect of Raftyard.
-    #[error("core {} is lost: one of its tasks panicked", core.0)]
+    /// One of the core's tasks panicked. This is a bug in Raftyard.
+    #[error("core {} has stopped because one of its tasks panicked", core.0)]
     Panicked {
         /// The core.
         core: CoreId,
     },
-    /// Its thread panicked outside of any task. This is a defect of Raftyard, or the kernel refused io_uring.
+    /// The core's thread panicked outside any task. This is a bug in Raftyard, or the kernel rejected io_uring.
     #[error("a core's thread panicked")]
     ThreadPanicked,
-    /// The data directory is an older copy, because another node has seen a later start of this one. Open the node
-    /// again: the other nodes then bring its replicas up to date.
-    #[error("core {}: data_dir is an older copy of what this node had; start it again, and the other nodes refill it", core.0)]
+    /// The data directory is an older copy, for example from a restored VM snapshot. Another node has seen a later
+    /// startup of this node than the directory records. Open the node again, and the other nodes re-replicate its
+    /// groups.
+    #[error("core {}: data_dir is an older copy of this node's data; restart the node, and the other nodes \
+         re-replicate its groups", core.0)]
     Outdated {
-        /// The core that was notified of this by a peer.
+        /// The core that a peer notified.
         core: CoreId,
     },
-    /// The kernel accepts no more operations for its log or its connections.
-    #[error("core {} is lost: io_uring failed: {error}", core.0)]
+    /// The kernel no longer accepts io_uring operations for the core's log or connections.
+    #[error("core {} has stopped because io_uring failed: {error}", core.0)]
     Ring {
         /// The core.
         core: CoreId,
-        /// The system's error.
+        /// The operating system's error.
         error: io::Error,
     },
 }

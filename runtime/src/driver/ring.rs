@@ -448,7 +448,7 @@ impl Drop for Ring {
     fn drop(&mut self) {
         self.end();
         if self.in_flight > 0 {
-            tracing::warn!("the kernel did not give back a core's buffers in time; they are leaked");
+            tracing::warn!("the kernel did not release a core's buffers in time, so they are leaked");
             std::mem::forget(std::mem::take(&mut self.connections));
             std::mem::forget(std::mem::replace(&mut self.rung, Box::new([0; 8])));
         }

@@ -168,7 +168,7 @@ impl Driver {
             Ok((executor, eventfd, bell)) => executor.run(watched(self.serve_beside_tasks(eventfd, bell, hosting))),
             Err(error) if has_engines => self.lose(CoreLost::Ring { core: self.id, error }),
             Err(error) => {
-                tracing::error!(core = self.id.0, "no executor for tasks: {error}");
+                tracing::error!(core = self.id.0, "cannot create the executor for tasks: {error}");
                 self.tasks.clear();
             }
         }
@@ -264,7 +264,7 @@ impl Running {
         while !self.tasks.borrow().is_empty() {
             if clock::now() >= end_by && !self.cancelled.replace(true) {
                 let late: Vec<Waker> = self.tasks.borrow().values().flatten().cloned().collect();
-                tracing::warn!(core = core.0, tasks = late.len(), "tasks did not end in time");
+                tracing::warn!(core = core.0, tasks = late.len(), "tasks did not finish before the shutdown deadline");
                 late.into_iter().for_each(Waker::wake);
             }
             glommio::timer::sleep(Duration::from_millis(1)).await;

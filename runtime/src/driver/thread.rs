@@ -161,7 +161,11 @@ impl Read {
         let mut core = core.map_err(StartError::Core)?;
         core.measure_with(clock::now);
         if !lost.is_empty() {
-            tracing::error!(core = id.0, groups = lost.len(), "groups moved to this core, and its log has lost them");
+            tracing::error!(
+                core = id.0,
+                groups = lost.len(),
+                "this core's write-ahead log has lost groups that were moved to it"
+            );
             core.forget();
         }
         // Until here the device was used synchronously. From now on the bell rings for its completions.

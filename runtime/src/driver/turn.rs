@@ -76,7 +76,10 @@ impl Driver {
         self.core.end_turn();
         self.carry_out(now)?;
         if self.end_by.is_some_and(|end| end <= now) {
-            tracing::warn!(core = self.id.0, "the core did not finish in time and is ended");
+            tracing::warn!(
+                core = self.id.0,
+                "the core did not finish its pending work before the shutdown deadline; stopping it now"
+            );
             self.ending = true;
         }
         let more = !self.mailbox.may_sleep() || self.core.has_work() || self.ending;

@@ -24,7 +24,7 @@ pub(super) async fn watched<T>(future: impl Future<Output = T>) -> T {
         // Only the executor's own thread can free the task.
         waker
     });
-    let thread = thread.inspect_err(|error| tracing::warn!("no thread to watch the executor: {error}"));
+    let thread = thread.inspect_err(|error| tracing::warn!("cannot start the executor's watchdog thread: {error}"));
     let output = future.await;
     drop(stop);
     drop(thread.map(std::thread::JoinHandle::join));

@@ -79,11 +79,12 @@ pub enum FrameError {
     #[error("the bytes don't start with a frame's magic number: not a Raftyard peer")]
     Magic,
     /// The bytes are a TLS record.
-    #[error("the other end speaks TLS, and this end doesn't: give this node certificates, and let it use them")]
+    #[error("the other end speaks TLS, and this end doesn't: configure certificates on this node and enable TLS")]
     Tls,
     /// The peer has another wire version.
     #[error(
-        "the other end speaks wire version {found}, this node {WIRE_VERSION} to {WIRE_VERSION_NEWEST}: upgrade one release at a time"
+        "the other end speaks wire version {found}, but this node supports {WIRE_VERSION} to \
+         {WIRE_VERSION_NEWEST}: upgrade one release at a time"
     )]
     Version {
         /// The version found.
@@ -96,7 +97,7 @@ pub enum FrameError {
         found: u8,
     },
     /// The frame is longer than allowed.
-    #[error("a frame of {bytes} bytes, at most {bytes_max} are allowed")]
+    #[error("a frame has {bytes} bytes, but at most {bytes_max} are allowed")]
     TooLarge {
         /// Its size.
         bytes: u64,
@@ -104,7 +105,7 @@ pub enum FrameError {
         bytes_max: usize,
     },
     /// The checksum doesn't match.
-    #[error("a frame's checksum doesn't match: bytes were damaged on the way")]
+    #[error("a frame's checksum doesn't match: the data was corrupted in transit")]
     Checksum,
     /// The body can't be read.
     #[error("a frame's body can't be read: {0}")]

@@ -84,50 +84,52 @@ pub struct Introduction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The two nodes lay out messages differently.
-    #[error("messages are laid out differently there: run the same release, built the same way, on both nodes")]
+    #[error("the nodes use different message formats: run the same release, built the same way, on both nodes")]
     Format,
     /// The accepting node belongs to another cluster, which has this id.
-    #[error(
-        "the node that was dialled belongs to cluster {0}: one of the two has a wrong `cluster` or a wrong peer address"
-    )]
+    #[error("the accepting node belongs to cluster {0}: check `cluster` and the peer addresses on both nodes")]
     Cluster(u64),
     /// The dialling core meant another node than the accepting one, which has this id.
-    #[error("the node that was dialled is node {0}: a peer address is wrong")]
+    #[error("the accepting node is node {0}: a peer address is wrong")]
     Node(NodeId),
     /// The dialling core meant another core than the accepting one, which has this number.
-    #[error("the core that was dialled is core {0}: a peer address is wrong")]
+    #[error("the accepting core is core {0}: a peer address is wrong")]
     Core(u16),
     /// The dialling node is not among the peers of the accepting one.
-    #[error("the node that dialled is not among the peers of the other: add it there")]
+    #[error("the connecting node is not among the peers of the accepting node: add it to that node's peers")]
     Stranger,
     /// The dialling node was removed from the cluster for good.
-    #[error("the node that dialled was removed from the cluster for good: stop it, or add it empty under a new id")]
+    #[error(
+        "the connecting node was permanently removed from the cluster: stop it, or add it under a new id with an \
+         empty data directory"
+    )]
     Retired,
     /// The data directory is not the one that was first seen under that node id.
     #[error(
-        "it knows this node by another data directory: the directory was emptied or replaced. Put the old directory \
-         back, or remove this node from its groups and add it under a new node id; starting empty under the old id \
-         could lose acknowledged writes"
+        "the peer knows this node by another data directory, so the directory was emptied or replaced. Restore \
+         the old directory, or remove this node from its groups and add it under a new node id. Starting with an \
+         empty directory under the old id could lose acknowledged writes"
     )]
     Store,
     /// The dialling node runs on an older copy of its data directory, as all its starts up to this number do.
     #[error(
-        "it has seen this node further on than its data directory is (start {0}): that is an older copy, and what this \
-         node acknowledged since is missing. Its replicas are given up, and the other nodes refill them"
+        "the peer has seen a later state of this node (start {0}), so the data directory is an older copy and \
+         acknowledged writes are missing from it. Its replicas will be discarded and re-replicated from the other \
+         nodes"
     )]
     Outdated(u64),
     /// The dialling node may send larger commands than the accepting one takes, which is this many bytes. Only older
     /// releases refuse that.
     #[error(
-        "the node that was dialled takes commands of {0} bytes at most, and the other may send larger ones: keep \
-         `entry_bytes_max` at that until all nodes are upgraded"
+        "the accepting node limits commands to {0} bytes, but the connecting node may send larger commands: keep \
+         `entry_bytes_max` within that limit until all nodes are upgraded"
     )]
     EntryLimit(u32),
     /// The dialling node may send larger frames than the accepting one takes, which is this many bytes. Only older
     /// releases refuse that.
     #[error(
-        "the node that was dialled takes frames of {0} bytes at most, and the other may send larger ones: keep \
-         `entry_bytes_max` at half of that until all nodes are upgraded"
+        "the accepting node limits frames to {0} bytes, but the connecting node may send larger frames: keep \
+         `entry_bytes_max` within half of that limit until all nodes are upgraded"
     )]
     FrameLimit(u32),
 }

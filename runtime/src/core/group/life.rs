@@ -65,9 +65,11 @@ impl Life {
         match self {
             Life::Running | Life::Moving(_) | Life::Vacant => None,
             Life::Failed(reason) => Some(reason.into()),
-            Life::Reopening => Some("the disk lost part of its log; it is opened again with what is left".into()),
+            Life::Reopening => {
+                Some("the disk lost part of the replica's log; reopening it with the remaining entries".into())
+            }
             Life::Stranded(to) => {
-                Some(format!("core {} was lost while the group moved there; start the node again", to.0).into())
+                Some(format!("core {} failed while the group was moving to it; restart the node", to.0).into())
             }
         }
     }
@@ -87,6 +89,6 @@ mod tests {
     fn an_operator_is_told_what_to_do_with_a_group_that_stands_still_for_good() {
         let stranded = Life::Stranded(CoreId(3));
         let text = stranded.failure().expect("it does not run");
-        assert!(!stranded.runs() && text.contains("core 3") && text.contains("start the node again"), "{text}");
+        assert!(!stranded.runs() && text.contains("core 3") && text.contains("restart the node"), "{text}");
     }
 }

@@ -56,7 +56,7 @@ impl<T: ?Sized> Drop for Contained<T> {
             Ok(())
         });
         if let Err(failed) = ended {
-            tracing::warn!(reason = failed.reason, "a state machine panicked at its end");
+            tracing::warn!(reason = failed.reason, "a state machine panicked while it was being closed");
         }
     }
 }
@@ -81,7 +81,7 @@ pub(in crate::core) enum Machine {
 /// The options of a group, if it has any.
 pub(in crate::core) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
     let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
-        tracing::error!(%group, reason = failed.reason, "the group's options are unknown, so it has the node's");
+        tracing::error!(%group, reason = failed.reason, "the factory failed to return the group's options; using the node's defaults");
         GroupOptions::default()
     });
     (options != GroupOptions::default()).then(|| Box::new(options))

@@ -327,7 +327,7 @@ impl Lifecycle {
                 _ => MoveMessage::Abandoned,
             };
             if life.moves().is_some() {
-                *life = Life::Failed("this core's log failed while the group moved; start the node again".into());
+                *life = Life::Failed("this core's log failed while the group was moving; restart the node".into());
             }
             if begun {
                 host.send_to_core_of_node(departure.to, departure.id, body);

@@ -109,10 +109,10 @@ impl Host {
         }
         let changes = [MemberChange::Remove(lost.replica), add];
         if let Err(error) = self.groups[slot].raft.change_membership(&changes, Bytes::new()) {
-            tracing::debug!(%group, node = %lost.node, %error, "a lost replica is not replaced yet");
+            tracing::debug!(%group, node = %lost.node, %error, "a lost replica cannot be replaced yet");
             return false;
         }
-        tracing::warn!(%group, node = %lost.node, lost = %lost.replica, %newcomer, "a lost replica is replaced");
+        tracing::warn!(%group, node = %lost.node, lost = %lost.replica, %newcomer, "replacing a lost replica");
         self.cx.counters.replicas_replaced += 1;
         true
     }

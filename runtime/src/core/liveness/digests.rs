@@ -290,7 +290,7 @@ impl Host {
     fn disagree(&mut self, place: usize, bucket: &Bucket) {
         let (node, core) = (self.heartbeats.sessions[place].node, self.heartbeats.sessions[place].core);
         let Bucket { first, last, .. } = *bucket;
-        tracing::warn!(%node, core = core.0, %first, %last, "this core and a peer's disagree about the state of idle groups; their session starts anew");
+        tracing::warn!(%node, core = core.0, %first, %last, "this core and a peer disagree about the state of idle groups; restarting their heartbeat session");
         self.cx.counters.disagreements += 1;
         self.end_session(place);
     }

@@ -13,36 +13,38 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use xxhash_rust::xxh3::xxh3_128;
 
-/// How far a node uses TLS with its peers. Neighbouring modes work together, and so do `Allow` and a node without
-/// certificates: to turn TLS on in a running cluster, take all nodes through the modes in this order.
+/// Whether a node uses and requires TLS on connections with its peers.
+///
+/// Adjacent modes interoperate, and `Allow` interoperates with a node that has no certificates. To enable TLS in a
+/// running cluster, move all nodes to `Allow`, then to `Prefer`, and then to `Require`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
-    /// It dials in plain text, and accepts both.
+    /// Outgoing connections use plain text. Incoming connections may use plain text or TLS.
     Allow,
-    /// It dials with TLS, and accepts both.
+    /// Outgoing connections use TLS. Incoming connections may use plain text or TLS.
     Prefer,
-    /// It dials with TLS, and accepts nothing else. Only this keeps strangers out.
+    /// All connections must use TLS. This is the only mode that keeps out unauthenticated clients.
     #[default]
     Require,
 }
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Why certificates can't be used.
+/// The reason why certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
-    /// The authorities are not certificates in PEM.
+    /// The CA certificates are not valid PEM certificates.
     #[error("the authority's certificate can't be used: {0}")]
     Authority(Cause),
-    /// The certificate is not in PEM, has expired, or was signed by none of the authorities.
-    #[error("peers would refuse the certificate: {0}")]
+    /// The certificate is not valid PEM, has expired, or is not signed by a trusted CA.
+    #[error("peers would reject the certificate: {0}")]
     Certificate(Cause),
-    /// The key is not in PEM, or is not the certificate's.
+    /// The private key is not valid PEM, or does not match the certificate.
     #[error("the key can't be used: {0}")]
     Key(Cause),
     /// The certificate is for another node or cluster.
-    #[error("the certificate lacks this node's name, {}", NodeTls::name(*cluster, Some(*node)))]
+    #[error("the certificate does not contain this node's name, {}", NodeTls::name(*cluster, Some(*node)))]
     OtherNode {
         /// This node's cluster.
         cluster: u64,
@@ -51,8 +53,9 @@ pub enum CertificateError {
     },
 }
 
-/// The certificates for TLS 1.3 between nodes. Both ends of a connection prove their cluster and node id. Clones share the
-/// certificates, so keep one to [`replace`](NodeTls::replace) them while the node runs.
+/// The certificates for mutual TLS 1.3 between nodes. Both ends of a connection prove their cluster id and node id.
+///
+/// Clones share the certificates. Keep a clone if you want to [`replace`](NodeTls::replace) them while the node runs.
 #[derive(Clone)]
 pub struct NodeTls {
     mode: TlsMode,
@@ -65,49 +68,53 @@ struct Shared {
 }
 
 impl NodeTls {
-    /// Takes the trusted authorities, this node's certificate followed by intermediate ones, and its key, each in PEM. The
-    /// certificate must be valid for both server and client authentication. Any two nodes need an authority in common.
+    /// Loads the trusted CA certificates, this node's certificate chain and its private key, all in PEM format.
+    ///
+    /// The chain starts with the node's certificate, followed by any intermediate certificates. The node's certificate
+    /// must be valid for both server and client authentication. Every pair of nodes must trust at least one common CA.
     ///
     /// # Errors
-    /// Which of the three can't be used.
+    /// The error identifies which of the three inputs cannot be used.
     pub fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<NodeTls, CertificateError> {
         let shared = Shared { configs: Configs::new(authorities, certificate, key)?, owner: None };
         Ok(NodeTls { mode: TlsMode::Require, shared: Arc::new(Mutex::new(shared)) })
     }
 
-    /// The DNS name that a node's certificate must have, such as `node-3.cluster-1.raftyard`. Without a node it is the
-    /// wildcard for all nodes of the cluster. The name is never looked up.
+    /// Returns the DNS name that a node's certificate must contain, such as `node-3.cluster-1.raftyard`. If `node` is
+    /// `None`, returns the wildcard name for all nodes of the cluster. The name is never resolved through DNS.
     #[must_use]
     pub fn name(cluster: u64, node: Option<NodeId>) -> String {
         format!("{}.cluster-{cluster}.raftyard", node.map_or("*".into(), |node| format!("node-{node}")))
     }
 
-    /// The same certificates in another mode than [`TlsMode::Require`].
+    /// Sets the TLS mode. The default is [`TlsMode::Require`].
     #[must_use]
     pub fn with_mode(self, mode: TlsMode) -> NodeTls {
         NodeTls { mode, ..self }
     }
 
-    /// How far TLS is used.
+    /// Returns the TLS mode.
     #[must_use]
     pub const fn mode(&self) -> TlsMode {
         self.mode
     }
 
-    /// Says which node this certificate and all later ones must be for. Opening a node does that.
+    /// Requires the current certificate and all replacements to be valid for this cluster and node. Opening a node
+    /// calls this automatically.
     ///
     /// # Errors
-    /// The present one is not for that node.
+    /// Returns an error if the current certificate is not valid for that node.
     pub fn bind(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
         let mut shared = self.lock();
         shared.owner = Some((cluster, node));
         shared.configs.check_owner(cluster, node)
     }
 
-    /// Uses other certificates for new connections. Established connections stay.
+    /// Replaces the certificates for new connections. Established connections stay open.
     ///
     /// # Errors
-    /// As for [`new`](NodeTls::new), or the certificate is for another node. The old ones stay in use then.
+    /// Returns the same errors as [`new`](NodeTls::new), and also fails if the certificate is for another node. After
+    /// an error, the old certificates remain in use.
     pub fn replace(&self, authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<(), CertificateError> {
         let configs = Configs::new(authorities, certificate, key)?;
         let mut shared = self.lock();
@@ -228,7 +235,7 @@ fn provider() -> Arc<CryptoProvider> {
 /// At least one.
 fn read_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Cause> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
-    if found.is_empty() { Err("there is no certificate in PEM".into()) } else { Ok(found) }
+    if found.is_empty() { Err("no PEM certificate was found".into()) } else { Ok(found) }
 }
 
 fn read_roots(pem: &[u8]) -> Result<Arc<RootCertStore>, Cause> {
@@ -243,6 +250,6 @@ fn read_key(
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, Cause> {
     // The parser's error may quote a line of the key.
-    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "there is no private key in PEM")?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| "no PEM private key was found")?;
     Ok(Arc::new(CertifiedKey::from_der(chain, key, provider)?))
 }

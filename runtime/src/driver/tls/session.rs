@@ -14,11 +14,11 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
-    #[error("the other end doesn't speak TLS: give it certificates, and let it use them")]
+    #[error("the other end doesn't speak TLS: configure certificates on that node and enable TLS")]
     PlainText,
-    #[error("the two ends trust no authority in common")]
+    #[error("the two nodes do not trust a common certificate authority")]
     OtherAuthority,
-    #[error("it claims to be node {node} of cluster {cluster}, and its certificate is not for that node")]
+    #[error("the peer claims to be node {node} of cluster {cluster}, but its certificate is not for that node")]
     OtherNode { cluster: u64, node: NodeId },
     #[error(transparent)]
     Tls(rustls::Error),

@@ -7,17 +7,20 @@ use raftyard_raft::NodeId;
 pub(in crate::core) enum LinkError {
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("this connection must not carry a frame of the kind {0:?}")]
+    #[error("a frame of kind {0:?} is not allowed on this connection")]
     OutOfPlace(FrameKind),
     #[error("node {node} refuses this node: {refusal}")]
     RefusedBy { node: NodeId, refusal: Refusal },
     #[error("node {node} is refused: {refusal}")]
     Refused { node: NodeId, refusal: Refusal },
-    #[error("the log has no room now to record the identity of node {node}; the connection is dialled again")]
+    #[error("the log has no space to record the identity of node {node}; the connection will be retried")]
     Busy { node: NodeId },
-    #[error("this core's log has failed, so it takes no messages from node {node}")]
+    #[error("this core's log has failed, so it accepts no messages from node {node}")]
     LogFailed { node: NodeId },
-    #[error("node {node} runs on an older copy of its data directory; it is refused with that reason when it dials")]
+    #[error(
+        "node {node} runs on an older copy of its data directory; it will be told so when it connects to this \
+         node"
+    )]
     Outdated { node: NodeId },
     #[error("node {node} has more connections to this core than its cores need")]
     Crowded { node: NodeId },
@@ -42,7 +45,7 @@ mod tests {
     #[test]
     fn a_refusal_is_true_on_both_sides() {
         let (refused, refusal) = (NodeId(2), Refusal::Cluster(7));
-        let reason = "the node that was dialled belongs to cluster 7";
+        let reason = "the accepting node belongs to cluster 7";
         let here = LinkError::Refused { node: refused, refusal }.to_string();
         let there = LinkError::RefusedBy { node: NodeId(1), refusal }.to_string();
         assert!(here.starts_with(&format!("node 2 is refused: {reason}")), "{here}");
