@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 
 /// The result of [`Node::create_groups`](crate::Node::create_groups). It resolves when every group has been created or
 /// rejected. Await it on any executor, or call [`wait`](CreateGroups::wait) on a thread that may block.
-#[must_use = "the answer tells whether the groups were created"]
+#[must_use = "the result reports whether the groups were created"]
 #[derive(Debug)]
 pub struct CreateGroups {
     /// One for each core that has not answered yet.

@@ -10,7 +10,7 @@ const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 
 /// The result of [`GroupHandle::propose_within`]. Await it on any executor, or call [`wait`](ProposeWithin::wait) on a
 /// thread that may block.
-#[must_use = "the answer tells whether the command was done"]
+#[must_use = "the result reports whether the request succeeded"]
 #[derive(Debug)]
 pub struct ProposeWithin {
     answer: Propose,

@@ -29,7 +29,7 @@ pub struct Health {
 }
 
 /// The result of [`Node::health`]. Await it on any executor, or call [`wait`](HealthQuery::wait).
-#[must_use = "it is the answer"]
+#[must_use = "await this, or call `wait`, to get the result"]
 #[derive(Debug)]
 pub struct HealthQuery(Statuses<CoreHealth>);
 

@@ -17,7 +17,7 @@ const TAKEN: &str = "the answer was taken already";
 ///
 /// Await it on any executor, or call [`wait`](Pending::wait) on a thread that may block. Dropping it does not cancel
 /// the request.
-#[must_use = "the answer tells whether the command was done"]
+#[must_use = "the result reports whether the request succeeded"]
 pub struct Pending<T> {
     state: State<T>,
     /// The answer if the core ends without giving one.

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 /// The result of [`Node::statuses`](crate::Node::statuses), [`Node::unhealthy_groups`](crate::Node::unhealthy_groups)
 /// or [`Node::load`](crate::Node::load). It combines the replies of all cores, in no particular order. Await it on any
 /// executor, or call [`wait`](Statuses::wait) on a thread that may block.
-#[must_use = "it is the answer"]
+#[must_use = "await this, or call `wait`, to get the result"]
 #[derive(Debug)]
 pub struct Statuses<T = GroupStatus> {
     /// One for each core that has not answered yet.

@@ -149,7 +149,7 @@ pub enum ReadError {
     #[error("the leader changed, or this replica waits for a snapshot; try again, or read on the leader")]
     LeaderChanged,
     /// The read was not confirmed, or the state machine did not answer it, within `proposal_timeout`.
-    #[error("not confirmed in time (proposal_timeout), or not answered by a busy state machine")]
+    #[error("the read was not confirmed or served within proposal_timeout")]
     TimedOut,
     /// The group cannot process requests on this node.
     #[error(transparent)]
@@ -386,7 +386,7 @@ pub enum NotProposed {
     #[error("the leadership is being transferred; try again soon")]
     Transferring,
     /// Another leader's entry replaced the command in the log.
-    #[error("another leader's entry replaced it")]
+    #[error("a new leader overwrote the entry before it was committed")]
     Superseded,
     /// The disk that holds the core's write-ahead log is full. Reads still work, and writes resume when space is
     /// available.

@@ -59,7 +59,7 @@ fn a_group_that_can_not_be_opened_again_is_reported_with_the_reason() {
     rig.machines_claim(u64::MAX);
     assert_eq!(rig.restart_group(1), Some(Err(RestartError::NotOpened)));
     let [Event::GroupFailed { group: GroupId(1), failure, .. }] = &rig.events[..] else { panic!("{:?}", rig.events) };
-    assert!(failure.reason.contains("a position that can't be"), "{failure:?}");
+    assert!(failure.reason.contains("an invalid position"), "{failure:?}");
 }
 
 /// A new replica takes the place of one that stands still for it, because the next engine needs the same files.

@@ -126,10 +126,10 @@ pub(in crate::core) enum Misfit {
     )]
     Behind { applied: LogIndex, base: LogIndex },
     /// It has applied nothing, and is not empty.
-    #[error("its state machine holds data that no entry of the log has brought: empty it, and restart the group")]
+    #[error("its state machine holds data that did not come from the log: delete that data and restart the group")]
     Preloaded,
     /// No log has such a position.
-    #[error("its state machine tells a position that can't be: index {}, term {}", .0.index, .0.term)]
+    #[error("its state machine reports an invalid position: index {}, term {}", .0.index, .0.term)]
     Impossible(LogPosition),
 }
 
