@@ -113,6 +113,8 @@ impl Core {
             Mail::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;
+                } else if self.host.cx.phase == Phase::Failed {
+                    self.host.close_engines();
                 }
                 self.shutdowns.push(reply);
             }

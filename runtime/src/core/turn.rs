@@ -303,6 +303,9 @@ impl Core {
         self.lifecycle.fail_openings(&mut self.host);
         self.lifecycle.fail_bulk_creation(&mut self.host);
         self.lifecycle.fail_moves(&mut self.host);
+        if !self.shutdowns.is_empty() {
+            self.host.close_engines();
+        }
     }
 
     /// Completes a shutdown once every caller is answered: proposals under way are applied or expire. Appends from

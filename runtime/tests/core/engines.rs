@@ -80,6 +80,22 @@ fn a_core_ends_when_its_engines_are_closed() {
     assert!(ended.try_recv().is_ok() && rig.open_machines() == 0);
 }
 
+#[test]
+fn a_core_whose_log_fails_before_or_during_a_shutdown_closes_its_engines() {
+    for fails_first in [true, false] {
+        let mut rig = rig(config());
+        rig.settle();
+        rig.disk.inject_fault(raftyard_storage::sim::FaultTarget::Write, 0, crate::EIO);
+        let _unknown = rig.propose(1, b"x");
+        if fails_first {
+            rig.settle();
+        }
+        let ended = rig.begin_shutdown();
+        rig.settle();
+        assert!(ended.try_recv().is_ok() && rig.open_machines() == 0, "fails first: {fails_first}");
+    }
+}
+
 /// A newcomer waits for its place, and hears that its id is taken. While the engine of the next one is being opened, somebody removes the
 /// group.
 #[test]
