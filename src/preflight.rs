@@ -29,7 +29,7 @@ pub enum PreflightError {
     },
     /// The limit for open files is too low.
     #[error(
-        "at most {limit} files may be open (ulimit -n), this node needs {needed}; raise the limit (LimitNOFILE in \
+        "at most {limit} files may be open (ulimit -n), but this node needs {needed}; raise the limit (LimitNOFILE in \
          a systemd unit)"
     )]
     Descriptors {
@@ -39,7 +39,10 @@ pub enum PreflightError {
         needed: u64,
     },
     /// The process has too few CPUs to pin each core to a separate CPU.
-    #[error("cores = {cores}: this process may use {cpus} CPUs; lower cores, or set pin = false")]
+    #[error(
+        "cores = {cores}: this process may use {cpus} CPUs, which is too few to pin each core; lower cores, or set \
+         pin = false"
+    )]
     Cores {
         /// The configured number of cores.
         cores: u16,

@@ -96,7 +96,7 @@ pub enum SessionProposeError {
     },
     /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied in the
     /// future. Only a read of the application's state can show which is the case.
-    #[error("outcome unknown: the session expired, and the command may have been applied before that")]
+    #[error("outcome unknown: the session expired, and the command may have been applied before the session expired")]
     Expired,
     /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not support
     /// sessions. It has received at least one command with a session header.
@@ -140,8 +140,11 @@ impl SessionClient {
     /// The result holds the response that the state machine returned when it applied the command. After a retry, the index and
     /// term are those of the last attempt, and the command may have taken effect at a lower index.
     ///
-    /// The call fails before the deadline if retrying cannot help. That is the case when the command is too large, when every
-    /// handle's replica is stopped or missing, and when every handle names the same other node as the leader.
+    /// The call fails before the deadline if retrying cannot help, which is true in each of these cases:
+    ///
+    /// - The command is too large.
+    /// - The replica of every handle is stopped or missing.
+    /// - Every handle reports the same leader, and the client has no handle for the leader's node.
     pub fn propose(&mut self, timeout: Duration, data: impl Into<Bytes>) -> SessionPropose<'_> {
         SessionPropose(Box::pin(self.propose_until(deadline_after(timeout), data.into())))
     }

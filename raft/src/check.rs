@@ -38,7 +38,10 @@ pub enum MessageError {
         found: LogIndex,
     },
     /// The term of an entry is below that of the one before it, or above the message's.
-    #[error("entry {index} of an append has term {term} out of order")]
+    #[error(
+        "entry {index} of an append has the invalid term {term}: an entry's term must be at least 1, at least the \
+         previous entry's term, and at most the message's term"
+    )]
     TermOutOfOrder {
         /// The entry.
         index: LogIndex,

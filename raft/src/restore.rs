@@ -137,7 +137,10 @@ pub enum RestoreError {
     )]
     NotEmpty,
     /// The node already has a replica of the group that started with different members or a different initial state.
-    #[error("this node has a replica that started from other members or another state; remove that replica first")]
+    #[error(
+        "this node has a replica of the group that was created with different members or a different initial state; \
+         remove that replica first"
+    )]
     OtherHistory,
     /// The record of a data loss contains a log position that is invalid for the replica's term.
     #[error("the position in the replica's data loss record is out of range")]

@@ -110,7 +110,7 @@ pub enum ChecksumOutcome {
     #[error("a witness has no state")]
     Witness,
     /// The state machine returned no checksum.
-    #[error("its state machine offers no checksum")]
+    #[error("its state machine does not provide a checksum")]
     NotOffered,
     /// The node runs a release that has no consistency check.
     #[error("its node runs an older release; upgrade it")]

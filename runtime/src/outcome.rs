@@ -66,8 +66,8 @@ pub enum GroupLocation {
         /// The nodes of the other members at the time of the removal. The group may have moved since then, but those
         /// nodes may know its new location.
         ///
-        /// The list is empty if this node no longer remembers the members. Each core remembers them for several
-        /// thousand groups, and only until the node stops.
+        /// The list is empty if this node no longer has the group's member list. Each core keeps the member lists of
+        /// several thousand removed groups in memory, so the lists are lost when the node stops.
         nodes: Vec<NodeId>,
     },
     /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
@@ -146,7 +146,7 @@ pub enum ReadError {
     NoLease,
     /// The leader changed or could not confirm its leadership. A read on a follower also fails with this error while the
     /// follower waits for a snapshot.
-    #[error("the leader changed, or this replica waits for a snapshot; try again, or read on the leader")]
+    #[error("the leader changed, or this replica is waiting for a snapshot; try again, or read on the leader")]
     LeaderChanged,
     /// The read was not confirmed, or the state machine did not answer it, within `proposal_timeout`.
     #[error("the read was not confirmed or served within proposal_timeout")]
@@ -189,7 +189,8 @@ pub enum NotChanged {
     },
     /// The leader has not committed an entry in its term yet, or has not heard from any voter with data that would remain.
     #[error(
-        "the leader has not committed an entry in its term, or has not heard from the remaining voters; try again soon"
+        "the leader has not committed an entry in its term yet, or no voter with data that would remain after the \
+         change has responded to the leader yet; try again soon"
     )]
     NoCommitYet,
     /// The change would result in an invalid configuration.
@@ -248,7 +249,10 @@ pub enum TransferError {
     },
     /// The target did not take over in time, or cannot because it waits for a snapshot or its state machine lags. This
     /// node is still the leader.
-    #[error("the target has not caught up or did not take over in time; this node is still the leader")]
+    #[error(
+        "the target of the leadership transfer has not caught up or did not take over in time; this node is still the \
+         leader"
+    )]
     TimedOut,
     /// A node other than the target became the leader.
     #[error("another node became the leader{}", leader_hint(.leader))]
@@ -538,7 +542,8 @@ pub enum CreateGroupError {
     /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
     /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(
-        "the state machine of group {group} cannot be opened: it or its factory returned an error or panicked; the node's log has the reason"
+        "the state machine of group {group} cannot be opened: the state machine or its factory returned an error or \
+         panicked; the node's log has the reason"
     )]
     MachinePanicked {
         /// The group.
@@ -547,7 +552,8 @@ pub enum CreateGroupError {
     /// The core's mailbox is full, too many groups are being created on this core, or the group's engine did not open in
     /// time. The group was not created. Try again later.
     #[error(
-        "overloaded: the core's mailbox (mailbox_max) or its queue of creations is full, or the engine did not open in time; try again later"
+        "overloaded: the core's mailbox (mailbox_max) is full, too many groups are being created on this core, or the \
+         engine did not open in time; try again later"
     )]
     Overloaded,
     /// The disk that holds the core's write-ahead log is full.
@@ -569,8 +575,8 @@ pub enum CreateGroupError {
     /// with [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins
     /// automatically with a new replica id.
     #[error(
-        "this node lost records that may belong to group {group}; add the node as a member on the group's leader, \
-         and it joins automatically"
+        "this node lost records that may belong to group {group}, so it cannot create the group. Ask the group's \
+         leader to add this node as a member. The node then joins automatically"
     )]
     Forgetful {
         /// The group.
@@ -644,7 +650,10 @@ pub enum MoveError {
     InProgress,
     /// The log was compacted or replaced too many times while it was copied, or the group's engine did not finish its
     /// current work within `engine_stall_timeout`.
-    #[error("the group's log changed too often while it was copied, or its engine is stalled; try again")]
+    #[error(
+        "the group was not moved: its log was compacted or replaced too often while it was being copied, or the \
+         group's engine is stalled; try again"
+    )]
     Restless,
     /// The group or the target core cannot process requests.
     #[error(transparent)]

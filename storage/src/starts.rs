@@ -228,7 +228,8 @@ impl Starts {
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
             tracing::warn!(
-                "the starts file is corrupt and is ignored; the node's peers, if any, know how often it was started"
+                "the starts file is corrupt and is ignored; the node's peers, if any, still have a record of this \
+                 node's startup count"
             );
         }
         Ok(starts.unwrap_or_default())

@@ -171,7 +171,7 @@ fn a_group_whose_storage_is_lost_or_older_fails_alone_and_is_refilled() {
             store.look().extend(left.map(|left| (DAMAGED, left)));
         });
         let reason = failure(&third);
-        assert!(reason.contains("Restore the state machine's newer files"), "{reason}");
+        assert!(reason.contains("Restore a copy of the state machine's files that includes all entries"), "{reason}");
         eventually("an answer of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
         third.group(DAMAGED).restart().wait().expect("it is opened again");
         nodes.write(DAMAGED);

@@ -455,8 +455,9 @@ impl Core {
         if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
             tracing::warn!(
                 %group,
-                "the log has no record of this group, so the history of its state machine's data cannot be checked; if \
-                 the group was re-created while this node was down, verify the group"
+                "the log has no record of this group, so the node cannot check that the state machine's existing data \
+                 belongs to the group; if the group was re-created while this node was down, verify the group's \
+                 consistency"
             );
         }
         self.lifecycle.forget_request(group);

@@ -160,11 +160,12 @@ impl Host {
     fn stop_odd_replica(&mut self, slot: Slot, other: GroupIdentity, cause: &str) {
         let own = self.groups[slot].identity;
         let reason = format!(
-            "this replica belongs to another history of the group than {cause} (identity {own}, not {other}). It is left \
-             over from an earlier group with this id, or the members were not all created alike or imported from the same \
-             file. Remove this replica with remove_group_anyway, which deletes its data. Then \
-             add this node to the group again with join_group and a new replica id. If the other members \
-             have no majority, remove the group on all nodes and create or import it again with new replica ids"
+            "this replica belongs to another history of the group than {cause} (identity {own}, not {other}). Either \
+             this replica is left over from an earlier group with this id, or the replicas were created with \
+             different members or imported from different files. Remove this replica with remove_group_anyway, which \
+             deletes its data. Then add this node to the group again with join_group and a new replica id. If the \
+             other members have no majority, remove the group on all nodes and create or import it again with new \
+             replica ids"
         );
         self.fail_replica(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
     }

@@ -213,8 +213,8 @@ pub enum Notice {
     /// The driver must record this there ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)); the next
     /// start then discards what can't be relied on.
     #[error(
-        "core {}: data_dir is an older copy: another node has seen a later state of this node (start {met}), so \
-         acknowledged writes are missing here; restart this node, and the other nodes re-replicate its groups", core.0
+        "core {}: data_dir is an older copy: another node has seen a later state of this node (startup number {met}), \
+         so acknowledged writes are missing here. Restart this node. The other nodes then re-replicate its groups", core.0
     )]
     Outdated {
         /// The core.

@@ -230,7 +230,7 @@ impl Batch<'_> {
         let Some((message, rest)) = self.messages.split_first() else {
             return match self.unclaimed.is_empty() && self.payload.is_empty() {
                 true => Ok(None),
-                false => Err(FrameError::Body("a batch has entries or data that no append claims")),
+                false => Err(FrameError::Body("a batch has entries or data that belong to no append")),
             };
         };
         self.messages = rest;
@@ -261,7 +261,7 @@ fn read_entries<'a>(
 ) -> Result<&'a [u8], FrameError> {
     let bytes: u64 = entries.iter().map(|e| u64::from(e.len.to_native())).sum();
     let split = usize::try_from(bytes).ok().and_then(|bytes| payload.split_at_checked(bytes));
-    let (mine, rest) = split.ok_or(FrameError::Body("entries announce more data than the frame has"))?;
+    let (mine, rest) = split.ok_or(FrameError::Body("the lengths of the entries exceed the data in the frame"))?;
     let mut data = Bytes::copy_from_slice(mine);
     let mut at = 0;
     for (i, entry) in entries.iter().enumerate() {

@@ -106,16 +106,16 @@ pub enum Refusal {
     Retired,
     /// The data directory is not the one that was first seen under that node id.
     #[error(
-        "the peer knows this node by another data directory, so the directory was emptied or replaced. Restore \
-         the old directory, or remove this node from its groups and add it under a new node id. Starting with an \
-         empty directory under the old id could lose acknowledged writes"
+        "the peer has recorded another data directory for this node id, so the directory was emptied or replaced. \
+         Restore the old directory, or remove this node from its groups and add it under a new node id. Starting with \
+         an empty directory under the old id could lose acknowledged writes"
     )]
     Store,
     /// The dialling node runs on an older copy of its data directory, as all its starts up to this number do.
     #[error(
-        "the peer has seen a later state of this node (start {0}), so the data directory is an older copy and \
-         acknowledged writes are missing from it. Its replicas will be discarded and re-replicated from the other \
-         nodes"
+        "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy \
+         and acknowledged writes are missing from it. The replicas in that directory will be discarded and \
+         re-replicated from the other nodes"
     )]
     Outdated(u64),
     /// The dialling node may send larger commands than the accepting one takes, which is this many bytes. Only older
@@ -213,7 +213,7 @@ impl Hello {
                 [0] => Purpose::Messages,
                 [1] => Purpose::Snapshots,
                 [2] => Purpose::Heartbeats,
-                _ => return Err(FrameError::Body("an unknown purpose of a connection")),
+                _ => return Err(FrameError::Body("a handshake has an unknown connection type")),
             },
         };
         end(bytes)?;
@@ -289,7 +289,7 @@ impl Refusal {
             6 => Ok(Refusal::Store),
             7 => Ok(Refusal::EntryLimit(value as u32)),
             8 => Ok(Refusal::FrameLimit(value as u32)),
-            _ => Err(FrameError::Body("an unknown reason for a refusal")),
+            _ => Err(FrameError::Body("a handshake was rejected with an unknown reason code")),
         }
     }
 }
@@ -309,7 +309,11 @@ fn end(bytes: &[u8]) -> Result<(), FrameError> {
 }
 
 fn check_cores(core: CoreId, cores: u16) -> Result<(), FrameError> {
-    if core.0 < cores { Ok(()) } else { Err(FrameError::Body("a handshake names a core its node doesn't have")) }
+    if core.0 < cores {
+        Ok(())
+    } else {
+        Err(FrameError::Body("the core id in a handshake is out of range for its node"))
+    }
 }
 
 #[cfg(test)]

@@ -174,7 +174,7 @@ impl HeartbeatPart {
     /// # Errors
     /// The last one is incomplete, or one is malformed.
     pub fn read_all(node: NodeId, mut bytes: &[u8]) -> Result<Vec<HeartbeatPart>, FrameError> {
-        let wrong = FrameError::Body("the heartbeats of a node are cut off");
+        let wrong = FrameError::Body("the heartbeats of a node are truncated");
         let mut parts = Vec::new();
         while !bytes.is_empty() {
             let (&[a, b, c, d, l0, l1, l2, l3], rest) = bytes.split_first_chunk().ok_or(wrong)?;

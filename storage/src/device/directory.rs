@@ -104,7 +104,7 @@ pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
 pub fn doubt(directory: &Path) -> Option<&'static str> {
     let opened = File::open(directory).ok()?;
     if !KNOWN.contains(&filesystem::status(&opened).ok()?.kind) {
-        return Some("the filesystem is not known to honor fsync; ext4 and xfs are");
+        return Some("the filesystem is not known to honor fsync; use ext4 or xfs");
     }
     let options = filesystem::mount_options(&opened)?;
     let no_barrier = options.split(',').any(|option| matches!(option, "nobarrier" | "barrier=0"));

@@ -125,7 +125,8 @@ impl Wal {
         for Damage { file, offset, first, last, .. } in &recovered.damage {
             tracing::warn!(
                 %file, offset, first = first.0, last = last.0,
-                "corrupt or missing batches were skipped; the other nodes re-replicate what they held"
+                "corrupt or missing batches were skipped; the other nodes re-replicate the data that those batches \
+                 contained"
             );
         }
         // The limits that an explained loss leads to are not durable yet either.

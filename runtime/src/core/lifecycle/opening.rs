@@ -145,14 +145,21 @@ impl Lifecycle {
         for id in self.openings.waits.expired(host) {
             if let Some((slot, reply)) = self.openings.destroying.get_mut(&id) {
                 let group = host.groups[*slot].raft.group();
-                tracing::warn!(%group, "the engine has not deleted its data yet; the removal continues when it responds");
+                tracing::warn!(
+                    %group,
+                    "the engine has not deleted its data yet; the removal of the group continues when the engine \
+                     responds"
+                );
                 let error = RemoveError::Unavailable(Unavailable::GroupFailed);
                 host.cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
                 self.openings.waits.end(id);
             }
             let Some((group, purpose)) = self.openings.under_way.get(&id) else { continue };
             let group = *group;
-            tracing::warn!(%group, "the engine has not opened in time; it hangs, or all apply threads are busy");
+            tracing::warn!(
+                %group,
+                "the engine has not opened in time; either the engine is stalled, or all apply threads are busy"
+            );
             match *purpose {
                 Purpose::Reopen(slot) | Purpose::Replace(Some(slot), _) => {
                     if host.groups.index.get(&group) == Some(&slot) {

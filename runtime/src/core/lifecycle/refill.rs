@@ -85,10 +85,10 @@ impl Lifecycle {
             let (group, base) = (raft.group(), raft.base().position.index);
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
             let reason = format!(
-                "its state machine holds entries up to {applied}, but the log starts after {base}. The restart kept the \
-                 log, because the group has no leader without this replica and could lose its majority. Restore the state \
-                 machine's newer files. If they are lost, {remedy}start a member that has all the data, and restart the \
-                 group again"
+                "its state machine holds entries up to {applied}, but the log starts after {base}. The restart kept \
+                 the log, because the group has no leader without this replica and could lose its majority. Restore a \
+                 copy of the state machine's files that includes all entries up to {base}. If no such copy exists, \
+                 {remedy}start a member that has all the data, and restart the group again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
             host.groups[slot].life = Life::Failed(reason);

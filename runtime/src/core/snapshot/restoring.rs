@@ -120,9 +120,10 @@ fn complete_machine(
 pub(in crate::core) enum Misfit {
     /// What it lacks is no longer in this log. The other members have it.
     #[error(
-        "its state machine holds entries up to {applied}, but the log starts after {base}. Restore the state \
-         machine's newer files and restart the group. If they are lost, restart the group while the other members have a \
-         leader, which then re-replicates it"
+        "its state machine holds entries up to {applied}, but the log starts after {base}. Restore a copy of the \
+         state machine's files that includes all entries up to {base}, and restart the group. If no such copy exists, \
+         restart the group while the other members have a leader. The leader then re-replicates the group's data to \
+         this node"
     )]
     Behind { applied: LogIndex, base: LogIndex },
     /// It has applied nothing, and is not empty.

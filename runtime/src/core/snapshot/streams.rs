@@ -216,7 +216,7 @@ impl EngineWriter {
             let sink = lock(&state).sink.take();
             let finished = contain(|| match sink {
                 Some(sink) => sink.release().finish(&base),
-                None => Err(io::Error::other("the snapshot was given up")),
+                None => Err(io::Error::other("the snapshot was aborted")),
             });
             let result = finished.and_then(|engine| {
                 *cell.open() = Some(Contained::new(engine));

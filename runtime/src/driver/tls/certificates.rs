@@ -35,7 +35,7 @@ type Cause = Box<dyn std::error::Error + Send + Sync>;
 #[non_exhaustive]
 pub enum CertificateError {
     /// The CA certificates are not valid PEM certificates.
-    #[error("the authority's certificate can't be used: {0}")]
+    #[error("the certificate authority's certificate can't be used: {0}")]
     Authority(Cause),
     /// The certificate is not valid PEM, has expired, or is not signed by a trusted CA.
     #[error("peers would reject the certificate: {0}")]

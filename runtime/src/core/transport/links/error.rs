@@ -18,11 +18,11 @@ pub(in crate::core) enum LinkError {
     #[error("this core's log has failed, so it accepts no messages from node {node}")]
     LogFailed { node: NodeId },
     #[error(
-        "node {node} runs on an older copy of its data directory; it will be told so when it connects to this \
-         node"
+        "node {node} runs on an older copy of its data directory; this node will report the rollback to node {node} \
+         when node {node} next connects"
     )]
     Outdated { node: NodeId },
-    #[error("node {node} has more connections to this core than its cores need")]
+    #[error("node {node} has opened too many connections to this core")]
     Crowded { node: NodeId },
 }
 
