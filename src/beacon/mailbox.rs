@@ -94,7 +94,10 @@ pub enum PublishError {
 #[non_exhaustive]
 pub enum ReplaceError<E = PublishError> {
     /// Nothing was published, because the current configuration has a different stamp. Read it and try again.
-    #[error("the current configuration is {current}, not the one you asked to replace; read it and publish again")]
+    #[error(
+        "the current configuration is {current}, not the one you asked to replace; read the current configuration and \
+         publish again"
+    )]
     Outdated {
         /// The stamp of the leader's current configuration.
         current: Stamp,

@@ -68,8 +68,11 @@ impl Peers {
             match endpoint(&link.address, Some(tls), self.call_timeout) {
                 Ok(endpoint) => link.channel = endpoint.connect_lazy(),
                 Err(error) => {
-                    tracing::warn!(member = %link.address, "cannot switch to the new certificate for this member, so the previous certificate stays in \
-                         use: {error}")
+                    tracing::warn!(
+                        member = %link.address,
+                        "cannot use the new certificate for connections to this peer, so the previous certificate \
+                         stays in use: {error}"
+                    )
                 }
             }
         }

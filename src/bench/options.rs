@@ -31,7 +31,8 @@ pub(crate) struct BenchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
-    /// Show earlier runs side by side. Each run is compared with the first if their hardware baselines are similar.
+    /// Show earlier runs side by side. Each run is compared with the first run if both measured similar disk and
+    /// network latency (the hardware baseline).
     Report(ReportArgs),
 }
 
@@ -45,7 +46,7 @@ pub(super) struct ReportArgs {
     #[arg(long, value_name = "FILE")]
     pub(super) html: Option<PathBuf>,
 
-    /// Maximum difference between the hardware baselines of two runs that are compared
+    /// Compare two runs only if their hardware baselines (disk and network latency) differ by at most this much
     #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT, value_parser = whole(0..=u32::MAX))]
     pub(super) floor_tolerance: u32,
 }
@@ -93,7 +94,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "S", value_parser = exponent)]
     pub(super) zipf_exponent: Option<f64>,
 
-    /// Number of operations in flight. In an open loop this is a maximum, and the default is 4096
+    /// Number of operations in flight. With --rate or --sweep, this number is an upper limit and defaults to 4096
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = whole::<u32>(1..=65_536),
           default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
@@ -103,8 +104,8 @@ pub(crate) struct BenchArgs {
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
-    /// Find the highest sustainable open-loop rate (the knee), by searching or by trying these rates, then measure at
-    /// half that rate
+    /// Find the highest sustainable open-loop rate (the knee), then measure at half that rate. Tries the listed rates,
+    /// or searches automatically if none are listed
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
@@ -132,8 +133,8 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub(super) no_pause: bool,
 
-    /// Break down the latency of every write, or of one write in N, by stage. 0 disables this. With --html, the default
-    /// is 16
+    /// Break down write latency by stage. Traces one write in N, or every write if N is omitted. 0 disables tracing.
+    /// With --html, the default is 16
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
           value_parser = whole(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]

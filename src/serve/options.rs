@@ -120,7 +120,7 @@ pub(crate) enum OptionError {
     #[error("node is missing: set it to this node's id in peers")]
     NoNode,
     #[error(
-        "{setting}: this conflicts with the beacon's settings, in which this is node {own} of {all}; make the \
+        "{setting}: this value conflicts with the beacon's settings, in which this is node {own} of {all}; make the \
          settings agree, or remove one of them"
     )]
     Contradiction { setting: &'static str, own: NodeId, all: String },

@@ -33,8 +33,8 @@ impl fmt::Display for Trouble {
                 let others = others.iter().map(MemberId::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
-                    "the first startup needs a reply from every member and is waiting for {others}; start those \
-                     members, and "
+                    "on its first startup, this member needs a reply from every member and is waiting for {others}; \
+                     start those members, and "
                 )?;
                 write!(f, "make sure that their member lists include this member")
             }

@@ -45,14 +45,20 @@ impl Refusal {
             Refusal::Malformed => "the message is malformed",
             Refusal::Stranger => "the sender is not a member; make the member lists the same on all members",
             Refusal::OwnId => "the sender has this member's id; give each member a different id",
-            Refusal::OtherStore => "the sender's data directory has changed; replace it with a member with a new id",
-            Refusal::NumberTooHigh => "its term or version is too high",
-            Refusal::OldTerm => "its term is outdated",
-            Refusal::NotAdmitted => "this member cannot vote until all members have replied to its first startup",
+            Refusal::OtherStore => {
+                "the sender's data directory has changed; remove the sender and add a member with a new id"
+            }
+            Refusal::NumberTooHigh => "the message's term or version is too high",
+            Refusal::OldTerm => "the sender's term is outdated",
+            Refusal::NotAdmitted => {
+                "this member is starting for the first time and cannot vote until all members have replied"
+            }
             Refusal::VoteGiven => "this member has already voted in this term",
             Refusal::OldConfiguration => "the candidate's configuration is older than this member's",
             Refusal::SecondLeader => "the term already has a different leader",
-            Refusal::Contradicted => "the leader's configuration is older than one that it sent before",
+            Refusal::Contradicted => {
+                "the leader's configuration is older than a configuration that the same leader sent before"
+            }
             Refusal::HeartbeatRefused => "another member rejected this leader's heartbeat",
         }
     }

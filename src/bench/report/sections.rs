@@ -154,7 +154,11 @@ impl Report {
                 self.environment.get("build").is_some_and(|it| it == "debug"),
                 "this is a debug build; build with --release for meaningful results",
             ),
-            (!args.target.is_empty(), "the baseline, steal time, CPU and environment describe the client's host"),
+            (
+                !args.target.is_empty(),
+                "the hardware baseline, steal time, CPU usage and environment describe the client's host, not the \
+                 target nodes",
+            ),
             (
                 unfinished > 0,
                 &format!("{} operations did not finish, so the latencies are lower bounds", thousands(unfinished)),
@@ -162,11 +166,19 @@ impl Report {
             (
                 omitted > self.latency_us.max,
                 &format!(
-                    "the percentiles exclude an operation that failed or finished late after {} ms",
+                    "the percentiles exclude an operation that was slower than the reported maximum: it failed or \
+                     finished late after {} ms",
                     figure(omitted / 1e3)
                 ),
             ),
-            (incomplete > 0, &format!("{} sampled writes are missing from the stages", thousands(incomplete))),
+            (
+                incomplete > 0,
+                &format!(
+                    "the per-stage latencies exclude {} sampled writes, because the leader changed or trace events \
+                     were dropped",
+                    thousands(incomplete)
+                ),
+            ),
             (
                 drift > TOLERANCE_PERCENT.into(),
                 &format!("the hardware baseline changed by {drift:.0} % during the run"),
@@ -175,8 +187,14 @@ impl Report {
                 steal >= STEAL_PERCENT_MAX,
                 &format!("the hypervisor stole {steal:.1} % of the CPU time, which may have inflated the tail latency"),
             ),
-            (sweep.is_some_and(|it| !it.saturated), "no knee: even the highest rate was sustained; sweep higher rates"),
-            (sweep.is_some_and(|it| it.knee_ops_per_s.is_none()), "no knee: no rate was sustained; sweep lower rates"),
+            (
+                sweep.is_some_and(|it| !it.saturated),
+                "no knee (saturation point) was found: even the highest rate was sustained; sweep higher rates",
+            ),
+            (
+                sweep.is_some_and(|it| it.knee_ops_per_s.is_none()),
+                "no knee (saturation point) was found: no rate was sustained; sweep lower rates",
+            ),
         ];
         warnings
             .into_iter()

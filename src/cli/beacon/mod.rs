@@ -34,7 +34,7 @@ pub(crate) struct BeaconArgs {
 
 #[derive(Debug, Subcommand)]
 enum BeaconCommand {
-    /// Show a running member's role, its leader, and the stamp of its configuration.
+    /// Show a running member's role, its leader, and the term and version of its configuration.
     Status(At),
     /// Publish a file as the new configuration. The request is sent to the leader automatically.
     Publish {

@@ -29,7 +29,7 @@ pub(super) struct WatchArgs {
     #[arg(long = "url", value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19877")]
     urls: Vec<String>,
     /// Run this command for each configuration instead of printing it. The command gets the configuration on standard
-    /// input, and only one runs at a time.
+    /// input. Only one instance of the command runs at a time.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }
@@ -104,7 +104,11 @@ fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError>
         };
         seen = stamp;
         // Comments in YAML, which the configuration is where the Go package takes part.
-        let missed = if missed > 0 { format!("# missed before this one: {missed}\n") } else { String::new() };
+        let missed = if missed > 0 {
+            format!("# configurations missed before the following configuration: {missed}\n")
+        } else {
+            String::new()
+        };
         let text = format!("{missed}# {stamp}\n{}", String::from_utf8_lossy(&bytes));
         let end = if text.ends_with('\n') { "" } else { "\n" };
         let mut out = io::stdout().lock();

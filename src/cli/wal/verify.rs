@@ -109,12 +109,15 @@ fn finding_text(finding: &Finding) -> String {
     let mut text = format!("{}: {}", at(finding.file, finding.offset), fault_text(&finding.fault));
     if let Fault::Batches { .. } = finding.fault {
         let touched = finding.touched.as_ref().map_or_else(|| "unknown".to_owned(), |touched| groups(touched));
-        let _ = write!(text, "; groups with records there: {touched}");
+        let _ = write!(text, "; groups with records in the affected batches: {touched}");
     }
     if let Fault::Batches { .. } | Fault::Record { .. } | Fault::File(_) = finding.fault {
         let (lost, limited) = (groups(&finding.lost), groups(&finding.limited));
-        let _ =
-            write!(text, "; groups that lost entries: {lost}; groups that the next startup will restrict: {limited}");
+        let _ = write!(
+            text,
+            "; groups that lost entries: {lost}; groups that the next startup will restrict because of the data loss: \
+             {limited}"
+        );
     }
     text + "\n"
 }

@@ -136,8 +136,12 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal>
             let slot = *store.slots.range(place).start();
             let draft = Draft::new(Operation::Flush, slot, std::iter::empty(), None);
             let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
-            flushed
-                .map_err(|_| format!("UNKNOWN slots {slot} and above may still contain keys: flush all nodes again"))?;
+            flushed.map_err(|_| {
+                format!(
+                    "UNKNOWN the flush may be incomplete, so slots {slot} and above may still contain keys: flush all \
+                     nodes again"
+                )
+            })?;
         }
         Ok(OK)
     }))

@@ -107,7 +107,7 @@ impl Store {
         if self.membership.all_upgraded() {
             return Ok(());
         }
-        Err(format!("ERR this '{name}' command needs a newer version on some nodes: upgrade all of them first").into())
+        Err(format!("ERR this '{name}' command needs a newer version on some nodes: upgrade all nodes first").into())
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
 pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     if knowledge.is_outdated {
         return Some(format!(
-            "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the current \
+            "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
              directory, or start with an empty directory and --join, then run `raftyard cluster replace {}`",
             knowledge.own.node
         ));
@@ -60,9 +60,10 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     });
     let (member, id) = claims.min()?;
     Some(format!(
-        "the cluster at {member} lists this address as its node {id}, but with a different data_dir or cluster.json. \
-         Restore the original, or start with an empty directory and --join {member}, then run `raftyard cluster \
-         replace {id}`. If this node should not belong to that cluster, remove node {id} from that cluster"
+        "the cluster at {member} lists this node's address as its node {id}, but that node had a different data_dir or \
+         cluster.json. Restore the original data directory, or start with an empty directory and --join {member}, then \
+         run `raftyard cluster replace {id}`. If this node should not belong to that cluster, remove node {id} from \
+         that cluster"
     ))
 }
 
@@ -118,8 +119,8 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         if let Some(member) = report.called_by.as_ref().filter(|_| first == knowledge.own.node) {
             let member = &member.clients;
             return Err(format!(
-                "the node at {member} belongs to an existing cluster and has contacted node {id}; if that cluster is \
-                 permanently gone, restart node {id}"
+                "the node at {member} belongs to an existing cluster and has contacted node {id}; a new cluster will \
+                 not be bootstrapped. If the existing cluster is permanently gone, restart node {id}"
             ));
         }
         nodes.insert(id, report.identity.record());

@@ -103,7 +103,9 @@ impl Membership {
         let address: Address = address.parse().map_err(Failure::refused)?;
         let report = self.report_of(&mut self.client(address.clone()), None).await;
         let Report { identity, phase, topology, .. } = report.map_err(|failure| match failure {
-            Failure::Unreachable(why) => Failure::Later(format!("{address}: {why}; start an empty node there first")),
+            Failure::Unreachable(why) => {
+                Failure::Later(format!("{address}: {why}; start an empty node at that address first"))
+            }
             failure => Failure::Refused(format!("{address}: {failure}")),
         })?;
         let named = &identity.address.clients;

@@ -43,7 +43,9 @@ pub(super) fn table(status: &ClusterStatus) -> String {
         );
     } else if !status.without_script_meter.is_empty() {
         let older = list(&status.without_script_meter);
-        text += &format!("the stricter script limits are not enforced until these nodes are upgraded: {older}\n");
+        text += &format!(
+            "this version's stricter script limits are not enforced until these nodes are upgraded: {older}\n"
+        );
     }
     text
 }

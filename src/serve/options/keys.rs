@@ -46,7 +46,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "peers",
         "LIST",
-        "The initial members of the cluster, such as 1=10.0.0.1:6379,2=10.0.0.2:6379. Must match on all of them",
+        "The initial members of the cluster, such as 1=10.0.0.1:6379,2=10.0.0.2:6379. Must match on all initial \
+         members",
         |o, v| {
             o.peers = Some(peers(v)?);
             Ok(())
@@ -116,7 +117,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "core-port",
         "PORT",
-        "Give each core its own client port. The first core uses this port, and each further core the next one",
+        "Give each core its own client port. The first core uses this port, and the other cores use the ports that \
+         follow it",
         |o, v| {
             o.core_port = Some(number(v, 1, u16::MAX)?);
             Ok(())
@@ -157,8 +159,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "tls-peers",
         "MODE",
-        "TLS policy between nodes. To enable TLS in a running cluster, roll out allow, then prefer, then require \
-         [default: require]",
+        "TLS policy between nodes. To enable TLS in a running cluster, set every node to `allow`, then to `prefer`, \
+         then to `require` [default: require]",
         |o, v| {
             o.tls_peers = crate::serve::tls::mode(v)?;
             Ok(())
@@ -209,7 +211,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "cores",
         "N",
-        "Number of cores, each a thread with its own log. Changing it redistributes the groups at startup [default: 1]",
+        "Number of cores. Each core is a thread with its own log. Changing the number redistributes the groups at \
+         startup [default: 1]",
         |o, v| {
             o.node.cores = number(v, 1, NodeConfig::CORES_MAX)?;
             Ok(())
@@ -227,8 +230,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "durability",
         "MODE",
-        "sync makes each write durable before it is acknowledged. none can lose acknowledged writes and is only for \
-         benchmarks [default: sync]",
+        "With `sync`, each write is durable before it is acknowledged. The value `none` can lose acknowledged writes \
+         and is only for benchmarks [default: sync]",
         |o, v| {
             o.node.durability = match v {
                 "sync" => Durability::Sync,
@@ -319,7 +322,7 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "proposal-timeout-ms",
         "MS",
-        "A write that has not completed after this long fails with UNKNOWN [default: 5000]",
+        "Timeout for writes. A write that times out returns an UNKNOWN error and may still be applied [default: 5000]",
         |o, v| {
             o.node.proposal_timeout = milliseconds(v)?;
             Ok(())
@@ -365,7 +368,8 @@ pub(super) const KEYS: [Key; 41] = [
     key(
         "send-buffer-bytes-max",
         "N",
-        "Maximum size of the send buffer for each core of each other node, in bytes [default: 67108864]",
+        "Maximum size of each send buffer, in bytes. There is one buffer for each core of each peer \
+         [default: 67108864]",
         |o, v| {
             o.node.send_buffer_bytes_max = number(v, 1, NodeConfig::SEND_BUFFER_BYTES_MAX)?;
             Ok(())

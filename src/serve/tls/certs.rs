@@ -48,7 +48,10 @@ pub(crate) struct CertsArgs {
 pub(crate) enum CertsError {
     #[error("{path:?}: {error}")]
     File { path: PathBuf, error: io::Error },
-    #[error("{0:?} already exists: move it away to renew its certificate, or select other nodes with --nodes")]
+    #[error(
+        "{0:?} already exists: to renew the certificate, move the existing path elsewhere first, or select other nodes \
+         with --nodes"
+    )]
     Exists(PathBuf),
     #[error("the CA in {0:?} was not created by this command, or its key does not match: choose another --dir")]
     Foreign(PathBuf),

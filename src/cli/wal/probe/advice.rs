@@ -128,7 +128,7 @@ impl fmt::Display for Advice {
             writeln!(
                 f,
                 "  Polling for completions takes {quiet:.2} x as long as sleeping ({busy:.2} x with busy CPUs) and \
-                 uses a whole CPU.\n  A node always sleeps; this is not configurable."
+                 uses a whole CPU.\n  A node always sleeps while it waits for completions; this is not configurable."
             )?;
         }
         match self.registered_by_not {

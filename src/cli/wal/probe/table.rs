@@ -22,8 +22,8 @@ impl fmt::Display for Table<'_> {
             let load = report.load_before;
             writeln!(
                 f,
-                "the load average was {load:.1} before the probe, so the quiet results are unreliable; measure again \
-                 on an idle host"
+                "the load average was {load:.1} before the probe, so the quiet results, which assume idle CPUs, are \
+                 unreliable; measure again on an idle host"
             )?;
         }
         let rule = "-".repeat(NAME_WIDTH + 6 * WIDTH);
