@@ -124,4 +124,12 @@ impl Host {
     pub(super) fn close_engines(&self) {
         self.groups.slots().for_each(|slot| self.close_engine(slot));
     }
+
+    /// Closes the engines that were opened after [`Self::close_engines`]. No job may be running, because the core would
+    /// have to wait for its engine.
+    pub(super) fn close_remaining_engines(&self) {
+        let is_open = |&slot: &Slot| self.groups[slot].engine.as_ref().is_some_and(|held| held.cell.open().is_some());
+        let open: Vec<Slot> = self.groups.slots().filter(is_open).collect();
+        open.into_iter().for_each(|slot| self.close_engine(slot));
+    }
 }

@@ -274,7 +274,17 @@ impl Core {
         self.host.fail_readers();
         self.snapshots.drop_all_snapshots(&mut self.host, Unavailable::WalFailed);
         self.lifecycle.give_up_restarts(&mut self.host, Unavailable::WalFailed);
-        // Requests whose records still waited for room in the log get the same answers as those that were recorded.
+        self.give_up_records(Unavailable::WalFailed, CreateGroupError::WalFailed);
+        self.lifecycle.fail_openings(&mut self.host);
+        self.lifecycle.fail_bulk_creation(&mut self.host);
+        self.lifecycle.fail_moves(&mut self.host);
+        if !self.shutdowns.is_empty() {
+            self.host.close_engines();
+        }
+    }
+
+    /// Fails the requests whose records will never become durable, whether or not they have found room in the log.
+    fn give_up_records(&mut self, reason: Unavailable, not_created: CreateGroupError) {
         let waiting: Vec<Waiting> = self.lifecycle.take_unrecorded().chain(self.host.log.durable.drain()).collect();
         for waiting in waiting {
             match waiting {
@@ -282,29 +292,19 @@ impl Core {
                     if let Machine::Engine(cell, _) = &creation.machine.machine {
                         self.host.close(creation.group, cell.clone());
                     }
-                    self.lifecycle.answer_creation(
-                        &mut self.host,
-                        creation.requester,
-                        creation.group,
-                        Err(CreateGroupError::WalFailed),
-                    );
+                    let (requester, group) = (creation.requester, creation.group);
+                    self.lifecycle.answer_creation(&mut self.host, requester, group, Err(not_created));
                 }
                 Waiting::Removal(_, reply) => {
-                    let error = RemoveError::Unavailable(Unavailable::WalFailed);
+                    let error = RemoveError::Unavailable(reason);
                     self.host.cx.outputs.extend([Answer::RemoveGroup(reply, Err(error))]);
                 }
                 Waiting::Compacted(reply) => {
-                    self.host.cx.outputs.extend([Answer::Compact(reply, Err(Unavailable::WalFailed.into()))]);
+                    self.host.cx.outputs.extend([Answer::Compact(reply, Err(reason.into()))]);
                 }
                 Waiting::Receipt(..) | Waiting::Message(..) | Waiting::Reopening(..) | Waiting::Peer(_) => {}
                 Waiting::Arrival(_) | Waiting::MovedIn(_) | Waiting::MovedOut(_) => {}
             }
-        }
-        self.lifecycle.fail_openings(&mut self.host);
-        self.lifecycle.fail_bulk_creation(&mut self.host);
-        self.lifecycle.fail_moves(&mut self.host);
-        if !self.shutdowns.is_empty() {
-            self.host.close_engines();
         }
     }
 
@@ -334,8 +334,13 @@ impl Core {
             self.host.log.wal.submit();
             self.host.poll_disk();
         }
-        if self.host.log.wal.is_closed() && self.host.cx.jobs.is_idle() {
-            self.host.cx.outputs.extend(self.shutdowns.drain(..).map(Answer::Shutdown));
+        if self.host.log.wal.is_closed() && self.host.cx.jobs.is_idle() && !self.shutdowns.is_empty() {
+            // On a full disk the shutdown has not waited for creations and restarts, so their engines may be open.
+            self.host.close_remaining_engines();
+            self.give_up_records(Unavailable::Stopped, CreateGroupError::Stopped);
+            if self.host.cx.jobs.is_idle() {
+                self.host.cx.outputs.extend(self.shutdowns.drain(..).map(Answer::Shutdown));
+            }
         }
     }
 

@@ -30,7 +30,7 @@ const FED_MAX: u32 = 2;
 pub(in crate::core) struct EngineCell(Arc<Mutex<Option<Contained<dyn Engine>>>>);
 
 impl EngineCell {
-    /// For jobs of the group's lane, and while a core opens.
+    /// Locks the engine. Call it only from a job of the group's lane, or while the core has no jobs running.
     pub(in crate::core) fn open(&self) -> MutexGuard<'_, Option<Contained<dyn Engine>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
