@@ -89,7 +89,8 @@ mod tests {
     #[test]
     fn a_ring_without_memory_names_the_limit() {
         let said = |errno| explain_ring_error(io::Error::from_raw_os_error(errno)).to_string();
-        assert!(said(libc::ENOMEM).contains("bytes (ulimit -l)") && !said(libc::EMFILE).contains("ulimit -l"));
+        assert!(said(libc::ENOMEM).contains("bytes; raise it with ulimit -l"));
+        assert!(!said(libc::EMFILE).contains("ulimit -l"));
     }
 
     #[test]

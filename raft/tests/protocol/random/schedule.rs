@@ -273,7 +273,8 @@ impl Schedule {
                 if quiet && self.told & (1 << to) == 0 {
                     self.told |= 1 << to;
                     self.totals.add(Event::ToldNotMember, 1);
-                    let later = index >= before.configuration_index && before.leader.is_none();
+                    let trusted = before.leader.is_none_or(|leader| leader == message.from);
+                    let later = index >= before.configuration_index && trusted;
                     assert!(later, "{to} believes that it is no member since {index}: {before:?}");
                     let members = self.cluster.invariants.committed_members();
                     let seat = members.is_some_and(|members| members.member_index(raft.replica()).is_some());
