@@ -2,11 +2,11 @@
 
 use super::rig::{Rig, config};
 use bytes::Bytes;
-use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
+use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::group::{GroupConfig, RoleName};
-use raftyard_runtime::mail::{CreateGroupError, Mail, NotProposed, ProposeError, ReadMode};
+use raftyard_runtime::group::RoleName;
+use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadMode};
 use std::time::Duration;
 
 /// Two groups on a disk that has no room for another file.
@@ -23,11 +23,7 @@ fn limited(new: fn(CoreConfig) -> Rig) -> Rig {
 
 /// One of them has proposed more than there is room for.
 fn full() -> Rig {
-    full_with(Rig::new)
-}
-
-fn full_with(new: fn(CoreConfig) -> Rig) -> Rig {
-    let mut rig = limited(new);
+    let mut rig = limited(Rig::new);
     let mut refused = 0;
     for _ in 0..40 {
         let answers: Vec<_> = (0..50).map(|_| rig.propose(1, &[7; 4000])).collect();
@@ -88,22 +84,6 @@ fn slow_reads_on_a_full_disk_wait_for_no_timer() {
 fn a_full_disk_holds_up_no_shutdown() {
     let mut rig = full();
     rig.shut_down();
-}
-
-#[test]
-fn a_shutdown_on_a_full_disk_closes_the_engine_of_a_group_that_is_being_created() {
-    let mut rig = full_with(Rig::with_engines);
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("a member");
-    let config = GroupConfig { group: GroupId(3), configuration, preferred_leader: None };
-    let (reply, created) = oneshot::channel();
-    rig.input(Input::Mail(Mail::CreateGroup { config, reply }));
-    rig.settle();
-    assert_eq!(rig.open_machines(), 3, "the creation waits for room in the log");
-    let ended = rig.begin_shutdown();
-    rig.pass(Duration::from_secs(30));
-    ended.try_recv().expect("the shutdown has ended");
-    assert_eq!(rig.open_machines(), 0);
-    assert_eq!(created.try_recv().expect("the caller has an answer"), Err(CreateGroupError::Stopped));
 }
 
 #[test]

@@ -65,3 +65,12 @@ fn who_listens_changes_nothing() {
         assert!(deaf.told.is_empty() && !listening.told.is_empty());
     }
 }
+
+/// In these schedules a node shuts down on a full disk while it is creating a replica.
+#[test]
+fn a_shutdown_on_a_full_disk_closes_every_engine() {
+    for seed in [6716, 10_354] {
+        let report = run(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
+        assert!(!report.hits.missing().contains(&"orderly shutdown"), "seed {seed} no longer shuts a node down");
+    }
+}
