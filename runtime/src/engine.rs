@@ -92,8 +92,8 @@ pub trait Engine: Send {
     /// Raftyard compacts the log only up to this position, and replays every entry **after** it when the engine is
     /// opened. The method is called after every batch of commands, so it should return a cached value.
     ///
-    /// An engine may fsync in the background. Raftyard calls this method again while the log is due for compaction,
-    /// while the disk is full, and when you request a compaction.
+    /// An engine may fsync in the background, so the position can advance between batches. Raftyard therefore polls
+    /// this method while the log is due for compaction or the disk is full, and calls it when you request a compaction.
     ///
     /// # Errors
     /// Return an error if the storage cannot be read.

@@ -100,8 +100,8 @@ impl Node {
     /// the file. The preferred leader in `config` has no advantage in that first election.
     ///
     /// If the import is interrupted, call it again. [`SnapshotError::HasState`] then means that the group has already
-    /// advanced past the imported state. Do not import the file again on a member that has lost its disk since: the
-    /// other members re-replicate the group to it.
+    /// advanced past the imported state. If a member loses its disk after the import, do not import the file on it
+    /// again. The other members re-replicate the group to that member.
     ///
     /// The members and the file's checksum become the identity of the new group. A replica that was imported from another
     /// file, or that is left over from an earlier group with this id, never exchanges data with the others. It is stopped,

@@ -48,7 +48,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
     let manifest =
         staged.inspect_err(|_| staging.directories.iter().for_each(|staged| drop(fs::remove_dir_all(staged))))?;
     let next =
-        if args.check { "" } else { "; restore the backup for every node of the new cluster, then start the nodes" };
+        if args.check { "" } else { "; restore the same backup on the remaining new nodes, then start all nodes" };
     Ok(say(&format!(
         "{} groups, {} bytes, checksums verified{next}\n",
         manifest.groups.len(),
