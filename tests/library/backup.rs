@@ -308,5 +308,5 @@ fn data_that_is_put_under_a_group_later_stops_it() {
     drop(node);
     let node = cluster.open(NodeId(1), |_| Text(b"old".to_vec()));
     let failure = node.group(NEW).status().wait().expect("it is here").failure.expect("it would differ from others");
-    assert!(failure.reason.contains("empty it"), "{}", failure.reason);
+    assert!(failure.reason.contains("delete that data"), "{}", failure.reason);
 }
