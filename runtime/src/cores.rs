@@ -107,11 +107,12 @@ impl Cores {
         let mailbox = self.mailbox(to);
         if let Mail::Core(message) = &mail {
             let moved = message.moved_group();
+            let note = |group| self.watches().iter().filter_map(Weak::upgrade).for_each(|watch| watch.note(group));
+            // Note the move before the post, because the destination may report the replica before this thread resumes.
+            moved.into_iter().for_each(note);
             let posted = mailbox.post(mail).map_err(|mail| (mail, Unavailable::Stopped));
-            // After the post: a query that misses this note reaches the destination core after the replica does.
-            if let Some(group) = moved {
-                self.watches().iter().filter_map(Weak::upgrade).for_each(|watch| watch.note(group));
-            }
+            // Note it again for queries that began meanwhile. A later query reaches the destination after the replica.
+            moved.into_iter().for_each(note);
             return posted;
         }
         mailbox.send(mail).map_err(|error| match error {
