@@ -39,8 +39,8 @@ pub enum MessageError {
     },
     /// The term of an entry is below that of the one before it, or above the message's.
     #[error(
-        "entry {index} of an append has the invalid term {term}: an entry's term must be at least 1, at least the \
-         previous entry's term, and at most the message's term"
+        "entry {index} of an append has the invalid term {term}: terms must start at 1, must not decrease, and must \
+         not exceed the message's term"
     )]
     TermOutOfOrder {
         /// The entry.

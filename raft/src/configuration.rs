@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 ///
 /// - It has at most [`Configuration::MEMBERS_MAX`] members, sorted by replica id.
 /// - Replica ids are unique, and no replica id or node id is zero.
-/// - A node hosts at most one member, not counting a member that is leaving in a joint configuration.
+/// - A node hosts at most one member. In a joint configuration, it may also host a member that is leaving.
 /// - It has at least one voter. The only exception is the empty configuration of a [joining](Configuration::joining)
 ///   replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -89,20 +89,20 @@ pub enum MemberChange {
     Demote(ReplicaId),
     /// Removes a replica permanently.
     Remove(ReplicaId),
-    /// Makes this voter's node the preferred leader, which leads whenever it is available. The preference lasts as long
-    /// as that node hosts a member.
+    /// Makes this voter's node the preferred leader. The preferred leader leads the group whenever it is available. The
+    /// preference lasts as long as that node hosts a member.
     PreferLeader(ReplicaId),
 }
 
-/// The reason why a set of members, or the result of a change, is not a valid configuration.
+/// The reason why a new or changed configuration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There would be no voter, or all voters would be witnesses.
     #[error("a group needs at least one voter that is not a witness")]
     Empty,
     /// There would be more than [`Configuration::MEMBERS_MAX`] members.
-    #[error("a group can have at most {max} members, including old and new members during a change, but this one \
-         would have {count}", max = Configuration::MEMBERS_MAX)]
+    #[error("a group can have at most {max} members, but this group would have {count}; during a change, both old \
+         and new members count", max = Configuration::MEMBERS_MAX)]
     TooMany {
         /// The number of members.
         count: usize,
@@ -145,7 +145,7 @@ impl Configuration {
     /// Creates a configuration that has only voters.
     ///
     /// # Errors
-    /// Returns the invariant that the members violate.
+    /// Returns an error if the members violate an invariant of the configuration.
     pub fn new(voters: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         Configuration::with_learners(voters, Vec::new())
     }
@@ -153,7 +153,7 @@ impl Configuration {
     /// Creates a configuration with voters and learners.
     ///
     /// # Errors
-    /// Returns the invariant that the members violate.
+    /// Returns an error if the members violate an invariant of the configuration.
     pub fn with_learners(voters: Vec<Member>, learners: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         if voters.is_empty() {
             return Err(ConfigurationError::Empty);
@@ -185,8 +185,9 @@ impl Configuration {
         (self.preferred.0 != 0).then_some(self.preferred)
     }
 
-    /// Returns the preferred leader as it is encoded: its position in [`members`](Configuration::members) plus one, or
-    /// zero if there is no preferred leader.
+    /// Returns the number that represents the preferred leader in an encoded configuration. The number is 1 for the
+    /// first entry in [`members`](Configuration::members), 2 for the second, and so on. Zero means that there is no
+    /// preferred leader.
     #[must_use]
     pub fn preferred_place(&self) -> u8 {
         let seat = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
@@ -299,8 +300,8 @@ impl Configuration {
         self.member_index(replica).map(|seat| self.members[seat].node)
     }
 
-    /// Returns the member on `node`. If the node has two members during a change, returns the member that remains
-    /// afterwards.
+    /// Returns the member on `node`. While a membership change replaces the node's replica, the node has two members,
+    /// and this method returns the member that remains after the change.
     #[must_use]
     pub fn member_on(&self, node: NodeId) -> Option<Member> {
         let mut on_node = self.members.iter().enumerate().filter(|(_, m)| m.node == node);
@@ -324,9 +325,10 @@ impl Configuration {
     /// # Errors
     /// Returns an error if a change is invalid or the result would violate an invariant.
     ///
-    /// It also fails if the change could commit only while one node runs both an old and a new replica. In that case,
-    /// add the new replica with [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica
-    /// first.
+    /// Replacing a replica with a new voter on the same node can also fail. A node runs only one replica of a group, so
+    /// the new replica cannot start until the change has committed. The change is therefore rejected if it needs the
+    /// new replica for a majority. In that case, add the new replica with
+    /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica first.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Configuration, ConfigurationError> {
         assert!(!self.is_joint(), "one change after the other");
         if changes.is_empty() {
@@ -396,15 +398,15 @@ impl Configuration {
         Configuration::assemble(all.collect(), &[], self.highest)
     }
 
-    /// Returns whether the voters for which `agrees` returns true are a majority. A joint configuration needs a
-    /// majority of both sets.
+    /// Returns whether `agrees` returns true for a majority of the voters. A joint configuration needs a majority of
+    /// both sets.
     pub fn has_quorum(&self, agrees: impl Fn(ReplicaId) -> bool) -> bool {
         let seats = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
         self.is_quorum(seats.fold(0, |bits, (seat, _)| bits | 1 << seat))
     }
 
-    /// Returns whether the given members are a majority. Bit `i` of `seats` selects position `i` in
-    /// [`members`](Configuration::members). A joint configuration needs a majority of both sets.
+    /// Returns whether the given members are a majority. `seats` is a bit mask, in which bit `i` stands for the member
+    /// at position `i` in [`members`](Configuration::members). A joint configuration needs a majority of both sets.
     #[must_use]
     pub fn is_quorum(&self, seats: u32) -> bool {
         let most = |half: u32| (seats & half).count_ones() > half.count_ones() / 2;

@@ -26,7 +26,8 @@ pub enum CampaignError {
     /// The replica is not a voter, so it cannot lead.
     #[error("this replica is not a voter in its group")]
     NotVoter,
-    /// The replica has promised a leader not to start an election yet, or may have promised that before it restarted.
+    /// It is too early for an election. A follower that hears from its leader promises not to start an election for a
+    /// while. A replica that has just restarted may also have to wait, in case it made that promise before the restart.
     #[error("this replica has promised a leader not to start an election yet")]
     Promised {
         /// The time at which the promise expires.

@@ -52,8 +52,8 @@ pub enum ForceError {
     /// The replica is the leader, so a majority is still available.
     #[error("this replica is the leader, so a majority is available; use an ordinary membership change")]
     Leads,
-    /// The replica cannot start an election. It is in contact with a leader, has promised a leader to wait, or has lost
-    /// part of its log.
+    /// The replica cannot start an election. It is in contact with a leader, was in contact with a leader too recently,
+    /// or has lost part of its log.
     #[error(transparent)]
     Campaign(#[from] CampaignError),
     /// The replica does not know any members of its group.

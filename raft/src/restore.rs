@@ -47,8 +47,8 @@ pub struct Paged {
     pub configurations: Vec<(LogIndex, Configuration)>,
 }
 
-/// A log position together with the membership at that position. It describes the state from which a log or a state
-/// machine continues.
+/// A log position together with the membership at that position. A base is the starting point of a log or a state
+/// machine, like the metadata of a Raft snapshot.
 #[derive(Clone, Debug)]
 pub struct Base {
     /// The last entry that the state includes, or zero for the initial state. The log continues with the next entry.
@@ -92,7 +92,7 @@ pub enum RestoreError {
     /// A setting is invalid.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// The entries have a gap, or do not start directly after the base.
+    /// The entries have a gap, or do not start directly after the log's base (its compaction point).
     #[error("found entry {found} where entry {expected} was expected")]
     NotContiguous {
         /// The expected index.
@@ -118,15 +118,14 @@ pub enum RestoreError {
     /// A configuration entry cannot be decoded.
     #[error("entry {0} does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
-    /// A configuration that was recovered from the on-disk log is invalid, is out of order, or has an index outside
-    /// that log.
+    /// A configuration entry in the on-disk log is invalid or out of order, or its index is outside the log's range.
     #[error("the configuration at index {0} does not match the on-disk log")]
     NoPagedConfiguration(LogIndex),
-    /// The log's base is invalid. It has an index without a term, a configuration index after its position, or a joint
-    /// initial configuration.
+    /// The log's base (its compaction point) is invalid. There are three possible causes. The base has an index but no
+    /// term, its configuration index is higher than its own index, or the group's initial configuration is joint.
     #[error("the base of the log is out of range")]
     Base,
-    /// The state machine reported an invalid position, or a configuration index after its position.
+    /// The state machine reported an invalid log position, or its configuration index is higher than that position.
     #[error("the position of the state machine is out of range")]
     Machine,
     /// The state machine of a new replica already contains data. That data is not in the log, so the other members
@@ -136,17 +135,23 @@ pub enum RestoreError {
          the state machine, and import the file"
     )]
     NotEmpty,
-    /// The node already has a replica of the group that started with different members or a different initial state.
+    /// The node already has a replica with this group id, but that replica was created with different members or a
+    /// different initial state.
     #[error(
-        "this node has a replica of the group that was created with different members or a different initial state; \
-         remove that replica first"
+        "this node already has a replica of the group, but that replica was created with different members or a \
+         different initial state; remove that replica first"
     )]
     OtherHistory,
-    /// The record of a data loss contains a log position that is invalid for the replica's term.
+    /// The replica has a stored record of an earlier data loss, and the log position in that record is invalid for the
+    /// replica's term.
     #[error("the position in the replica's data loss record is out of range")]
     Bound,
-    /// The replica's log has lost data, and the state machine supplied its applied index without the term.
-    #[error("the log has lost data, so the term of the applied index {applied} is required")]
+    /// The state machine reported its applied index but not the term of that entry. The term is required because the
+    /// replica's log has lost data.
+    #[error(
+        "the log has lost data, so the state machine must report the term of its last applied entry (index \
+         {applied})"
+    )]
     AppliedUnknown {
         /// The state machine's applied index.
         applied: LogIndex,
@@ -154,7 +159,8 @@ pub enum RestoreError {
     /// The term is above [`Term::MAX`].
     #[error("term {0} is out of range")]
     TermOutOfRange(Term),
-    /// The state machine's applied index is higher than the log's last index, or lower than the log's base.
+    /// The state machine's applied index is higher than the log's last index, or lower than the log's base (its
+    /// compaction point).
     #[error("applied index {applied} is not within the log, from {base} to {last}")]
     AppliedOutsideLog {
         /// The state machine's applied index.
@@ -228,7 +234,7 @@ impl Restored {
 }
 
 impl Base {
-    /// Whether this can be the beginning of a log whose replica is in this term.
+    /// Returns whether this is a valid base for a replica that is in the given term.
     #[must_use]
     pub fn is_valid(&self, current: Term) -> bool {
         let begins_joint = self.position.index.0 == 0 && self.configuration.is_joint();

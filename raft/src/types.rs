@@ -54,7 +54,8 @@ impl Term {
 }
 
 impl LogIndex {
-    /// The maximum valid index. It serves the same purpose as [`Term::MAX`].
+    /// The maximum valid index. As with [`Term::MAX`], a higher value indicates corruption, and the limit prevents
+    /// overflow.
     pub const MAX: LogIndex = LogIndex(u64::MAX >> 1);
 
     /// Returns the next index.
@@ -81,7 +82,7 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Returns whether a log that ends at this position is at least as up to date as a log that ends at `other` (Raft
+    /// Compares two logs by their last positions. Returns whether this log is at least as up to date as `other` (Raft
     /// paper, section 5.4.1).
     #[must_use]
     pub fn at_least_as_new_as(self, other: LogPosition) -> bool {

@@ -3,11 +3,13 @@
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 use std::time::Duration;
 
-/// Whether a replica's state machine keeps up with its log, from best to worst.
+/// Whether a replica's state machine keeps up with its log. The variants are ordered from best to worst.
 ///
-/// The state depends on how long work waits for the state machine, not on the number of entries. Any call into an
-/// [`Engine`](crate::engine::Engine) counts as work, and so does the wait for a free apply thread. A replica leaves a
-/// worse state only when it has completed its whole backlog within the limit of a better one.
+/// The state depends on how long work waits for the state machine, not on the number of entries. Every call into an
+/// [`Engine`](crate::engine::Engine) counts as work. The waiting time includes the wait for a free apply thread.
+///
+/// The state improves only when the state machine finishes a whole backlog of work. The time that this backlog took
+/// then determines the new state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
@@ -38,7 +40,8 @@ pub struct ApplyStatus {
     pub lag_entries: u64,
     /// Whether this replica's state machine keeps up.
     pub state: ApplyState,
-    /// How long the state machine has been working on its current backlog, measured in heartbeat intervals.
+    /// How long the state machine has been working on its current backlog. The value is updated once per heartbeat
+    /// interval.
     pub waiting_for: Duration,
     /// The other members. Empty unless this replica is the leader.
     pub peers: Vec<PeerApplyStatus>,
@@ -58,7 +61,7 @@ pub struct PeerApplyStatus {
     pub node: NodeId,
     /// The highest index that the member's state machine has applied.
     pub applied_index: Option<LogIndex>,
-    /// The number of entries up to [`ApplyStatus::commit_index`] that the member has not applied.
+    /// The number of entries that the member must still apply to reach [`ApplyStatus::commit_index`].
     pub lag_entries: Option<u64>,
     /// Whether the member's state machine keeps up.
     pub state: Option<ApplyState>,

@@ -11,8 +11,8 @@ use std::{fmt, io};
 pub struct Checksum(Box<dyn FnMut() -> io::Result<Option<u64>> + Send>);
 
 impl Checksum {
-    /// A checksum that is already known, because the state is small or the state machine updates the checksum as it applies
-    /// commands.
+    /// Wraps a checksum that is already computed. Use this if the state is small, or if the state machine keeps a
+    /// running checksum.
     #[must_use]
     pub fn ready(checksum: u64) -> Checksum {
         Checksum::in_steps(move || Ok(Some(checksum)))
@@ -20,14 +20,16 @@ impl Checksum {
 
     /// A checksum that is computed while the state machine continues to apply commands.
     ///
-    /// `step` must read from a view of the state that later commands do not change, as a snapshot does. Each call should
-    /// do about a millisecond of work and return `None`, until the last call returns the checksum. If `step` returns an
-    /// error or panics, the replica is reported as [unavailable](ChecksumOutcome::Unavailable) and keeps running.
+    /// `step` must read from a point-in-time view of the state, so that later commands do not affect the checksum. Each
+    /// call should do about a millisecond of work. The last call returns the checksum, and all earlier calls return
+    /// `None`. If `step` returns an error or panics, the replica is reported as
+    /// [unavailable](ChecksumOutcome::Unavailable) and keeps running.
     pub fn in_steps(step: impl FnMut() -> io::Result<Option<u64>> + Send + 'static) -> Checksum {
         Checksum(Box::new(step))
     }
 
-    /// Does the next step, and returns the checksum after the last one. Raftyard calls this; so may a test.
+    /// Runs the next step of the computation. The last step returns the checksum. Raftyard calls this method for you,
+    /// but you can also call it in tests.
     ///
     /// # Errors
     /// The step failed.
@@ -54,14 +56,14 @@ pub struct ConsistencyReport {
 }
 
 impl ConsistencyReport {
-    /// Whether every replica with data has reported the same checksum.
+    /// Returns whether all replicas, except witnesses, have reported the same checksum.
     #[must_use]
     pub fn is_consistent(&self) -> bool {
         self.differing().chain(self.unverified()).next().is_none()
     }
 
-    /// The replicas whose checksum differs from the most common one. In a tie, the leader's checksum counts as the most
-    /// common; the check cannot tell which replica is correct then.
+    /// Returns the replicas whose checksum differs from the most common checksum. In a tie, the leader's checksum is
+    /// used as the reference, although the leader is not necessarily correct.
     pub fn differing(&self) -> impl Iterator<Item = &ReplicaChecksum> {
         let checksums = || self.replicas.iter().filter_map(ReplicaChecksum::checksum);
         // `max_by_key` returns the last of several maxima.
@@ -69,7 +71,7 @@ impl ConsistencyReport {
         self.replicas.iter().filter(move |replica| replica.checksum().is_some() && replica.checksum() != common)
     }
 
-    /// The replicas that have data but reported no checksum.
+    /// Returns the replicas that reported no checksum. Witnesses are not included.
     pub fn unverified(&self) -> impl Iterator<Item = &ReplicaChecksum> {
         self.replicas
             .iter()
@@ -115,11 +117,12 @@ pub enum ChecksumOutcome {
     /// The node runs a release that has no consistency check.
     #[error("its node runs an older release; upgrade it")]
     OlderRelease,
-    /// The replica is unreachable, has failed or moved, has passed the index, or could not compute the checksum.
+    /// The replica could not provide a checksum. It may be unreachable, may have failed or moved, or may already have
+    /// applied entries after the checked index. The computation itself may also have failed.
     #[error("it is unreachable or could not compute the checksum; try again")]
     Unavailable,
     /// The replica did not reach the index and compute the checksum within the timeout.
-    #[error("it did not reply in time; it may be lagging, or its engine may be stalled")]
+    #[error("it did not reply in time; the replica may be lagging, or its engine may be stalled")]
     TimedOut,
 }
 

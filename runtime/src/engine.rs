@@ -14,7 +14,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// A state machine whose methods may block and may fail, such as a storage engine or one partition of a storage engine.
+/// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
+/// storage engine.
 ///
 /// An engine has the same contract as a [`StateMachine`], but runs on [`ApplyThreads`] instead of its group's core.
 /// Calls to one engine are made one at a time and in order. Different engines run concurrently.
@@ -93,7 +94,8 @@ pub trait Engine: Send {
     /// opened. The method is called after every batch of commands, so it should return a cached value.
     ///
     /// An engine may fsync in the background, so the position can advance between batches. Raftyard therefore polls
-    /// this method while the log is due for compaction or the disk is full, and calls it when you request a compaction.
+    /// this method while the log is due for compaction or the disk is full. It also calls the method when you request a
+    /// compaction.
     ///
     /// # Errors
     /// Return an error if the storage cannot be read.
@@ -120,22 +122,22 @@ pub trait Engine: Send {
 
     /// Applies a batch of committed commands in log order. See [`StateMachine::apply`].
     ///
-    /// Push one response per command. A command without a pushed response gets an empty response. After a restart, the
-    /// engine **receives again** every command after its [`durable`](Engine::durable) position.
+    /// Push one response per command. A command without a pushed response gets an empty response. After a restart,
+    /// Raftyard **replays** every command that follows the engine's [`durable`](Engine::durable) position.
     ///
     /// Commands accumulate while the engine is busy, so a slow engine receives larger batches.
     /// `NodeOptions::apply_bytes_max` limits a batch, by default to 1 MiB.
     ///
     /// # Errors
-    /// Return an error if the commands cannot be applied. This stops the replica, so report an invalid command in its
-    /// response instead.
+    /// Return an error if the commands cannot be applied. An error stops the replica. If a command is merely invalid,
+    /// report the problem in that command's response instead.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
 
     /// Serves a query. It must not change the replicated state. The default returns an empty response.
     ///
     /// # Errors
-    /// Return an error if the storage cannot be read. This stops the replica, so report an invalid query in the
-    /// response instead.
+    /// Return an error if the storage cannot be read. An error stops the replica. If the query is merely invalid,
+    /// report the problem in the response instead.
     fn read(&mut self, query: &Bytes) -> io::Result<Bytes> {
         let _ = query;
         Ok(Bytes::new())
@@ -169,8 +171,8 @@ pub trait Engine: Send {
         Ok(())
     }
 
-    /// Returns a consistent snapshot of the current state, or `None` if no snapshot is available now. Raftyard applies
-    /// further commands between its reads of the snapshot. See [`StateMachine::snapshot`].
+    /// Returns a consistent snapshot of the current state, or `None` if no snapshot is available now. Raftyard
+    /// continues to apply commands while it reads the snapshot in chunks. See [`StateMachine::snapshot`].
     ///
     /// # Errors
     /// Return an error if the storage cannot be read.
@@ -182,7 +184,7 @@ pub trait Engine: Send {
     /// threads, between the engine's other calls.
     ///
     /// # Errors
-    /// The storage cannot be read. The group then fails on this node.
+    /// Return an error if the storage cannot be read. The group then fails on this node.
     fn checksum(&mut self) -> io::Result<Option<Checksum>> {
         Ok(None)
     }
@@ -202,7 +204,7 @@ pub trait Engine: Send {
 ///
 /// If the sink is dropped before [`finish`](EngineSink::finish), it must discard everything that it has written.
 pub trait EngineSink: Send {
-    /// Receives the next chunk. Chunk boundaries may differ from the boundaries that the source produced.
+    /// Receives the next chunk. The data may be split into different chunks than the snapshot source returned.
     ///
     /// # Errors
     /// Return an error if the chunk cannot be stored.
@@ -314,9 +316,9 @@ impl ApplyThreads {
     /// the core's groups and other engines continue. The whole core stalls while an engine computes or blocks in any
     /// other way.
     ///
-    /// An engine stays on the core that opened it. It may therefore hold thread-bound values, in a wrapper that is
-    /// `Send` and checks the thread at run time. If its group moves to another core, the engine moves at the node's
-    /// next startup.
+    /// An engine stays on the core that opened it. It may therefore hold values that are not `Send`. Put such values in
+    /// a wrapper that implements `Send` and checks the thread at run time. If the group moves to another core, the
+    /// engine stays on the old core until the node restarts.
     #[cfg(feature = "executor")]
     pub fn on_cores(engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads { cores: Some(Arc::default()), ..ApplyThreads::new(0, engines) }

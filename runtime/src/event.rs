@@ -23,7 +23,7 @@ pub enum Event {
         term: Term,
     },
     /// A membership change has completed and has been applied on this node. If several changes happen in quick
-    /// succession, only the last change may be reported.
+    /// succession, the node may skip the events for all but the last change.
     #[non_exhaustive]
     MembersChanged {
         /// The group.
@@ -35,7 +35,7 @@ pub enum Event {
     },
     /// This node's replica has stopped, because its state machine failed or the disk lost part of its log.
     ///
-    /// After a loss on disk, the replica restarts automatically. If that restart fails, this event is sent again. A
+    /// If the disk lost data, the replica restarts automatically. If that restart fails, this event is sent again. A
     /// stopped replica follows no leader.
     #[non_exhaustive]
     GroupFailed {
@@ -50,7 +50,7 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
-    /// This node, as the leader, has finished sending a snapshot to a member that needed compacted entries.
+    /// This node, as the leader, has finished sending a snapshot to a member whose missing entries had been compacted.
     #[non_exhaustive]
     SnapshotSent {
         /// The group.
@@ -92,8 +92,8 @@ pub enum Event {
         /// The core.
         core: CoreId,
     },
-    /// This node's replica has learned that it is no longer a member of its group. It keeps its data until
-    /// `Node::remove_group` deletes it. The event is repeated after a restart.
+    /// This node's replica has learned that it is no longer a member of its group. The replica keeps its data until you
+    /// call `Node::remove_group`. The event is repeated after a restart.
     #[non_exhaustive]
     ReplicaRemoved {
         /// The group.
@@ -108,7 +108,7 @@ pub enum Event {
         group: GroupId,
     },
     /// A group was not created, because its state machine or the factory returned an error or panicked. The caller gets
-    /// `CreateGroupError::MachinePanicked`, which cannot carry the reason.
+    /// `CreateGroupError::MachinePanicked`, which does not include the reason.
     #[non_exhaustive]
     GroupNotCreated {
         /// The group.

@@ -18,12 +18,12 @@ pub struct GroupConfig {
     pub group: GroupId,
     /// The initial members.
     pub configuration: Configuration,
-    /// The node that should lead the group whenever it is available. If this is `None`, a voter is chosen from the
-    /// group's id so that leaders are spread evenly.
+    /// The node that should lead the group whenever it is available. If this is `None`, Raftyard picks a voter based on
+    /// the group's id, which spreads leaders evenly over the nodes.
     ///
     /// The preferred leader starts an election as soon as the group is created. New groups therefore do not wait for an
-    /// election timeout or hold competing elections. Any voter can lead while the preferred leader is unavailable, and
-    /// leadership returns to it afterwards.
+    /// election timeout or hold competing elections. While the preferred leader is unavailable, any voter can lead.
+    /// Leadership returns to the preferred leader when it is available again.
     ///
     /// Pass the same value on every node. It is stored with the membership, and
     /// [`MemberChange::PreferLeader`](raftyard_raft::MemberChange::PreferLeader) changes it.
@@ -75,8 +75,8 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The node that should lead the group whenever it is available, or `None` if the replica knows no members yet.
     pub preferred_leader: Option<NodeId>,
-    /// The group's members according to the newest configuration in this replica's log, committed or not. A replica that
-    /// has learned of its removal is not listed, even if its log lacks the entry that removed it.
+    /// The newest configuration in this replica's log, which may be uncommitted. Once this replica learns that it was
+    /// removed, it omits itself from the members, even if it never received the entry for the removal.
     pub configuration: Arc<Configuration>,
     /// The index of the entry that contains `configuration`, or zero for the initial configuration.
     pub configuration_index: LogIndex,
@@ -88,7 +88,8 @@ pub struct GroupStatus {
     pub commit_index: LogIndex,
     /// Highest index applied to the state machine.
     pub applied_index: LogIndex,
-    /// The status of the other members. Empty unless this replica is the leader, because only the leader knows it.
+    /// The status of the other members. Only the leader tracks the other members, so the list is empty on all other
+    /// replicas.
     pub peers: Vec<PeerStatus>,
     /// The reason why the replica has stopped on this node, or `None` if it is running.
     pub failure: Option<Box<Failure>>,
@@ -121,12 +122,12 @@ pub struct PeerStatus {
     pub node: NodeId,
     /// The member has durably stored every entry up to this index.
     pub match_index: LogIndex,
-    /// The time since the member last acknowledged a heartbeat, if that exceeds `election_timeout_max`. A new leader
-    /// counts from its election.
+    /// The time since the member last acknowledged a heartbeat. It is `None` until that time exceeds
+    /// `election_timeout_max`. A new leader measures the time from its own election.
     pub down_for: Option<Duration>,
     /// Whether this node is connected to the core that hosts the member.
     pub reachable: bool,
-    /// Whether the member needs a snapshot, because the leader's log no longer has the entries that it is missing.
+    /// Whether the member needs a snapshot, because the leader has compacted entries that the member is missing.
     pub pending: bool,
 }
 
@@ -147,8 +148,8 @@ pub struct CoreStatus {
     pub groups: usize,
     /// The number of groups that this core leads.
     pub leads: usize,
-    /// The number of groups that this core leads although another node is their preferred leader. Their leadership is
-    /// transferred when that node is available.
+    /// The number of groups that this core leads although another node is their preferred leader. The core transfers
+    /// each leadership to the preferred leader once that node is available.
     pub leads_for_others: usize,
     /// The number of proposals in flight, which is at most `proposals_max`.
     pub proposals: usize,
@@ -158,9 +159,9 @@ pub struct CoreStatus {
     pub log_bytes: usize,
     /// The core's busiest groups, in descending order of load.
     ///
-    /// Load is measured in windows of ten seconds. The list describes the last complete window, or the first window
-    /// while that is still in progress. On a core with many groups, sampling selects the groups to measure, and a
-    /// group's load is counted only after it is selected.
+    /// Load is measured in windows of ten seconds. The list describes the last complete window. Until the first window
+    /// is complete, the list describes the load so far. A core with many groups measures only a sample of them. A
+    /// group's load is counted from the moment when the group enters the sample.
     pub busiest: Vec<GroupLoad>,
 }
 
@@ -184,11 +185,11 @@ pub struct GroupLoad {
 pub struct Failure {
     /// A description of the failure, such as the state machine's error or panic message.
     pub reason: String,
-    /// The index of the last command that the state machine took from [`Commands`], or zero if the state machine did
-    /// not cause the failure.
+    /// The index of the last command that the state machine took from [`Commands`] before it failed. The index is zero
+    /// if the state machine did not cause the failure.
     pub index: LogIndex,
-    /// The number of consecutive failures at this index. If it is above one, the state machine cannot apply this entry,
-    /// and another restart will not help.
+    /// The number of consecutive failures at this index. A number above one means that the state machine cannot apply
+    /// this entry, and another restart will not help.
     pub times: u32,
 }
 
@@ -280,24 +281,25 @@ pub trait StateMachine: Send {
     /// - The position may be lower than the last applied index. If the storage also contains the effects of later
     ///   commands, those commands are applied a second time after a restart, so they must be idempotent. To avoid that,
     ///   store the position atomically with the data.
-    /// - The position may be higher than the last entry in the local log.
-    /// - Include the membership at that position if you store it. Otherwise use [`Configuration::joining`].
+    /// - The position may be beyond the end of the local log.
+    /// - If your state machine stores the membership, return the membership as of that position. Otherwise use
+    ///   [`Configuration::joining`].
     ///
     /// # In-memory state machines
-    /// After a restart, Raftyard rebuilds the state. It restores the snapshot that is stored in the log, if the log was
-    /// compacted, and then replays the remaining entries.
+    /// After a restart, Raftyard rebuilds the state. If the log was compacted, Raftyard first restores the snapshot
+    /// that is stored in the log. It then replays the remaining entries.
     fn durable(&self) -> Option<Base> {
         None
     }
 
     /// Returns whether the state machine contains no data. The default returns `true`.
     ///
-    /// Raftyard calls this whenever it opens a state machine at position zero. Data at that position is not in the log,
-    /// so the other members would never receive it. If this returns `false`, creating the group fails, and an existing
-    /// replica fails on this node.
+    /// Raftyard calls this whenever it opens a state machine that has not applied any entry. Any data in such a state
+    /// machine did not come from the log, so the other members would never receive that data. If this returns `false`,
+    /// creating the group fails, and an existing replica fails on this node.
     ///
-    /// Implement this method if the storage may be older than the group. To start a group from existing data, use
-    /// `export_state` and `Node::import_group`.
+    /// Implement this method if the storage may contain data from before the group was created. To start a group from
+    /// existing data, use `export_state` and `Node::import_group`.
     fn is_empty(&self) -> bool {
         true
     }
@@ -305,13 +307,14 @@ pub trait StateMachine: Send {
     /// Called once when the replica opens, before any command is applied. A replica opens when its group is created or
     /// joined, when the node starts, and when the group restarts after a failure.
     ///
-    /// `base` contains the position after which commands will be applied, and the membership at that position. Later
-    /// membership changes arrive through [`apply_membership`](StateMachine::apply_membership). The membership is empty
-    /// if the replica is joining a group and knows no members yet. `term` is the latest term that the replica has taken
-    /// part in, or zero if there is none.
+    /// `base` contains the state machine's starting position and the membership at that position. Raftyard applies the
+    /// commands that follow this position. Later membership changes arrive through
+    /// [`apply_membership`](StateMachine::apply_membership). The membership is empty if the replica is joining a group
+    /// and knows no members yet. `term` is the latest term that the replica has taken part in, or zero if there is
+    /// none.
     ///
-    /// This is not called on a state machine that was created from another node's snapshot. [`SnapshotSink::finish`]
-    /// receives the base in that case.
+    /// This is not called on a state machine that was created from another node's snapshot. In that case, `base` is
+    /// passed to [`SnapshotSink::finish`] instead.
     fn on_open(&mut self, base: &Base, term: Term) {
         let _ = (base, term);
     }
@@ -321,9 +324,10 @@ pub trait StateMachine: Send {
     /// Push one response per command, in the same order. A command without a pushed response gets an empty response.
     /// The resulting state must depend only on the previous state and the commands.
     ///
-    /// One instance of a state machine receives each command at most once. After a restart, however, a new instance
-    /// **receives commands again**: every command after its [`durable`](StateMachine::durable) position, or after the
-    /// last snapshot if it is in memory. Side effects outside the state machine can therefore be repeated.
+    /// One instance of a state machine receives each command at most once. After a restart, however, Raftyard **replays
+    /// commands** to the new instance. The replay starts after the [`durable`](StateMachine::durable) position. For an
+    /// in-memory state machine, it starts after the last snapshot. Side effects outside the state machine can therefore
+    /// be repeated.
     ///
     /// A panic stops this node's replica. The node's other groups keep running.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
@@ -331,8 +335,9 @@ pub trait StateMachine: Send {
     /// Returns a function that estimates how long a command or query takes to execute. Implement this if a small
     /// command can take a long time. The function itself must be fast.
     ///
-    /// When the estimates for a core's groups add up to 10 ms, the core defers the remaining expensive work to later
-    /// iterations of its event loop, in order. This keeps heartbeats, elections and other groups responsive.
+    /// A core has a budget of 10 ms of estimated work in each iteration of its event loop, shared by all its groups.
+    /// When the budget is used up, the core defers the remaining expensive work to later iterations. The order of the
+    /// work is preserved. This keeps heartbeats, elections and other groups responsive.
     ///
     /// Replicas may use different estimates. By default, the work per iteration is limited only by its size in bytes.
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> std::time::Duration> {
@@ -361,14 +366,14 @@ pub trait StateMachine: Send {
     /// leader, and `None` if no leader is known.
     ///
     /// The call comes after the change, so the leader may already have changed again. Short-lived states may be
-    /// skipped, but the latest state is always reported. Use it to prepare for leadership or to route requests. It does
-    /// **not** guarantee that no other node is the leader.
+    /// skipped, but the latest state is always reported. Use this callback to prepare for leadership or to route
+    /// requests. The callback does **not** guarantee that no other node is the leader.
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {
         let _ = (leader, term);
     }
 
-    /// Called when the replica fails because this state machine, or one of its snapshot sources or sinks, panicked or
-    /// returned an error.
+    /// Called when the replica fails because of a panic or an error in this state machine. Panics and errors in its
+    /// snapshot sources and sinks also count.
     ///
     /// This is the last call on this instance, and the state may be partially updated. A restart opens a new instance.
     fn on_fatal(&mut self, reason: &str) {
@@ -378,7 +383,7 @@ pub trait StateMachine: Send {
     /// Deletes all data that the state machine has stored, because this node's replica is being removed permanently.
     ///
     /// The deletion must be durable. The group cannot be added to this node again while any of the data remains. If a
-    /// state machine is dropped without this call, it must keep its data, because it will be opened again.
+    /// state machine is dropped without this call, it must keep its data, because Raftyard will open the replica again.
     ///
     /// This is called before the removal is durable. If the node crashes at that moment, the next startup may find the
     /// group without its data, and you must remove the group again.
@@ -395,8 +400,8 @@ pub trait StateMachine: Send {
     /// the snapshot's contents.
     ///
     /// `None` means that no snapshot is available now, and Raftyard asks again later. The default always returns
-    /// `None`. Without snapshots, the log of an in-memory state machine cannot be compacted, and a follower that needs
-    /// compacted entries cannot catch up.
+    /// `None`. Without snapshots, the log of an in-memory state machine cannot be compacted, and a follower cannot
+    /// catch up once its missing entries have been compacted.
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         None
     }
@@ -404,12 +409,12 @@ pub trait StateMachine: Send {
     /// Returns a sink that builds a new state machine from a snapshot. The new state machine replaces this instance
     /// when the sink finishes. Until then, this instance stays in use.
     ///
-    /// The snapshot comes from another node, from an imported file, or from the local log when an in-memory state
-    /// machine is reopened.
+    /// The snapshot comes from another node or from an imported file. When an in-memory state machine is reopened, the
+    /// snapshot comes from the local log.
     ///
     /// `None` means that the state machine cannot accept a snapshot now. The leader **tries again later**, and the
-    /// replica cannot catch up until this method returns a sink. For an import or a snapshot from the local log, `None`
-    /// makes the operation fail. The default always returns `None`.
+    /// replica cannot catch up until this method returns a sink. If the snapshot comes from an imported file or from
+    /// the local log, there is no retry, and the operation fails. The default always returns `None`.
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
         None
     }
@@ -436,7 +441,7 @@ pub trait SnapshotSource {
 /// If the sink is dropped before [`finish`](SnapshotSink::finish), it must discard everything that it has written. An
 /// error or a panic stops the group's replica on this node.
 pub trait SnapshotSink {
-    /// Receives the next chunk. Chunk boundaries may differ from the boundaries that the source produced.
+    /// Receives the next chunk. The data may be split into different chunks than the snapshot source returned.
     ///
     /// # Errors
     /// Return an error if the chunk cannot be stored.
@@ -517,28 +522,28 @@ pub struct GroupOptions {
     /// The election priority of this node's replica, from 0 to 254. A higher value makes the replica more likely to
     /// lead.
     ///
-    /// When the group needs a leader, a replica rejects the pre-vote of a candidate that has an equal log and a lower
-    /// priority. It then starts an election itself. Priority is only a preference. It never deposes a leader, a
-    /// majority can still elect another replica, and a leader can transfer leadership to any voter.
+    /// Priority breaks ties between replicas whose logs are equally up to date. The replica with the higher priority
+    /// rejects the other replica's pre-vote and starts an election itself. Priority is only a preference. It never
+    /// deposes a leader, a majority can still elect another replica, and a leader can transfer leadership to any voter.
     ///
-    /// Automatic leader balancing moves leadership away from a replica with a priority above 0 only if the group has an
-    /// explicit [`GroupConfig::preferred_leader`]. Default: 0.
+    /// A leader with a priority above 0 is exempt from automatic leader balancing, unless the group has an explicit
+    /// [`GroupConfig::preferred_leader`]. Default: 0.
     pub election_priority: u8,
     /// Whether this node's replica is a witness. A witness votes and stores the log, but has no state machine.
     ///
-    /// Two members with data plus one witness tolerate the failure of any one node, while storing only two copies of
-    /// the data. Witnesses must be fewer than half of the voters.
+    /// A group of two ordinary voters and one witness tolerates the failure of any one node, but stores only two copies
+    /// of the data. Witnesses must be fewer than half of the voters.
     ///
-    /// A witness cannot send snapshots, so it retains the entries that a lagging voter with data still needs. While
-    /// such a voter is down, the witness's log **grows until its disk is full**, and is only then compacted. A member
-    /// that needs compacted entries must wait for another member with data.
+    /// A witness cannot send snapshots, so it retains log entries until every ordinary voter has them. While such a
+    /// voter is down, the witness's log **grows until its disk is full**, and is only then compacted. If a member's
+    /// missing entries have been compacted, that member must wait for a snapshot from an ordinary member.
     ///
     /// A witness rejects proposals and reads with `NotLeader`. If it is elected, it sends the other members their
     /// missing entries and then transfers leadership.
     ///
-    /// To convert a witness into a member with data, restart its node without this option. If its log was compacted,
+    /// To convert a witness into an ordinary member, restart its node without this option. If its log was compacted,
     /// the replica then fails, and you must call `GroupHandle::restart` to re-replicate the state. That call discards
-    /// the local log, so make it only while a member with data is up to date. Default: false.
+    /// the local log, so first make sure that an ordinary member is up to date. Default: false.
     pub witness: bool,
 }
 

@@ -31,7 +31,7 @@ pub struct CoreHealth {
     pub snapshots_installed: u64,
 }
 
-/// The number of groups by the state of their local replica. Each group is counted once.
+/// The number of groups in each state, based on the state of this node's replica. Each group is counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -44,7 +44,7 @@ pub struct GroupCounts {
     pub leaderless: u64,
     /// Groups whose local replica has stopped or was lost from disk.
     pub failed: u64,
-    /// The replica is no longer a member of its group, and has not been deleted yet.
+    /// Groups whose local replica is no longer a member but has not been deleted yet.
     pub removed: u64,
 }
 
@@ -136,7 +136,7 @@ pub enum GroupProblem {
 /// The health of another node, as seen from this node.
 ///
 /// The replica counts cover only the groups that this node leads, because only a leader knows the state of its
-/// followers. Summing them over all nodes therefore counts each follower once.
+/// followers. If you add up the counts from all nodes, each follower is therefore counted once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
@@ -147,15 +147,17 @@ pub struct PeerHealth {
     pub connected: bool,
     /// The number of the peer's replicas in groups that this node leads.
     pub replicas: u64,
-    /// How many of those replicas are unreachable, or have not responded for `election_timeout_max`.
+    /// The number of the peer's replicas that are unreachable, or have not responded for `election_timeout_max`.
     pub replicas_down: u64,
-    /// How many of those replicas respond, but need a snapshot or are missing more than
-    /// [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
+    /// The number of the peer's replicas that respond but are lagging. A replica is lagging if it needs a snapshot or
+    /// is missing more than [`LAG_ENTRIES_MAX`](Self::LAG_ENTRIES_MAX) entries.
     pub replicas_lagging: u64,
-    /// The replicas that respond, but whose state machines are [stalled](crate::apply::ApplyState::Stalled).
+    /// The number of the peer's replicas that respond, but whose state machines are
+    /// [stalled](crate::apply::ApplyState::Stalled).
     pub replicas_stalled: u64,
-    /// The largest number of committed entries that one of its lagging or stalled replicas had not applied at its last
-    /// report. Zero if all are current, or if the node runs a release that does not report apply progress.
+    /// The largest apply lag that the peer's lagging or stalled replicas last reported. Apply lag is the number of
+    /// committed entries that a replica has not applied. The value is zero if all replicas keep up, or if the peer runs
+    /// a release that does not report apply progress.
     pub apply_lag_entries_max: u64,
 }
 
@@ -192,8 +194,8 @@ pub struct DiskHealth {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct WriteLatency {
-    /// The number of writes in each bucket. Bucket `i` counts durations above bound `i - 1` and up to bound `i` of
-    /// [`BOUNDS_MICROS`](Self::BOUNDS_MICROS). The last bucket counts all slower writes.
+    /// The number of writes in each bucket. [`BOUNDS_MICROS`](Self::BOUNDS_MICROS) lists the inclusive upper bound of
+    /// each bucket. The counts are not cumulative. The last bucket counts all slower writes.
     pub counts: [u64; WriteLatency::BOUNDS_MICROS.len() + 1],
     /// The sum of all durations.
     pub sum: Duration,

@@ -61,13 +61,13 @@ pub enum GroupLocation {
     /// This node had a replica of the group, but the replica was removed.
     #[non_exhaustive]
     Removed {
-        /// The removed replica. Neither this id nor any lower id can be used for the group on this node again.
+        /// The removed replica. A future replica of the group on this node must have a higher id.
         replica: ReplicaId,
         /// The nodes of the other members at the time of the removal. The group may have moved since then, but those
         /// nodes may know its new location.
         ///
-        /// The list is empty if this node no longer has the group's member list. Each core keeps the member lists of
-        /// several thousand removed groups in memory, so the lists are lost when the node stops.
+        /// The list is empty if this node no longer has the group's member list. Each core remembers the member lists
+        /// of several thousand removed groups. The lists are kept only in memory, so they are lost when the node stops.
         nodes: Vec<NodeId>,
     },
     /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
@@ -187,10 +187,11 @@ pub enum NotChanged {
         /// Index of the previous change's entry.
         index: LogIndex,
     },
-    /// The leader has not committed an entry in its term yet, or has not heard from any voter with data that would remain.
+    /// The leader is not ready for this change yet. It must first commit an entry in its term. It also needs a response
+    /// from at least one voter of the new configuration that is not a witness.
     #[error(
-        "the leader has not committed an entry in its term yet, or no voter with data that would remain after the \
-         change has responded to the leader yet; try again soon"
+        "the leader has not committed an entry in its term yet, or is still waiting for a response from a \
+         non-witness voter of the new configuration; try again soon"
     )]
     NoCommitYet,
     /// The change would result in an invalid configuration.
@@ -247,8 +248,8 @@ pub enum TransferError {
         /// The target of that transfer.
         to: ReplicaId,
     },
-    /// The target did not take over in time, or cannot because it waits for a snapshot or its state machine lags. This
-    /// node is still the leader.
+    /// The target did not take over in time, or is not ready to lead. A target is not ready while it waits for a
+    /// snapshot or while its state machine lags. This node is still the leader.
     #[error(
         "the target of the leadership transfer has not caught up or did not take over in time; this node is still the \
          leader"
@@ -318,8 +319,9 @@ pub enum CompactError {
         /// The last index that has been compacted.
         base: LogIndex,
     },
-    /// This replica does not know the membership at this index. It joined the group later and received the log from the
-    /// start, and no entry up to this index contains a configuration.
+    /// This replica does not know the membership at this index. The group's initial membership is not stored in a log
+    /// entry. This replica joined later and received the log from its start, so it knows the membership only from the
+    /// first configuration entry onwards.
     #[error(
         "the membership at index {index} is not known on this node; compact at or after the first membership \
          change"
@@ -332,7 +334,7 @@ pub enum CompactError {
     /// log cannot be compacted without a snapshot.
     #[error("the state machine returned no snapshot, and the log can't be compacted without one")]
     NoSnapshot,
-    /// The leader is sending a snapshot that replaces the whole log.
+    /// This replica is receiving a snapshot from the leader, and the snapshot will replace the whole log.
     #[error("the leader is sending a snapshot that replaces the log")]
     Overtaken,
     /// The group cannot process requests on this node.
@@ -352,7 +354,7 @@ pub enum SnapshotError {
     /// The operation made no progress for too long, or a newer attempt replaced it.
     #[error("the snapshot was interrupted; try again")]
     Interrupted,
-    /// The group already has state, or was started from a different file, so this file cannot be imported into it.
+    /// The file cannot be imported, because the group already has state or was created from a different file.
     #[error("the group already has state; a file can only be imported into a new group")]
     HasState,
     /// The state machine did not accept the snapshot.
@@ -481,14 +483,15 @@ pub enum Limit {
 pub enum EntriesError {
     /// The first requested entry has been compacted from this node's log.
     ///
-    /// A caller that follows the log also gets this error if the group was restored from a backup and the caller's
-    /// position belongs to the earlier history.
+    /// `GroupHandle::follow` also returns this error after the group is restored from a backup, if the reader's
+    /// position dates from before the restore.
     #[error("the log was compacted; it now starts at entry {first}")]
     Compacted {
         /// The index at which the log now starts.
         first: LogIndex,
     },
-    /// The entries are temporarily unreadable on this node's disk, or the disk has lost them. Another member has them.
+    /// The entries are temporarily unreadable on this node's disk, or the disk has lost them. Read them from another
+    /// member.
     #[error("these entries cannot be read from disk; try again soon, or on another node")]
     Unreadable,
     /// The group cannot process requests on this node.
@@ -559,7 +562,8 @@ pub enum CreateGroupError {
     /// The disk that holds the core's write-ahead log is full.
     #[error("the disk of this core's write-ahead log is full; free some space, then try again")]
     DiskFull,
-    /// A replica of this group with the same id or a higher id was previously removed from this node.
+    /// The replica id is too low. It must be higher than the id of any replica of this group that was removed from this
+    /// node.
     #[error("replica {replica} of group {group} was removed from this node, and replica ids cannot be reused")]
     Removed {
         /// The group.
@@ -570,10 +574,11 @@ pub enum CreateGroupError {
     /// This node has lost data, and may previously have had a voting replica of this group. Creating the replica again
     /// could let it vote twice.
     ///
-    /// This happens when a write-ahead log has lost records of unidentified groups, or when a peer knows this node with
-    /// a different data directory. Instead of creating the group, add this node on the group's leader, as a learner or
-    /// with [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins
-    /// automatically with a new replica id.
+    /// There are two possible causes. Either a write-ahead log lost records and the affected groups are unknown, or a
+    /// peer has recorded a different data directory for this node. Instead of creating the group, ask the group's
+    /// leader to add this node, as a learner or with
+    /// [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins automatically
+    /// with a new replica id.
     #[error(
         "this node lost records that may belong to group {group}, so it cannot create the group. Ask the group's \
          leader to add this node as a member. The node then joins automatically"
@@ -603,7 +608,8 @@ pub struct NotCreated {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
     /// As far as this node knows, its replica is still a member of the group. Change the membership first.
-    /// `Node::remove_group_anyway` skips this check, with the same effect on the group as losing the replica's disk.
+    /// `Node::remove_group_anyway` skips this check. To the other members, such a removal looks like the loss of this
+    /// node's disk.
     #[error("replica {replica} is a member of group {group}; change the membership first, or use remove_group_anyway")]
     Member {
         /// The group.
@@ -626,7 +632,7 @@ pub enum RestartError {
     #[error("the group is already being restarted")]
     InProgress,
     /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
-    /// the reason. If an engine only failed to open in time, the restart continues in the background.
+    /// the reason. If the engine is merely slow to open, the restart continues in the background.
     #[error("the group can't be opened again on this node; see its status")]
     NotOpened,
     /// The group cannot process requests on this node.
@@ -648,8 +654,8 @@ pub enum MoveError {
     /// The group is already being moved.
     #[error("the group is already being moved")]
     InProgress,
-    /// The log was compacted or replaced too many times while it was copied, or the group's engine did not finish its
-    /// current work within `engine_stall_timeout`.
+    /// The group was too busy to move. Either its log was compacted or replaced too many times during the copy, or its
+    /// engine did not finish its current work within `engine_stall_timeout`.
     #[error(
         "the group was not moved: its log was compacted or replaced too often while it was being copied, or the \
          group's engine is stalled; try again"

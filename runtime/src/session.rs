@@ -18,22 +18,24 @@ const EXPIRED: u8 = 1;
 
 /// The client's side of a session, which makes it safe to propose a command again after an unknown outcome.
 ///
-/// A session numbers its commands. The group's state machine keeps a [`Sessions`] table, which recognises a repeated command
-/// and returns the first response instead of applying the command again. A session has one command in flight at a time: create
-/// the next command only when you have the response to the previous command, or no longer need it.
+/// A session numbers its commands. The group's state machine keeps a [`Sessions`] table, which recognises a repeated
+/// command. The table then returns the original response instead of applying the command again.
+///
+/// A session has one command in flight at a time. Before you create the next command, wait for the response to the
+/// previous command, unless you no longer need that response.
 ///
 /// This type only encodes commands and decodes responses. Most programs should use `SessionClient` in the `raftyard` crate,
 /// which also opens the session, proposes and retries. If you write the retry loop yourself, remember that
 /// [`NotProposed`](crate::mail::ProposeError::NotProposed) describes one attempt only. If an earlier attempt returned
 /// [`Unknown`](crate::mail::ProposeError::Unknown), the command may have been applied.
 ///
-/// Stop using a session when its group is recreated from a file (`Node::import_group`) or when its membership is forced
-/// (`GroupHandle::force_membership`), and open a new session. The group may have lost part of its log, and may then give the
-/// same session id to another client.
+/// Open a new session after the group is recreated from a file (`Node::import_group`) or its membership is forced
+/// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost part of its log, and
+/// may then give the same session id to another client.
 ///
 /// # Examples
 ///
-/// The example calls the table directly. In a program, each command travels through the group's log.
+/// The example calls the [`Sessions`] table directly. In a program, each command travels through the group's log.
 ///
 /// ```
 /// # use {bytes::Bytes, raftyard_raft::{LogIndex, Term}};
@@ -94,7 +96,7 @@ impl Session {
         Ok(Session { id: u64::from_le_bytes(id), number: 0 })
     }
 
-    /// Wraps `data` in the session's next command, which is 32 bytes longer than `data`.
+    /// Creates the session's next command by adding a 32-byte session header to `data`.
     ///
     /// Propose the returned bytes on the leader. To retry, propose the same bytes again. Calling this method again creates a
     /// different command.
@@ -123,20 +125,22 @@ fn head(id: u64, number: u64) -> Vec<u8> {
     [&MARK[..], &id.to_le_bytes(), &number.to_le_bytes()].concat()
 }
 
-/// The state machine's table of [sessions](Session). It holds the number of each session's last command, and the response.
+/// The state machine's table of [sessions](Session). For each session, the table holds the last command's sequence
+/// number and response.
 ///
 /// Pass every command through [`apply`](Sessions::apply), including commands that belong to no session.
 ///
 /// The table is part of the replicated state, so the state machine must store it with its data:
 ///
-/// - An in-memory state machine includes [`encode`](Sessions::encode) in its snapshots, and restores the table with
-///   [`decode`](Sessions::decode).
-/// - A state machine with durable storage writes [`take_changes`](Sessions::take_changes) in the transaction that applies the
-///   commands, and loads the table with [`from_rows`](Sessions::from_rows).
+/// - An in-memory state machine includes the output of [`encode`](Sessions::encode) in its snapshots, and restores the
+///   table with [`decode`](Sessions::decode).
+/// - A state machine with durable storage stores the rows from [`take_changes`](Sessions::take_changes) in the same
+///   transaction as the effects of the commands. It loads the table with [`from_rows`](Sessions::from_rows).
 ///
-/// The data that you pass to `export_state` may include the table. The new group starts a new log, so the old sessions cannot
-/// be used there, but new sessions can. In such a group, use sessions only when every member runs version 0.1.2 or later.
-/// Earlier versions skip the commands of the new sessions, so their replicas would diverge.
+/// The data that you pass to `export_state` may include the table. A group that imports this data starts a new log.
+/// Clients cannot use their old sessions in that group, and must open new sessions. In such a group, use sessions only
+/// when every member runs version 0.1.2 or later. Earlier versions skip the commands of the new sessions, so their
+/// replicas would diverge.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     max: usize,
@@ -193,8 +197,8 @@ impl Sessions {
         Sessions { max: max.max(1), all: BTreeMap::new(), by_use: BTreeMap::new(), changed: BTreeMap::new() }
     }
 
-    /// Calls `apply` for a command, unless the command belongs to a session and was already applied. Returns the response to
-    /// pass to [`Responses::push`](crate::group::Responses::push).
+    /// Passes a command to the `apply` closure, unless the command is a duplicate within its session. Returns the
+    /// response to pass to [`Responses::push`](crate::group::Responses::push).
     ///
     /// `apply` receives the client's data without the session header. A command that belongs to no session is always passed
     /// to `apply`, and its response is returned unchanged.
@@ -317,7 +321,7 @@ impl Sessions {
         Sessions::from_rows(max, rows)
     }
 
-    /// Returns the rows that changed since the previous call, with each session id at most once.
+    /// Returns the rows that changed since the previous call. Each session id appears at most once.
     ///
     /// `(id, Some(row))` means that you must store `row` under `id`. `(id, None)` means that you must delete the row. Write
     /// these changes in the same transaction as the effects of the commands. An in-memory state machine need not call this.

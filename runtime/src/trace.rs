@@ -43,7 +43,8 @@ pub enum TracePoint {
     Received,
     /// The core has learned that its local write of the entry is durable.
     Durable,
-    /// The leader has decoded this follower's acknowledgement of an entry that was not committed yet.
+    /// The leader has decoded this follower's acknowledgement of the entry. This stage is reported only if the entry
+    /// was not committed yet.
     Acknowledged(NodeId),
     /// The leader's state machine has applied the entry. This stage is not reported for engines.
     Applied,
@@ -70,8 +71,8 @@ impl Trace {
         (hash * u64::from(self.one_in.get())) >> 32 == 0
     }
 
-    /// Removes and returns the oldest event. All events that led to a proposal's result are queued before the caller
-    /// receives that result.
+    /// Removes and returns the oldest event. By the time a caller receives a proposal's result, all events that led to
+    /// the result are already in the queue.
     #[must_use]
     pub fn poll_event(&self) -> Option<TraceEvent> {
         self.events.pop()

@@ -30,8 +30,8 @@ impl Node {
     /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it does not exist.
     ///
     /// Group 7 is written to `group-7.state`. The groups are exported one after another, so each file is consistent,
-    /// but the files are not from the same point in time. The files of other groups are left in place, so each node can
-    /// add the groups that it leads.
+    /// but the files are not from the same point in time. Existing files of other groups are left in place. Several
+    /// nodes can therefore export to the same directory, each writing the groups that it leads.
     ///
     /// # Errors
     /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.
@@ -47,7 +47,8 @@ impl Node {
     /// [Imports](Node::import_group) groups, one after another, from a directory that
     /// [`export_groups`](Node::export_groups) wrote.
     ///
-    /// [`exported_groups`] lists the groups in the directory. The members may differ from those of the exported groups.
+    /// [`exported_groups`] lists the groups in the directory. The new groups may have different members than the
+    /// exported groups had.
     ///
     /// # Errors
     /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.

@@ -70,9 +70,10 @@ impl Unheard for SnapshotError {
 impl GroupHandle {
     /// Writes a snapshot of this node's replica to a file, and returns the position of the last entry that it includes.
     ///
-    /// The group keeps serving requests, and may move between cores. Any replica with data can be exported. A follower
-    /// exports the entries that it has applied. A replica that leads throughout the call first applies every write that
-    /// was acknowledged before the call, even if it has only just been elected.
+    /// The group keeps serving requests, and may move between cores. Any replica except a witness can be exported. A
+    /// follower's export includes the entries that the follower has applied. A leader's export includes every write
+    /// that was acknowledged before the call, provided that the replica remains the leader throughout the call. This
+    /// holds even for a newly elected leader.
     ///
     /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
     /// during the export, a file that ends in `.part` remains. [`Node::limit_snapshots`] does not
@@ -103,10 +104,11 @@ impl Node {
     /// advanced past the imported state. If a member loses its disk after the import, do not import the file on it
     /// again. The other members re-replicate the group to that member.
     ///
-    /// The members and the file's checksum become the identity of the new group. A replica that was imported from another
-    /// file, or that is left over from an earlier group with this id, never exchanges data with the others. It is stopped,
-    /// and its status names the cause. [`import_group_checked`](Node::import_group_checked) rejects a wrong file before
-    /// anything is created. If this node already has a replica with another history, the import fails with
+    /// The new group gets an identity, which is derived from its members and the file's checksum. A replica has a
+    /// different identity if it was imported from another file, or is left over from an earlier group with this id.
+    /// Such a replica never exchanges data with the other members. Raftyard stops that replica and reports the cause in
+    /// its status. [`import_group_checked`](Node::import_group_checked) rejects a wrong file before anything is
+    /// created. If this node already has a replica with a different identity, the import fails with
     /// [`SnapshotError::HasState`].
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
         self.begin_import(config, path.into(), None)
@@ -140,7 +142,8 @@ pub fn export_checksum(path: impl AsRef<Path>) -> Result<u32, BackupError> {
     Ok(file::check(path.as_ref())?.1)
 }
 
-/// Writes existing data to a file that [`Node::import_group`] accepts, in order to turn a database into a group.
+/// Writes existing data to a file that [`Node::import_group`] accepts. Use this to turn an existing database into a
+/// replicated group.
 ///
 /// `source` must return the data in the snapshot format of the group's state machine. This function blocks until the
 /// file is complete and fsynced.

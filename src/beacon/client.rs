@@ -106,7 +106,7 @@ pub struct StatusReport {
     pub leader: Option<String>,
     /// The leader's address, if known.
     pub leader_url: Option<String>,
-    /// The stamp of the member's current configuration.
+    /// The stamp (term and version) of the member's current configuration.
     pub stamp: Stamp,
     /// The size of the member's current configuration, in bytes.
     pub configuration_bytes: u64,
@@ -123,7 +123,7 @@ pub struct Watched {
     /// The next configuration. A newer configuration may already have replaced it.
     pub configuration: Configuration,
     /// The number of configurations that were skipped, estimated from the version numbers. The member has either
-    /// discarded them or never received them.
+    /// discarded the skipped configurations or never received them.
     pub missed: u64,
 }
 
@@ -185,7 +185,8 @@ impl Client {
         })
     }
 
-    /// Publishes a configuration only if the leader's current configuration still has the stamp `replaces`.
+    /// Publishes a configuration only if `replaces` is still the stamp (term and version) of the leader's current
+    /// configuration.
     ///
     /// Use this compare-and-swap instead of [`publish`](Client::publish) to avoid overwriting a concurrent change.
     ///
@@ -270,8 +271,8 @@ impl Client {
         self.wait_for_newer(seen, false)
     }
 
-    /// Waits for a configuration that is newer than `seen`, and returns the oldest such configuration that the member
-    /// still has. If `seen` is the default stamp, returns the current configuration.
+    /// Waits for the next configuration after `seen`. If the member no longer has that configuration, returns the
+    /// oldest later configuration that it does have. If `seen` is the default stamp, returns the current configuration.
     ///
     /// Returns `None` if no newer configuration arrived before the request expired. Call the method again to keep
     /// waiting.

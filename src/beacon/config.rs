@@ -26,11 +26,11 @@ pub struct BeaconConfig {
     /// The directory that stores the member's votes and the current configuration. It must be on persistent storage and
     /// must never be lost. It is created if it does not exist. Default: `raftyard-beacon-ID`.
     pub data_dir: PathBuf,
-    /// The gRPC service name that this member uses to call the other members. Every beacon serves both names. Default:
-    /// [`ServiceName::Raft`].
+    /// The gRPC service name that this member uses to call the other members. Every beacon accepts calls under both
+    /// service names, regardless of this setting. Default: [`ServiceName::Raft`].
     pub service: ServiceName,
     /// The files for mutual TLS. If set, traffic is encrypted and every caller must present a valid certificate.
-    /// Default: `None`, which means plaintext, as in the Go package.
+    /// Default: `None`, which means plaintext, as in the Go package `aberic/raft`.
     pub tls: Option<TlsFiles>,
     /// The interval between heartbeats. Must be at most a third of `election_timeout_min`. Default: 150 ms.
     pub heartbeat_interval: Duration,
@@ -56,7 +56,7 @@ pub enum ServiceName {
     /// `raft.Raft`.
     #[default]
     Raft,
-    /// `rafts.Raft`, the name used by the `rafts` variant of the Go package.
+    /// `rafts.Raft`, the name used by the `rafts` variant of the Go package `aberic/raft`.
     Rafts,
 }
 

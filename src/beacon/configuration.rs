@@ -12,7 +12,8 @@ const NUMBER_MAX: i32 = i32::MAX - (1 << 20);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(i32);
 
-/// A counter that increases with each publication. A new leader continues from the version that it has.
+/// A counter that increases with each publication. A new leader continues counting from the version of its current
+/// configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(i32);
 
@@ -99,8 +100,8 @@ impl fmt::Display for Stamp {
 /// A published configuration. Before the first publication, its content is `{}` followed by a newline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// The configuration's term and version. A new leader stamps its current configuration with its own term, so the
-    /// same bytes may be delivered again with a higher stamp.
+    /// The configuration's term and version. A new leader sends its current configuration again under its own term. You
+    /// may therefore receive the same bytes twice, the second time with a higher stamp.
     pub stamp: Stamp,
     /// The published content. The beacon does not interpret it.
     pub bytes: Bytes,

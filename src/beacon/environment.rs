@@ -103,12 +103,12 @@ type Result<T> = std::result::Result<T, EnvironmentError>;
 
 /// Normalizes the value of the environment variable `name`. Returns `None` if the variable should be treated as unset.
 ///
-/// A variable is treated as unset if it is empty, or if it is a `*_PORT` variable that Kubernetes generated for a
-/// Service, such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because tools such as `docker run
-/// --env-file` pass them through.
+/// An empty variable is treated as unset. So are the `*_PORT` variables that Kubernetes generates for a Service, which
+/// have values such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because tools such as
+/// `docker run --env-file` pass them through.
 ///
 /// # Errors
-/// Returns the original value if it is not valid UTF-8.
+/// Fails if the value is not valid UTF-8. The error contains the original value.
 pub fn variable_text(name: &str, value: OsString) -> std::result::Result<Option<String>, OsString> {
     let value = value.into_string()?;
     let value = value.trim();

@@ -84,8 +84,8 @@ pub enum StartBeaconError {
     System(#[from] io::Error),
 }
 
-/// The beacon stopped because of a disk error. It stops sending messages at that point, because its latest state may
-/// not be durable.
+/// The beacon stopped because of a disk error. The beacon sends no messages after such an error, because its latest
+/// state may not be durable.
 #[derive(Debug, thiserror::Error)]
 #[error("beacon member {id} stopped: {error}")]
 pub struct BeaconLost {
@@ -187,13 +187,13 @@ impl Beacon {
 
     /// Publishes a configuration. Only the leader can publish.
     ///
-    /// The result resolves to the new stamp once a majority has stored the configuration on disk.
+    /// The result resolves to the new stamp (term and version) once a majority has stored the configuration on disk.
     pub fn publish(&self, configuration: impl Into<Bytes>) -> Publish {
         self.mailbox.publish(configuration.into())
     }
 
-    /// Publishes a configuration only if the current configuration still has the stamp `replaces`. Only the leader can
-    /// publish.
+    /// Publishes a configuration only if `replaces` is still the stamp (term and version) of the current configuration.
+    /// Only the leader can publish.
     ///
     /// Use this compare-and-swap instead of [`publish`](Beacon::publish) to avoid overwriting a concurrent change.
     pub fn replace(&self, replaces: Stamp, configuration: impl Into<Bytes>) -> Replace {

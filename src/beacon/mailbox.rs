@@ -53,8 +53,8 @@ pub enum PublishError {
         /// The leader's address, if known.
         leader_url: Option<String>,
     },
-    /// The configuration is empty. In the protocol, empty bytes mean "no configuration", and members that run the Go
-    /// package would discard their configuration.
+    /// The configuration is empty. The protocol uses empty bytes to mean "no configuration". Members that run the Go
+    /// package `aberic/raft` would therefore discard their current configuration.
     #[error("the configuration is empty: publish {{}} to clear the configuration")]
     Empty,
     /// The configuration is larger than `configuration_bytes_max`.
@@ -78,7 +78,7 @@ pub enum PublishError {
          configuration before you retry"
     )]
     Unknown {
-        /// The stamp that the configuration has if it takes effect.
+        /// The stamp (term and version) that the configuration will have if it takes effect.
         stamp: Stamp,
     },
     /// The beacon had already stopped.
@@ -93,7 +93,8 @@ pub enum PublishError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplaceError<E = PublishError> {
-    /// Nothing was published, because the current configuration has a different stamp. Read it and try again.
+    /// Nothing was published, because the current configuration does not have the expected stamp (term and version).
+    /// Read the current configuration and try again.
     #[error(
         "the current configuration is {current}, not the one you asked to replace; read the current configuration and \
          publish again"

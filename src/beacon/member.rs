@@ -112,8 +112,8 @@ impl Address {
 
     /// Returns the socket address to bind in order to be reachable at this address.
     ///
-    /// For a loopback host, the result is a loopback address. For any other host, it is the wildcard address, because
-    /// the host may be a name or an address that is not assigned to a local interface.
+    /// For a loopback host, the result is a loopback address. For any other host, the result is the wildcard address.
+    /// Binding to the host itself could fail, because it may be a DNS name or may not belong to a local interface.
     #[must_use]
     pub fn listen(&self) -> SocketAddr {
         let host = self.host.trim_matches(['[', ']']);

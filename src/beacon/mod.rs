@@ -1,4 +1,4 @@
-//! A beacon: leader election and one small replicated configuration for a handful of processes.
+//! A beacon lets a handful of processes elect a leader and share one small, replicated configuration.
 //!
 //! Each member can query its own role ([`Beacon::role`]) and the leader's address ([`Beacon::leader_url`]), and can
 //! follow the configuration as it changes ([`Beacon::subscribe`]). Only the leader can change the configuration

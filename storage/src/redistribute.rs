@@ -28,7 +28,7 @@ pub struct Plan<'a> {
     pub seed: u64,
 }
 
-/// The reason why the groups cannot be redistributed.
+/// The reason why the groups cannot be redistributed after the number of cores has changed.
 #[derive(Debug, thiserror::Error)]
 pub enum RedistributeError {
     /// A log cannot be read or written.
@@ -37,7 +37,7 @@ pub enum RedistributeError {
     /// The manifest cannot be written.
     #[error(transparent)]
     Manifest(#[from] ManifestError),
-    /// A log that is not listed in the manifest contains groups. The manifest may be outdated.
+    /// A write-ahead log contains groups, but the manifest does not list that log. The manifest may be outdated.
     #[error(
         "{}: the log contains {groups} groups but is not listed in the manifest; restore the newest copy of the \
          manifest, or move this log's directory away", Directory::Wal(*.wal)

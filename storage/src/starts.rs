@@ -194,7 +194,7 @@ pub struct Starts {
     pub outdated: bool,
 }
 
-/// An I/O operation on the `starts` file failed.
+/// An I/O operation failed on the `starts` file, which records the node's startups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {error}")]
 pub struct StartsError {
@@ -228,8 +228,8 @@ impl Starts {
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
             tracing::warn!(
-                "the starts file is corrupt and is ignored; the node's peers, if any, still have a record of this \
-                 node's startup count"
+                "the starts file is corrupt and is ignored; it counts this node's startups, and any peers still have \
+                 their own record of that count"
             );
         }
         Ok(starts.unwrap_or_default())

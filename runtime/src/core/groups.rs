@@ -455,9 +455,9 @@ impl Core {
         if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
             tracing::warn!(
                 %group,
-                "the log has no record of this group, so the node cannot check that the state machine's existing data \
-                 belongs to the group; if the group was re-created while this node was down, verify the group's \
-                 consistency"
+                "the state machine has existing data, but the log has no record of this group. The node therefore \
+                 cannot check that the data belongs to the group. If the group was re-created while this node was \
+                 down, verify the group's consistency"
             );
         }
         self.lifecycle.forget_request(group);

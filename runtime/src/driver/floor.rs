@@ -1,7 +1,7 @@
 //! Measures this host's hardware baseline: the latency of one durable write and of one network round trip.
 //!
-//! No replicated write can be faster than this baseline. The measurements use either the same disk, socket and wake-up
-//! code as a core, or plain system calls.
+//! No replicated write can be faster than this baseline. Each measurement can use either Raftyard's own I/O code or
+//! plain system calls. Raftyard's code is the same code that a core uses for disk writes, sockets and wake-ups.
 
 mod probe;
 mod raw;
@@ -39,7 +39,7 @@ type Rounds<'a> = &'a mut (dyn FnMut(Duration) -> bool + Send);
 /// The reason why the hardware baseline could not be measured.
 #[derive(Debug, thiserror::Error)]
 pub enum FloorError {
-    /// A socket, an eventfd or a thread could not be created, or failed.
+    /// A system call for a socket, an eventfd or a thread failed.
     #[error("measuring the hardware baseline failed: {0}")]
     System(#[from] io::Error),
     /// The disk failed.

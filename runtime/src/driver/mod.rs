@@ -224,13 +224,13 @@ pub enum CoreLost {
     /// The core's thread panicked outside any task. This is a bug in Raftyard, or the kernel rejected io_uring.
     #[error("a core's thread panicked")]
     ThreadPanicked,
-    /// The data directory is an older copy, for example from a restored VM snapshot. Another node has seen a later
-    /// startup of this node than the directory records. Open the node again, and the other nodes re-replicate its
-    /// groups.
+    /// The data directory is an older copy, for example from a restored VM snapshot. A peer detected this because it
+    /// remembers a startup of this node that the directory has no record of. Open this node again. The other nodes then
+    /// re-replicate its groups.
     #[error("core {}: data_dir is an older copy of this node's data; restart the node, and the other nodes \
          re-replicate its groups", core.0)]
     Outdated {
-        /// The core that a peer notified.
+        /// The core that received the peer's report.
         core: CoreId,
     },
     /// The kernel no longer accepts io_uring operations for the core's log or connections.

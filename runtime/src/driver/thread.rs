@@ -164,7 +164,7 @@ impl Read {
             tracing::error!(
                 core = id.0,
                 groups = lost.len(),
-                "this core's write-ahead log has lost groups that were moved to it"
+                "some groups were moved to this core, but its write-ahead log has lost their records"
             );
             core.forget();
         }

@@ -42,7 +42,7 @@ impl ApplyReport {
     /// Parses a frame's body. An unknown state is read as stalled.
     pub(crate) fn read_all(body: &[u8]) -> Result<impl Iterator<Item = ApplyReport>, FrameError> {
         let (records, []) = body.as_chunks::<{ ApplyReport::BYTES }>() else {
-            return Err(FrameError::Body("apply reports are 26 bytes each"));
+            return Err(FrameError::Body("invalid length of an apply progress report; expected 26 bytes"));
         };
         Ok(records.iter().map(|record| {
             let numbers = record.as_chunks::<8>().0;

@@ -190,7 +190,7 @@ impl BatchReader {
         let prefix_bytes = messages.as_ptr().addr().saturating_sub(self.scratch.as_ptr().addr());
         let identities = self.scratch.get(..prefix_bytes).unwrap_or_default().as_chunks().0;
         if !identities.is_empty() && identities.len() != messages.len() {
-            return Err(FrameError::Body("a batch has a different number of identities than messages"));
+            return Err(FrameError::Body("a batch must have one group identity per message"));
         }
         Ok(Batch { messages, identities, unclaimed, payload: frame.payload, entries: &mut self.entries })
     }
@@ -230,7 +230,7 @@ impl Batch<'_> {
         let Some((message, rest)) = self.messages.split_first() else {
             return match self.unclaimed.is_empty() && self.payload.is_empty() {
                 true => Ok(None),
-                false => Err(FrameError::Body("a batch has entries or data that belong to no append")),
+                false => Err(FrameError::Body("a batch has entries or data outside any append message")),
             };
         };
         self.messages = rest;

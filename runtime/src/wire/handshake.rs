@@ -113,8 +113,8 @@ pub enum Refusal {
     Store,
     /// The dialling node runs on an older copy of its data directory, as all its starts up to this number do.
     #[error(
-        "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy \
-         and acknowledged writes are missing from it. The replicas in that directory will be discarded and \
+        "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy. \
+         Acknowledged writes are missing from that copy. The replicas in that directory will be discarded and \
          re-replicated from the other nodes"
     )]
     Outdated(u64),

@@ -96,7 +96,7 @@ impl CoreHeartbeat {
     /// # Errors
     /// Too few bytes, or an incomplete group or bucket.
     pub fn read(bytes: &[u8]) -> Result<CoreHeartbeat, FrameError> {
-        let wrong = FrameError::Body("a heartbeat has 64 bytes, and 40 more for each group or bucket");
+        let wrong = FrameError::Body("invalid heartbeat length; expected 64 bytes plus a multiple of 40");
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(wrong)?;
         let (named, []) = rest.as_chunks::<GROUP_BYTES>() else { return Err(wrong) };
         let [own, heard, sent, answered, taken, spoken, same, groups] = take(head);

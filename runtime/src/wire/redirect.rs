@@ -29,7 +29,7 @@ impl Redirect {
     /// Too few or too many bytes.
     pub fn read(bytes: &[u8]) -> Result<Redirect, FrameError> {
         let parts = bytes.split_first_chunk::<8>().and_then(|(group, core)| Some((group, core.try_into().ok()?)));
-        let (group, core) = parts.ok_or(FrameError::Body("a redirect is 10 bytes long"))?;
+        let (group, core) = parts.ok_or(FrameError::Body("invalid redirect length; expected 10 bytes"))?;
         Ok(Redirect { group: GroupId(u64::from_le_bytes(*group)), core: CoreId(u16::from_le_bytes(core)) })
     }
 }

@@ -71,7 +71,7 @@ fn encode(numbers: [u64; 3]) -> [u8; 24] {
 
 fn decode(bytes: &[u8]) -> Result<[u64; 3], FrameError> {
     let bytes: &[u8; 24] =
-        bytes.try_into().map_err(|_| FrameError::Body("a replacement request or answer is 24 bytes long"))?;
+        bytes.try_into().map_err(|_| FrameError::Body("a replica replacement message must be 24 bytes long"))?;
     let mut numbers = [0; 3];
     for (number, place) in numbers.iter_mut().zip(bytes.chunks_exact(8)) {
         *number = place.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));

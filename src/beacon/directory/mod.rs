@@ -22,7 +22,7 @@ use std::time::Duration;
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An address resolver for [`Node::open_with`](crate::Node::open_with). It takes node addresses from a fixed list or
-/// discovers them through a beacon, and it resolves host names in the background while the node runs.
+/// discovers them through a beacon. Host names are resolved in the background while the node runs.
 #[derive(Debug)]
 pub struct Directory {
     known: Arc<Known>,
@@ -67,8 +67,9 @@ impl Directory {
     /// started with.
     ///
     /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can
-    /// therefore also hold your own content, provided that it is YAML or another text format that tolerates lines
-    /// starting with `#`. If the beacon stops, the directory keeps the addresses that it has already discovered.
+    /// therefore also hold your own content. The added lines start with `#`, so your content must use a text format
+    /// that tolerates such lines, such as YAML. If the beacon stops, the directory keeps the addresses that it has
+    /// already discovered.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.

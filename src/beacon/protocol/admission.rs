@@ -18,8 +18,8 @@ use std::time::Duration;
 pub enum Trouble {
     /// On its first startup, a member needs a reply from every other member. The listed members have not replied yet.
     Waiting(Vec<MemberId>),
-    /// Another member has recorded a different data directory for this member's id. The original directory was lost or
-    /// is not the one in use.
+    /// Another member has recorded a different data directory for this member's id. Either the original directory was
+    /// lost, or this member was started with the wrong directory.
     Forgetful {
         /// The member that reported the mismatch.
         by: MemberId,

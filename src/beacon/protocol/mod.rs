@@ -95,7 +95,7 @@ enum State {
     Leading(Leading),
 }
 
-/// The role of a member. The numeric values match those of the Go package.
+/// The role of a member. The numeric values are the same as in the Go package `aberic/raft`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The member is the leader. Only the leader can publish.

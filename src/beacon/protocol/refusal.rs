@@ -57,7 +57,7 @@ impl Refusal {
             Refusal::OldConfiguration => "the candidate's configuration is older than this member's",
             Refusal::SecondLeader => "the term already has a different leader",
             Refusal::Contradicted => {
-                "the leader's configuration is older than a configuration that the same leader sent before"
+                "the leader sent an older configuration after it had already sent a newer configuration"
             }
             Refusal::HeartbeatRefused => "another member rejected this leader's heartbeat",
         }

@@ -40,8 +40,8 @@ enum BeaconCommand {
     Publish {
         /// The file to publish, or `-` for standard input.
         file: PathBuf,
-        /// Publish only if the current configuration has this term and version, such as 3.7. `watch` and `status` show
-        /// them.
+        /// Publish only if the current configuration has this term and version, such as 3.7. The `watch` and `status`
+        /// commands show the current term and version.
         #[arg(long, value_name = "TERM.VERSION")]
         replaces: Option<Stamp>,
         #[command(flatten)]

@@ -23,7 +23,8 @@ pub enum DirectoryError {
     },
     /// The directory is on an overlay filesystem that ignores fsync.
     #[error(
-        "the directory is on an overlay that is mounted volatile and ignores fsync; mount a disk or a volume there"
+        "the directory is on an overlay that is mounted volatile, which means that fsync is ignored; mount a disk or \
+         a volume there"
     )]
     Volatile,
     /// The filesystem does not support direct I/O.

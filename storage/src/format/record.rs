@@ -222,7 +222,7 @@ impl MoveStep {
 /// Why a record is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordFault {
-    /// A length exceeds its record or batch, or leaves unused bytes.
+    /// A length field is wrong. It either points past the end of its record or batch, or leaves bytes unaccounted for.
     #[error("a record has an invalid length")]
     Length,
     /// The record's checksum does not match.
@@ -234,7 +234,7 @@ pub enum RecordFault {
     /// The entry kind is unknown to this version.
     #[error("unknown entry kind {0}")]
     UnknownEntryKind(u8),
-    /// A field has a value that no version writes.
+    /// A field has a value that is invalid in every format version.
     #[error("a field of a record is out of range")]
     Field,
     /// The number of records differs from the count in the batch header.

@@ -63,8 +63,9 @@ pub enum WalConfigError {
     },
     /// The largest possible batch does not fit in a segment.
     #[error(
-        "a batch of batch_bytes_max = {batch_bytes_max} plus one entry of entry_bytes_max = {entry_bytes_max} does \
-         not fit in segment_bytes = {segment_bytes}; raise segment_bytes or lower batch_bytes_max or entry_bytes_max"
+        "a full batch (batch_bytes_max = {batch_bytes_max}) plus the largest entry (entry_bytes_max = \
+         {entry_bytes_max}) does not fit in segment_bytes = {segment_bytes}; raise segment_bytes, or lower \
+         batch_bytes_max or entry_bytes_max"
     )]
     BatchExceedsSegment {
         /// The batch limit.

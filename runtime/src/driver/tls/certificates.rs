@@ -15,8 +15,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Whether a node uses and requires TLS on connections with its peers.
 ///
-/// Adjacent modes interoperate, and `Allow` interoperates with a node that has no certificates. To enable TLS in a
-/// running cluster, move all nodes to `Allow`, then to `Prefer`, and then to `Require`.
+/// Two nodes can connect if their modes are the same or one step apart. A node in `Allow` mode can also connect to a
+/// node that has no certificates. To enable TLS in a running cluster, move all nodes to `Allow`, then to `Prefer`, and
+/// then to `Require`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
     /// Outgoing connections use plain text. Incoming connections may use plain text or TLS.
@@ -99,8 +100,8 @@ impl NodeTls {
         self.mode
     }
 
-    /// Requires the current certificate and all replacements to be valid for this cluster and node. Opening a node
-    /// calls this automatically.
+    /// Binds the certificates to a cluster and a node. The current certificate and every later replacement must be
+    /// valid for that node. Opening a node calls this automatically.
     ///
     /// # Errors
     /// Returns an error if the current certificate is not valid for that node.

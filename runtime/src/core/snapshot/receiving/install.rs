@@ -70,7 +70,8 @@ impl Snapshots {
         } else {
             host.log.wal.abandon_snapshot(begin.group);
             if sender.node == host.cx.config.node {
-                tracing::warn!(group = %begin.group, "the import was rejected because the replica already has a log, or has lost its log");
+                tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
+                     already has a log, or had a log and lost it");
                 return self.send_final_answer(host, sender, begin, Said::Failed);
             }
         }
