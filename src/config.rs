@@ -18,8 +18,8 @@ use std::time::Duration;
 /// You must set [`node`](NodeConfig::node) and [`data_dir`](NodeConfig::data_dir). In a cluster, also set
 /// [`listen`](NodeConfig::listen) and [`peers`](NodeConfig::peers). Every other field has a usable default.
 ///
-/// A node reads its configuration once, when it opens. `docs/configuration.md` lists the range of each setting, whether
-/// it can change at a restart, and whether it must match between nodes.
+/// A node reads its configuration once, when it opens. `docs/configuration.md` lists the range of each setting. It also
+/// states which settings can change at a restart, and which must match between nodes.
 ///
 /// # Examples
 ///
@@ -68,8 +68,9 @@ pub struct NodeConfig {
     /// Maximum number of batches that one write-ahead log writes concurrently, from 1 to 4. Default: 1.
     pub wal_depth: usize,
     /// Size of each segment file of the write-ahead log. It must be a multiple of 4096, from 256 KiB to 1 GiB. Nodes
-    /// may use different sizes. A segment must have space for a full batch plus the largest command, and
-    /// [`with_segment_bytes`](NodeConfig::with_segment_bytes) adjusts those limits for you. Default: 64 MiB.
+    /// may use different sizes. A segment must have space for a full batch (`batch_bytes_max`) plus the largest command
+    /// (`entry_bytes_max`). [`with_segment_bytes`](NodeConfig::with_segment_bytes) adjusts both limits for you.
+    /// Default: 64 MiB.
     pub segment_bytes: u64,
     /// The size at which the write-ahead log stops adding records to a batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
@@ -88,7 +89,7 @@ pub struct NodeConfig {
     /// Maximum total size of the requests in a core's mailbox. Above this limit, requests fail with `Overloaded`.
     /// Default: 64 MiB.
     pub mailbox_bytes_max: usize,
-    /// Maximum number of bytes that a core queues for one core of another node. Messages that do not fit are dropped,
+    /// Maximum number of outgoing bytes that a core queues for each remote core. Messages that do not fit are dropped,
     /// and Raft retransmits them. Default: 64 MiB.
     pub send_buffer_bytes_max: usize,
     /// The lower bound of the randomised election timeout. A follower starts an election when it has had no contact
@@ -117,8 +118,8 @@ pub struct NodeConfig {
     /// memory snapshot or a migration. If such a pause can last longer than a few milliseconds, leave `leases` off.
     /// Default: 10,000.
     pub clock_drift_max_ppm: u32,
-    /// Maximum number of proposals in flight on one core. Further proposals fail with `Overloaded`. One ninth of this
-    /// capacity is reserved for other groups when a single group floods the core.
+    /// Maximum number of proposals in flight on one core. Further proposals fail with `Overloaded`. A single group can
+    /// use at most eight ninths of this capacity, so it cannot starve the other groups.
     ///
     /// A higher limit usually only increases latency. It can raise throughput if the network latency between nodes is
     /// high. Default: 8,192.
@@ -127,8 +128,8 @@ pub struct NodeConfig {
     /// 65,536.
     pub reads_max: usize,
     /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
-    /// compacted when it holds twice this amount, provided that the excess is larger than the snapshot that the
-    /// compaction would write. Default: 16 MiB.
+    /// compacted when it holds twice this amount. If the compaction has to write a snapshot, it waits until the entries
+    /// to discard are larger than that snapshot. Default: 16 MiB.
     pub retain_bytes: u64,
     /// Maximum number of applied entries that a group's log retains for lagging followers. Default: 100,000.
     pub retain_entries: u64,
@@ -138,12 +139,13 @@ pub struct NodeConfig {
     /// How long a snapshot transfer may make no progress before it is aborted and restarted. An export, or a
     /// compaction that needs a snapshot, fails after the same time without progress. Default: 10 s.
     pub snapshot_timeout: Duration,
-    /// Maximum number of leaderships per second that each core transfers to preferred leaders. A core starts at most 32
-    /// transfers per heartbeat. Set this to 0 to disable automatic leader balancing.
+    /// Maximum number of leadership transfers per second that each core starts in order to return groups to their
+    /// preferred leaders. A core starts at most 32 transfers per heartbeat. Set this to 0 to disable automatic leader
+    /// balancing.
     ///
-    /// Every group has a preferred leader. If you configure none, it is derived from the group's id so that leaders are
-    /// spread evenly. When another node has taken over a group, it returns the leadership once the preferred node has
-    /// been available for five times `election_timeout_max`. Default: 100.
+    /// Every group has a preferred leader. If you configure none, Raftyard picks a voter based on the group's id, which
+    /// spreads leaders evenly. Another node may take over the group, for example after a failure. That node returns the
+    /// leadership once the preferred node has been available for five times `election_timeout_max`. Default: 100.
     pub leader_handovers_per_second: u32,
 }
 
@@ -173,7 +175,7 @@ pub enum ConfigError {
     /// The number of cores is out of range.
     #[error("cores = {0}: must be from 1 to {max}", max = NodeConfig::CORES_MAX)]
     Cores(u16),
-    /// The ports of the cores would exceed 65535.
+    /// The listen port is too high. Each core uses the next port, and the last core's port would exceed 65535.
     #[error("listen = {listen}: the ports of {cores} cores would go beyond 65535")]
     Ports {
         /// The first core's address.
@@ -181,8 +183,8 @@ pub enum ConfigError {
         /// The number of cores.
         cores: u16,
     },
-    /// The listen port is 0, although the node has several cores or has peers. Other nodes could not find ports that
-    /// the operating system chooses.
+    /// The listen port is 0, although the node has several cores or has peers. With port 0, the operating system
+    /// chooses the port, so other nodes would not know where to connect.
     #[error("listen = {0}: port 0 is allowed only with one core and no peers")]
     PortZero(SocketAddr),
     /// A count or a number of bytes is out of range.
@@ -204,7 +206,10 @@ pub enum ConfigError {
         value: Duration,
     },
     /// A buffer is too small for a command of `entry_bytes_max` bytes.
-    #[error("{field} = {bytes}: at least {needed} is needed for commands of entry_bytes_max = {entry_bytes_max}")]
+    #[error(
+        "{field} = {bytes}: at least {needed} is needed to hold the largest command (entry_bytes_max = \
+         {entry_bytes_max})"
+    )]
     BelowEntry {
         /// The name of the field.
         field: &'static str,
@@ -293,13 +298,13 @@ impl NodeConfig {
     pub const RETAIN_MAX: u64 = 1 << 40;
     /// Maximum value of `snapshots_max`.
     pub const SNAPSHOTS_MAX: usize = 1024;
-    /// Maximum value of `log_bytes_max`, `uncommitted_bytes_max` and `mailbox_bytes_max`. It is high enough for any
-    /// practical use, and low enough that sums of these limits cannot overflow.
+    /// Maximum value of `log_bytes_max`, `uncommitted_bytes_max` and `mailbox_bytes_max`. The value is high enough for
+    /// any practical use, and low enough that sums of these limits cannot overflow.
     pub const LOG_BYTES_MAX: usize = 1 << 40;
     /// Maximum value of `send_buffer_bytes_max`. It is twice the size of the largest command that a log can accept.
     pub const SEND_BUFFER_BYTES_MAX: usize = 2 << 30;
-    /// The amount by which `send_buffer_bytes_max` must exceed `entry_bytes_max`, to leave space for frame headers and
-    /// small messages.
+    /// The space that a send buffer needs for frame headers and small messages. `send_buffer_bytes_max` must exceed
+    /// `entry_bytes_max` by at least this amount.
     pub const SEND_OVERHEAD_BYTES: usize = 64 << 10;
     /// Maximum value of `heartbeat_interval`, `proposal_timeout`, `connect_timeout` and `snapshot_timeout`.
     pub const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);

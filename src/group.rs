@@ -115,7 +115,7 @@ impl GroupHandle {
     /// Proposes a command.
     ///
     /// The command is sent immediately, whether or not you await the result. Dropping the result does not cancel it.
-    /// The result resolves when this node has applied the command, which is then durable on a majority.
+    /// The result resolves when this node has applied the command. By then, the command is durable on a majority.
     ///
     /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`], which names the leader if
     /// it is known.
@@ -150,8 +150,9 @@ impl GroupHandle {
     /// A group has no leader until an election completes. That happens after the group is created, after a restart, and
     /// after the previous leader fails.
     ///
-    /// Do not call this on an async executor or on a core's thread. There, poll [`status`](GroupHandle::status) or
-    /// implement [`StateMachine::on_leader_change`](crate::StateMachine::on_leader_change).
+    /// Do not call this on an async executor or on a core's thread. On those threads, poll
+    /// [`status`](GroupHandle::status) or implement
+    /// [`StateMachine::on_leader_change`](crate::StateMachine::on_leader_change).
     ///
     /// # Errors
     /// Returns an error if the group cannot process requests on this node.
@@ -201,12 +202,13 @@ impl GroupHandle {
     ///
     /// If the replica knows that its state is fresh enough, it responds immediately. It confirms its freshness with the
     /// leader on the first stale read, and again once half of `staleness_max` has passed. All readers of the group
-    /// share one confirmation. A replica that is read continuously can therefore keep serving for about half of
-    /// `staleness_max`, or longer, after it loses its leader.
+    /// share one confirmation. Under continuous reads, the confirmation is therefore always recent. If the replica
+    /// loses its leader, it can keep serving reads for about half of `staleness_max` or longer.
     ///
-    /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`), from the confirmation request to this call.
-    /// Network delays and the clocks of other nodes do not affect the bound. If this host is paused and its clock
-    /// stops, as can happen to a virtual machine, the state can be older by the length of the pause.
+    /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`). It is the time between the replica's request
+    /// for a confirmation and this call. Network delays and the clocks of other nodes do not affect the bound. However,
+    /// the clock of a paused virtual machine may stop. The staleness can then exceed the bound by the length of the
+    /// pause.
     ///
     /// # Errors
     /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
@@ -229,11 +231,12 @@ impl GroupHandle {
         ask(self.cores.mailbox_of(self.group), mail)
     }
 
-    /// Reads the committed entries in `range` from this node's log, up to the last entry that this node has applied.
+    /// Reads the committed entries in `range` from this node's log. Only entries that this node has applied are
+    /// returned.
     ///
-    /// The result holds about `bytes_max` bytes at most, and never more than 1 MiB. A single larger entry is returned
-    /// by itself. To read more, call again and start after the last returned entry. The result is empty if no entry in
-    /// the range has been applied yet.
+    /// The size of the result is limited to about `bytes_max` bytes or 1 MiB, whichever is smaller. An entry that
+    /// exceeds this limit is returned by itself. To read more, call again and start after the last returned entry. The
+    /// result is empty if no entry in the range has been applied yet.
     pub fn entries(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Entries {
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
@@ -267,10 +270,10 @@ impl GroupHandle {
     /// delay log compaction. If it falls behind the retained log, it gets [`EntriesError::Compacted`]. It must then
     /// resynchronise from a snapshot or from a query of the state machine.
     ///
-    /// A position is valid in only one history of the group, and restoring a backup starts a new history. After a
-    /// restore, a reader fails with [`EntriesError::Compacted`] if it has read from the earlier history, or if `first`
-    /// is beyond the next entry to be committed. A new reader cannot detect an old position that the restored log has
-    /// already reached, so **discard stored positions when you restore a group**.
+    /// Restoring a group from a backup starts a new log, so positions from before the restore become invalid. A reader
+    /// that read entries before the restore fails with [`EntriesError::Compacted`]. A new reader gets the same error if
+    /// `first` is beyond the next entry to be committed. Once the new log has grown past an old position, however, that
+    /// position looks valid. You must therefore **discard stored positions when you restore a group**.
     ///
     /// # Examples
     ///
@@ -297,10 +300,10 @@ impl GroupHandle {
 
     /// Transfers leadership to the voter on node `to`. The result resolves when the transfer has completed or failed.
     ///
-    /// During the transfer, proposals wait for the target to catch up and take over. They then fail with an error that
-    /// names the new leader. If the target does not take over within an election timeout, the old leader continues. The
-    /// transfer also fails if the target is waiting for a snapshot, or if its state machine lags and does not catch up
-    /// within `election_timeout_max`.
+    /// During the transfer, proposals wait for the target to catch up and take over. The waiting proposals then fail
+    /// with an error that names the new leader. If the target does not take over within an election timeout, the old
+    /// leader continues. The transfer also fails if the target is waiting for a snapshot, or if its state machine lags
+    /// and does not catch up within `election_timeout_max`.
     ///
     /// The transfer is temporary. If another node is the preferred leader, leadership later returns to that node,
     /// unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second) is 0. Use
@@ -342,13 +345,14 @@ impl GroupHandle {
     /// Changes the membership like [`change_membership`](GroupHandle::change_membership), but only if the group's
     /// configuration index is still `expected`.
     ///
-    /// This is a compare-and-swap for callers that base a change on the members that they last saw. The leader checks
-    /// the index and proposes the change in one atomic step.
+    /// This is a compare-and-swap. Use it when the change is only correct if the membership has not changed since you
+    /// read it. The leader checks the index and proposes the change in one atomic step.
     ///
     /// Take `expected` from [`GroupStatus::configuration_index`], [`Changed::index`] or
     /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership). The initial configuration has index
-    /// zero. Use the index from a status only if that status's `commit_index` has reached it. Until then, a different
-    /// leader could write another configuration at the same index.
+    /// zero. If you take the index from a status, first check that `commit_index` is at least `configuration_index`.
+    /// Otherwise the configuration is uncommitted, and a different leader could write another configuration at the same
+    /// index.
     pub fn change_membership_if(
         &self,
         expected: LogIndex,
@@ -378,10 +382,10 @@ impl GroupHandle {
     /// these steps:
     ///
     /// 1. Permanently stop the replicas that you are going to exclude.
-    /// 2. Among the surviving replicas, choose the replica with the highest last term, and then the highest last index
-    ///    ([`GroupHandle::last_position`]).
-    /// 3. Force the membership on that replica only. If it is a witness, pass a member with data in `learners`, and
-    ///    promote that member afterwards.
+    /// 2. Choose the surviving replica with the most up-to-date log ([`GroupHandle::last_position`]). Compare the terms
+    ///    first, and then the indexes.
+    /// 3. Force the membership on that replica only. If it is a witness, include a member that is not a witness in
+    ///    `learners`, and promote that member afterwards.
     /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
         let mail = |reply| Mail::ForceMembership { group: self.group, learners, reply };
@@ -411,9 +415,9 @@ impl GroupHandle {
     /// discards the local log**. The other members then re-replicate the whole state. If you still have the state
     /// machine's correct files, restore them before you call this.
     ///
-    /// A voter discards its log only after it sees that the group can have a leader without that log. If it does not
-    /// see this within six times `election_timeout_max`, it keeps the log and the call fails with
-    /// [`RestartError::NotOpened`]. The failure in the group's status then lists the remedies.
+    /// Before a voter discards its log, it waits for evidence that the other members can have a leader without it. It
+    /// waits for up to six times `election_timeout_max`. Without such evidence, the voter keeps its log and the call
+    /// fails with [`RestartError::NotOpened`]. The failure in the group's status then lists the remedies.
     pub fn restart(&self) -> Restart {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
     }
@@ -432,7 +436,8 @@ impl GroupHandle {
     /// `election_timeout_min` for their replies. The call does not wait for any state machine.
     ///
     /// # Errors
-    /// The group does not run on this node, or too many of these requests are in progress on its core.
+    /// Returns an error if the group does not run on this node, or if too many of these requests are in progress on its
+    /// core.
     pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
     }

@@ -38,10 +38,10 @@ use std::sync::Arc;
 /// node has stopped.
 ///
 /// Dropping a node also shuts it down, and normally blocks until the shutdown is complete. On an async executor's
-/// thread, the shutdown runs in the background instead, and the next [`Node::open`] in this process waits for it. A
-/// thread counts as an executor's thread if tokio started it, or if it last waited for a Raftyard result with `.await`.
-/// If the process exits before the shutdown completes, the effect is the same as a crash: no acknowledged command is
-/// lost.
+/// thread, the shutdown runs in the background instead, and the next [`Node::open`] in this process waits for it.
+/// Raftyard treats two kinds of threads as executor threads: threads that tokio started, and threads whose most recent
+/// wait for a Raftyard result used `.await`. If the process exits before the shutdown completes, the effect is the same
+/// as a crash: no acknowledged command is lost.
 ///
 /// # Examples
 ///
@@ -148,13 +148,13 @@ impl Node {
     /// The node first checks the configuration, the host and the data directory. It then recovers its groups from the
     /// directory, and calls `machines` to open the state machine of each group.
     ///
-    /// A group fails individually if its state machine cannot be opened, or has lost commands that are no longer in the
-    /// log. The other groups keep running. See [`GroupStatus::failure`](crate::GroupStatus::failure) and
-    /// [`GroupHandle::restart`].
+    /// A single group can fail during startup. This happens if its state machine cannot be opened, or has lost commands
+    /// that are no longer in the log. The other groups keep running. See
+    /// [`GroupStatus::failure`](crate::GroupStatus::failure) and [`GroupHandle::restart`].
     ///
     /// # Errors
-    /// Returns an error if the node could not start. In that case no part of the node is running, and its data remains
-    /// as usable as before.
+    /// Returns an error if the node could not start. In that case no part of the node is running, and the failed
+    /// attempt has not damaged its data.
     ///
     /// # Examples
     ///
@@ -174,12 +174,13 @@ impl Node {
     /// Starts a node like [`open`](Node::open), but asks `resolver` for a peer's address on every connection attempt.
     /// This lets you add nodes to a running cluster.
     ///
-    /// Only the ids in [`NodeConfig::peers`] are used, and the node connects to those peers at startup. Any other node
-    /// that the resolver knows may connect to this node. This node connects to it as soon as it is a member of a local
-    /// group.
+    /// The node connects to the nodes in [`NodeConfig::peers`] at startup, but ignores the addresses in that map. Any
+    /// other node that the resolver knows may connect to this node. This node connects to such a node as soon as the
+    /// two share a group.
     ///
-    /// An unreachable node that is no longer a member of any local group is forgotten after 5 to 10 times
-    /// `election_timeout_max`. A node in `peers` is forgotten only if it has responded at least once since startup.
+    /// This node forgets a peer that is unreachable and no longer shares a group with it. That happens after 5 to 10
+    /// times `election_timeout_max`. A node in `peers` is forgotten only if it has responded at least once since
+    /// startup.
     ///
     /// # Errors
     /// Returns the same errors as [`open`](Node::open).
@@ -304,8 +305,8 @@ impl Node {
 
     /// Creates this node's replicas of many groups. The result resolves when every group has been created or rejected.
     ///
-    /// Each core receives one request and creates many groups per fsync, so 100,000 groups take seconds. The size of
-    /// the request never causes a group to be rejected. Existing groups keep serving in the meantime.
+    /// Each core receives one request and creates many groups per fsync, so 100,000 groups take seconds. A request can
+    /// contain any number of groups. Existing groups keep serving in the meantime.
     ///
     /// # Examples
     ///
@@ -342,9 +343,9 @@ impl Node {
     /// replica's disk space and calls [`StateMachine::destroy`](crate::StateMachine::destroy). The replica id can never
     /// be used on this node again.
     ///
-    /// Remove the replica from the group's membership first. The call fails while the replica is a member of the last
-    /// committed configuration that this node knows. A replica that missed the membership change learns of it from the
-    /// other members, within a few election timeouts after its last contact with the leader.
+    /// Remove the replica from the group's membership first. The call fails until this node knows that the membership
+    /// change has committed. A replica that missed the change learns of it from the other members. This takes a few
+    /// election timeouts, counted from the replica's last contact with the leader.
     ///
     /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
     /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). The replica has then stopped, and the removal
@@ -412,8 +413,8 @@ impl Node {
     /// - This node's replica has failed or was lost.
     /// - This node leads it, and a member is [down](crate::GroupStatus::down_replicas), is
     ///   [unreachable](crate::GroupStatus::unreachable) or [needs a snapshot](crate::GroupStatus::pending_replicas).
-    /// - Its state machine is [stalled](crate::ApplyState::Stalled), either on this node or on a member that this node
-    ///   leads. See [`GroupHandle::apply_status`].
+    /// - Its state machine is [stalled](crate::ApplyState::Stalled) on this node. If this node is the leader, a stalled
+    ///   state machine on another member also counts. See [`GroupHandle::apply_status`].
     pub fn unhealthy_groups(&self) -> Statuses {
         self.ask_for_statuses(Only::Unhealthy)
     }
@@ -451,8 +452,8 @@ impl Node {
     /// pass `false` or restart the node.
     ///
     /// A draining node still votes and replicates, and it keeps leading a group that no other member can lead. It
-    /// starts an election in only two cases: no other member has won within twice `election_timeout_max`, or a
-    /// candidate is missing entries that this node has.
+    /// normally starts no elections. It does start an election if no other member has won within twice
+    /// `election_timeout_max`, or if a candidate is missing entries that this node has.
     ///
     /// A core whose disk is full transfers its leaderships automatically.
     pub fn set_draining(&self, draining: bool) {
@@ -521,8 +522,9 @@ impl Node {
     /// fails with `Unknown`.
     ///
     /// An engine on an apply thread finishes its current call, however long that takes. An engine that runs on a core
-    /// and is still awaiting after ten seconds is cancelled by unwinding its stack. To bound the wait, use
-    /// [`begin_shutdown`](Node::begin_shutdown) with [`Pending::wait_timeout`].
+    /// gets ten seconds to finish. If it is still waiting for a future after that, Raftyard cancels the call by
+    /// unwinding the engine's stack. To bound the wait, use [`begin_shutdown`](Node::begin_shutdown) with
+    /// [`Pending::wait_timeout`].
     ///
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.

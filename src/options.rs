@@ -26,8 +26,9 @@ pub struct NodeOptions {
     /// Maximum number of unacknowledged append messages per group and follower. The value must not exceed 65,536.
     /// Default: 256.
     pub inflight_appends_max: usize,
-    /// The leader stops sending a group's append messages to a follower while this many bytes are unacknowledged. The
-    /// value is lowered automatically to fit [`NodeConfig::send_buffer_bytes_max`]. Default: 8 MiB.
+    /// Maximum number of unacknowledged bytes per group and follower. At this limit, the leader stops sending append
+    /// messages to that follower. The value is lowered automatically to fit [`NodeConfig::send_buffer_bytes_max`].
+    /// Default: 8 MiB.
     pub inflight_bytes_max: usize,
     /// Maximum total size of the entries that an [`Engine`](crate::Engine) receives in one call. A larger entry is
     /// passed by itself. A second batch of the same size may be queued for the engine. Default: 1 MiB.
@@ -37,13 +38,13 @@ pub struct NodeOptions {
     /// unlimited.
     pub snapshot_transfers_max: usize,
     /// How long work may wait for a group's state machine before the replica counts as
-    /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up. Choose
-    /// a value above three times the longest [`Engine`](crate::Engine) call that you consider normal, because under load a
-    /// command waits for two earlier calls and for its own. `None` means 3 seconds, or
+    /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up.
+    /// Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls and its own. Choose a
+    /// value above three times the longest call that you consider normal. `None` means 3 seconds, or
     /// [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
     ///
-    /// A leader whose engine was slow in its last `snapshot` or `on_leader_change` call gets up to five times as long for the
-    /// next such call, because any other leader would have to repeat it.
+    /// A leader gets extra time for `snapshot` and `on_leader_change` calls, because a new leader would have to repeat
+    /// the same work. If the previous such call was slow, the next call may take up to five times this timeout.
     ///
     /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. That limit is
     /// this value or twice [`NodeConfig::proposal_timeout`], whichever is longer.

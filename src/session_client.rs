@@ -22,12 +22,12 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The client opens a [`Session`] on first use, and opens another when that session expires. It retries after leader changes,
 /// overload and unknown outcomes. The group's state machine must pass its commands through [`Sessions`](crate::Sessions).
 ///
-/// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse them, because each
-/// new client costs one log entry and one slot in the session table. Replace your clients after the group is recreated from a
-/// file or its membership is forced.
+/// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse the clients,
+/// because each new client costs one log entry and one slot in the session table. Replace your clients after the group
+/// is recreated from a file or its membership is forced.
 ///
-/// Raftyard does not forward proposals. If the leader is on a node for which the client has no handle, the error names that
-/// node, and [`resume`](SessionClient::resume) explains how to continue there.
+/// Raftyard does not forward proposals. If the client has no handle for the leader's node, it returns an error that
+/// names that node. See [`resume`](SessionClient::resume) for how to continue on that node.
 ///
 /// # Examples
 ///
@@ -76,7 +76,8 @@ pub struct SessionClient {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionProposeError {
-    /// Every attempt was rejected, so the command will never be applied. This is the reason for the last rejection.
+    /// Every attempt was rejected, so the command will never be applied. The value is the reason for the last
+    /// rejection.
     #[error("not proposed: {0}")]
     NotProposed(NotProposed),
     /// The client could not open a session before the deadline. The command will never be applied.
@@ -89,17 +90,17 @@ pub enum SessionProposeError {
     Unknown {
         /// The command, including its session header.
         command: Bytes,
-        /// The leader that the last attempt was referred to, if any.
+        /// The leader that the last attempt's error named, if any.
         leader: Option<NodeId>,
         /// The error of the last attempt. It describes only that attempt, and not the outcome of the command.
         last_attempt: ProposeError,
     },
-    /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied in the
-    /// future. Only a read of the application's state can show which is the case.
+    /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied
+    /// in the future. To find out whether it was applied, read the application's state.
     #[error("outcome unknown: the session expired, and the command may have been applied before the session expired")]
     Expired,
-    /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not support
-    /// sessions. It has received at least one command with a session header.
+    /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not
+    /// support sessions. The state machine has already received at least one command that starts with a session header.
     #[error("the state machine does not support sessions; it must pass commands to Sessions::apply")]
     NoSession,
 }
@@ -107,9 +108,10 @@ pub enum SessionProposeError {
 /// The result of [`SessionClient::propose`] or [`SessionClient::resume`]. Await it on any executor, or call
 /// [`wait`](SessionPropose::wait) on a thread that may block.
 ///
-/// Nothing is sent until you do either. If you drop the future after polling it, retries stop and the outcome is unknown. The
-/// client remains usable, and the abandoned command cannot be applied after the client's next command in the same session.
-#[must_use = "the command is only proposed when this is awaited or waited for"]
+/// Nothing is sent until you await the result or call `wait`. If you drop the future after polling it, retries stop and
+/// the outcome is unknown. The client remains usable. Once the client's next command in the same session has been
+/// applied, the abandoned command can no longer take effect.
+#[must_use = "the command is not proposed until you await this or call `wait`"]
 pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, SessionProposeError>> + Send + 'a>>);
 
 /// The result of all attempts to propose one command.
@@ -137,13 +139,14 @@ impl SessionClient {
 
     /// Proposes `data` as a new command, and retries until the command is applied or `timeout` has passed since this call.
     ///
-    /// The result holds the response that the state machine returned when it applied the command. After a retry, the index and
-    /// term are those of the last attempt, and the command may have taken effect at a lower index.
+    /// The result holds the response that the state machine returned when it applied the command. After a retry, the
+    /// result has the index and term of the last attempt. The command may have taken effect in an earlier attempt, at a
+    /// lower index.
     ///
     /// The call fails before the deadline if retrying cannot help, which is true in each of these cases:
     ///
     /// - The command is too large.
-    /// - The replica of every handle is stopped or missing.
+    /// - None of the client's handles has a running replica.
     /// - Every handle reports the same leader, and the client has no handle for the leader's node.
     pub fn propose(&mut self, timeout: Duration, data: impl Into<Bytes>) -> SessionPropose<'_> {
         SessionPropose(Box::pin(self.propose_until(deadline_after(timeout), data.into())))
@@ -151,10 +154,10 @@ impl SessionClient {
 
     /// Continues to retry a command whose outcome is unknown, like [`propose`](SessionClient::propose).
     ///
-    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. It carries its own session, so any
-    /// client of the group can resume it. To continue on another node, send the bytes there with your own RPC and call this
-    /// method on that node. Resume a command before its original client proposes another, or the result is
-    /// [`Expired`](SessionProposeError::Expired).
+    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. It carries its own session,
+    /// so any client of the group can resume it. To continue on another node, send the bytes there with your own RPC
+    /// and call this method on that node. Resume the command before its original client proposes another command.
+    /// Otherwise the result is [`Expired`](SessionProposeError::Expired).
     ///
     /// This method assumes that an earlier attempt may have succeeded, so it never returns
     /// [`NotProposed`](SessionProposeError::NotProposed).

@@ -25,13 +25,13 @@ impl Node {
     /// When the node shuts down, its groups reject new requests. Tasks then have one second to finish before they are
     /// dropped. A panic in a task stops only that task.
     ///
-    /// These two rules do not cover tasks that you spawn directly with glommio. A panic in such a task stops the core.
-    /// If such a task is detached and outlives the node, it is leaked.
+    /// Tasks that you spawn directly with glommio get neither this shutdown handling nor this panic isolation. A panic
+    /// in such a task stops the core. If such a task is detached and outlives the node, it is leaked.
     ///
     /// # Cost
-    /// The first task creates the core's executor, which uses about 15 MiB. From then on the core's thread sleeps in
-    /// the executor, which adds about 10 µs to each sleep. Cores without tasks do not pay these costs. glommio leaks
-    /// one file descriptor per executor.
+    /// The first task creates the core's executor, which uses about 15 MiB. From then on, the core's thread uses the
+    /// executor to wait for events, which adds about 10 µs each time the thread sleeps. Cores without tasks do not pay
+    /// these costs. glommio leaks one file descriptor per executor.
     ///
     /// # Panics
     /// Panics if the node has no such core.

@@ -16,7 +16,8 @@ impl GroupHandle {
     /// [`Engine::checksum`](crate::Engine::checksum). A replica that does not reply within `timeout` (at most one day) is
     /// reported as not verified.
     ///
-    /// The check only reports. To repair a replica that differs, remove it from the group and add its node again.
+    /// The check does not repair anything. To repair a replica that differs, remove it from the group and add its node
+    /// again.
     ///
     /// # Examples
     ///
@@ -51,7 +52,7 @@ impl GroupHandle {
     /// ```
     ///
     /// # Errors
-    /// This node does not lead the group, or the group cannot process requests.
+    /// Returns an error if this node does not lead the group, or if the group cannot process requests.
     pub fn verify(&self, timeout: Duration) -> Verify {
         let group = self.id();
         ask(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })

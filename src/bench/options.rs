@@ -31,8 +31,8 @@ pub(crate) struct BenchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
-    /// Show earlier runs side by side. Each run is compared with the first run if both measured similar disk and
-    /// network latency (the hardware baseline).
+    /// Show earlier runs side by side. Each run is compared with the first run, unless the two measured different disk
+    /// or network latency (the hardware baseline).
     Report(ReportArgs),
 }
 
@@ -110,11 +110,11 @@ pub(crate) struct BenchArgs {
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
 
-    /// How the operations of an open loop are spaced
+    /// How operations are spaced in time with --rate or --sweep
     #[arg(long, value_enum, default_value_t = Arrivals::Fixed, requires = "open_loop")]
     pub(super) arrivals: Arrivals,
 
-    /// How long to measure each rate of a sweep
+    /// How long --sweep measures each rate
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = positive_duration, requires = "sweep")]
     #[serde(rename = "step_duration_s", with = "seconds")]
     pub(super) step_duration: Duration,
@@ -129,12 +129,13 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "warmup_s", with = "seconds")]
     pub(super) warmup: Duration,
 
-    /// Do not pause the load halfway through to measure the hardware baseline
+    /// Skip the pause halfway through the run, during which the benchmark measures raw disk and network latency (the
+    /// hardware baseline)
     #[arg(long)]
     pub(super) no_pause: bool,
 
-    /// Break down write latency by stage. Traces one write in N, or every write if N is omitted. 0 disables tracing.
-    /// With --html, the default is 16
+    /// Break down write latency by stage. Traces one in every N writes, or every write if N is omitted. 0 disables
+    /// tracing. With --html, the default is 16
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
           value_parser = whole(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
@@ -225,11 +226,11 @@ pub(crate) enum Popularity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ReadModeArg {
-    /// By the leader, after a round of heartbeats
+    /// The leader serves reads after a round of heartbeats (ReadIndex)
     Index,
-    /// By the leader, under its lease
+    /// The leader serves reads under its lease
     Lease,
-    /// By a follower, which asks the leader for the read index
+    /// A follower serves reads after it gets the read index from the leader
     Follower,
 }
 
@@ -241,7 +242,7 @@ pub(crate) enum DurabilityArg {
     Sync,
     /// Writes are not fsynced, so a power failure loses acknowledged operations
     None,
-    /// Running nodes don't tell
+    /// Running nodes do not report their durability setting
     #[value(skip)]
     #[default]
     Unknown,

@@ -140,8 +140,8 @@ fn stages(run: &Report) -> String {
     }
     html += &format!("</p>{}", table(&run.stage_rows()));
     html + "<small>The means add up to the total, but the percentiles do not. The leader writes its log concurrently \
-         with replication, so the log write stage counts only the time by which that write outlasts \
-         replication.</small>"
+         with replication. The log write stage therefore counts only the time that the write still needs after \
+         replication has finished.</small>"
 }
 
 fn operations(run: &Report) -> String {

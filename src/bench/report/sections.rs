@@ -166,8 +166,8 @@ impl Report {
             (
                 omitted > self.latency_us.max,
                 &format!(
-                    "the percentiles exclude an operation that was slower than the reported maximum: it failed or \
-                     finished late after {} ms",
+                    "an operation failed or finished late after {} ms; it is excluded from the percentiles, so the \
+                     reported maximum is too low",
                     figure(omitted / 1e3)
                 ),
             ),

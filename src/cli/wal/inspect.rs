@@ -56,8 +56,8 @@ pub(super) fn describe(found: &Found) -> String {
         let _ = write!(text, ": node {node} of cluster {cluster}, store {store}, logs: {}", manifest.wals.len());
         if manifest.forgetful {
             text.push_str(
-                "\nforgetful: a log lost batches, and it is not known which groups they belonged to. This node can \
-                 therefore join existing groups but cannot create groups",
+                "\nforgetful: a write-ahead log lost batches of records, and the affected groups are unknown. This \
+                 node can therefore join existing groups but cannot create groups",
             );
         }
         if manifest.unsettled {

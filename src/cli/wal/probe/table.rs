@@ -22,7 +22,7 @@ impl fmt::Display for Table<'_> {
             let load = report.load_before;
             writeln!(
                 f,
-                "the load average was {load:.1} before the probe, so the quiet results, which assume idle CPUs, are \
+                "the load average was {load:.1} before the probe, so the results for idle CPUs (quiet) are \
                  unreliable; measure again on an idle host"
             )?;
         }
