@@ -52,10 +52,9 @@ fn read(node: &Node, partition: u64, key: &str) -> Result<String, ReadError> {
 
 fn main() -> Result<(), Box<dyn Error>> {
     let partitions: u64 = std::env::args().nth(1).map_or(Ok(2_000), |count| count.parse())?;
-    let sockets = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
-    let sockets = sockets.into_iter().collect::<io::Result<Vec<_>>>()?;
-    let addresses = sockets.iter().map(TcpListener::local_addr).collect::<io::Result<Vec<_>>>()?;
-    drop(sockets);
+    // Ports below the ephemeral range, where an outgoing connection cannot take one before its node listens.
+    let candidates = (7400..8000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let addresses = candidates.filter(|address| TcpListener::bind(address).is_ok()).take(3);
     let peers: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(addresses).collect();
     let mut nodes = Vec::new();
     for (&node, &listen) in &peers {

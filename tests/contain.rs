@@ -1,12 +1,15 @@
 //! A thousand groups under load on three nodes, of which one panics every second and is restarted: nothing that was
 //! acknowledged is lost, and the others go on. The times it prints are for people; no verdict rests on them.
 
+#[path = "../src/bench/ports.rs"]
+mod ports;
+
 use raftyard::{
     Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReadMode,
     ReplicaId, Responses, RoleName, StateMachine,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -44,10 +47,8 @@ impl StateMachine for Keep {
 }
 
 fn open(dir: &std::path::Path, armed: &Armed) -> Vec<Node> {
-    let held: Vec<_> = (0..3).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port")).collect();
     let addresses: BTreeMap<NodeId, SocketAddr> =
-        (1..).map(NodeId).zip(held.iter().map(|socket| socket.local_addr().expect("bound"))).collect();
-    drop(held);
+        (1..).map(NodeId).zip(ports::free_runs(3, 1).expect("free ports")).collect();
     let open = |(&node, &listen): (&NodeId, &SocketAddr)| {
         let data_dir = dir.join(format!("node-{node}"));
         let config =

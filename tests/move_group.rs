@@ -1,12 +1,15 @@
 //! Groups move between the cores of real nodes while they are written to: nobody is refused, nothing is applied twice or
 //! lost, and the pause is printed (`cargo test --release --test move_group -- --nocapture`).
 
+#[path = "../src/bench/ports.rs"]
+mod ports;
+
 use raftyard::{
     Commands, Configuration, CoreId, GroupConfig, GroupHandle, GroupId, Member, MoveError, Node, NodeConfig, NodeId,
     NotProposed, ProposeError, ReplicaId, Responses, StateMachine,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -31,18 +34,9 @@ fn temp_dir() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
 }
 
-/// An address for each node at which nobody listens, nor one port higher.
+/// Returns an address for each node, with free ports for up to four cores.
 fn addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
-    let mut found: BTreeMap<NodeId, SocketAddr> = BTreeMap::new();
-    while (found.len() as u64) < count {
-        let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port").local_addr().expect("bound");
-        let near = |other: &SocketAddr| other.port().abs_diff(first.port()) < 2;
-        let free = first.port() < u16::MAX && TcpListener::bind((first.ip(), first.port() + 1)).is_ok();
-        if free && !found.values().any(near) {
-            found.insert(NodeId(found.len() as u64 + 1), first);
-        }
-    }
-    found
+    (1..).map(NodeId).zip(ports::free_runs(count as u16, 4).expect("free ports")).collect()
 }
 
 fn open(node: NodeId, addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> Node {

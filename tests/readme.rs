@@ -1,7 +1,10 @@
 //! Runs the library's examples on a new directory, and again on their own data after an exit or a kill.
 
+#[path = "../src/bench/ports.rs"]
+mod ports;
+
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -52,20 +55,16 @@ fn partitions_example_recovers_after_kills() {
     assert!((2..=6).contains(&run), "the first run's writes must survive: {stdout}");
 }
 
-/// Finds a base port for which the ports at +1 to +3 and +11 to +13 are free. Concurrent tests use different offsets.
-fn free_ports(offset: u16) -> u16 {
-    let is_free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    // Stay below the range of ephemeral ports.
-    let mut ports = (10_000 + offset..32_000).step_by(20).cycle().skip(std::process::id() as usize % 1_000);
-    let port = ports.find(|port| (1..=3).all(|node| is_free(port + node) && is_free(port + 10 + node)));
-    port.expect("the search is an endless cycle")
+/// Returns a base port for which the ports at +1 to +3 and +11 to +13 are free.
+fn free_ports() -> u16 {
+    ports::free_runs(1, 14).expect("free ports")[0].port()
 }
 
 #[test]
 fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     for count in 1..=3 {
-        let stdout = run(Command::new(example("durable")).arg(free_ports(5).to_string()), dir.path());
+        let stdout = run(Command::new(example("durable")).arg(free_ports().to_string()), dir.path());
         assert_eq!(stdout, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
         std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("it is there");
     }
@@ -105,7 +104,7 @@ fn ask(port: u16, request: &str) -> String {
 #[test]
 fn service_example_serves_on_every_node_and_exits_on_sigint() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-    let port = free_ports(0);
+    let port = free_ports();
     let start = |node: u16| {
         let mut service = Command::new(example("service"));
         service.args([node, port].map(|number| number.to_string())).current_dir(dir.path());

@@ -9,6 +9,8 @@ mod histories;
 mod histories_edges;
 mod options;
 mod partitions;
+#[path = "../../src/bench/ports.rs"]
+mod ports;
 mod removal;
 mod restarts;
 mod sessions;

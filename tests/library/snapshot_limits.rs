@@ -7,7 +7,6 @@ use raftyard::{
     NodeId, ReplicaId, Responses, SnapshotSource, StateMachine, StateMachineFactory,
 };
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -88,17 +87,9 @@ fn the_sender_takes_one_snapshot_per_group_for_a_busy_receiver() {
     assert_eq!(machine.snapshots.load(Ordering::SeqCst), configs.len());
 }
 
-/// Returns the first of two consecutive free ports, for a node with two cores.
-fn two_free_ports() -> SocketAddr {
-    eventually("pair of free ports", || {
-        let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).ok()?.local_addr().ok()?;
-        TcpListener::bind((first.ip(), first.port().checked_add(1)?)).ok().map(|_| first)
-    })
-}
-
 fn export_during_moves(machine: &Gated, factory: impl StateMachineFactory + 'static) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (data_dir, listen) = (dir.path().join("node"), two_free_ports());
+    let (data_dir, listen) = (dir.path().join("node"), crate::ports::free_runs(1, 2).expect("free ports")[0]);
     let settings = NodeConfig { node: NodeId(1), data_dir, listen, cores: 2, pin: false, ..NodeConfig::default() };
     let node = [Node::open(settings.with_segment_bytes(1 << 20), factory).expect("the node starts")];
     let (id, path) = (GroupId(1), dir.path().join("group.state"));

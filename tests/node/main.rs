@@ -6,6 +6,8 @@ mod dropped;
 mod joining;
 mod limits;
 mod peers;
+#[path = "../../src/bench/ports.rs"]
+mod ports;
 #[cfg(feature = "executor")]
 mod tasks;
 #[cfg(feature = "tls")]
@@ -18,7 +20,7 @@ use raftyard::{
 };
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::{Arc, Barrier};
@@ -53,19 +55,12 @@ fn temp_dir() -> TempDir {
 
 /// Addresses nobody listens at, for `count` nodes.
 fn free_addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
-    // All are held before any is released, so that they differ.
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port")).collect();
-    (1..).map(NodeId).zip(held.iter().map(|socket| socket.local_addr().expect("bound"))).collect()
+    (1..).map(NodeId).zip(ports::free_runs(count as u16, 2).expect("free ports")).collect()
 }
 
 /// An address nobody listens at, nor one port higher.
 fn two_free_ports() -> SocketAddr {
-    loop {
-        let first = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port").local_addr().expect("bound");
-        if first.port() < u16::MAX && TcpListener::bind((first.ip(), first.port() + 1)).is_ok() {
-            return first;
-        }
-    }
+    ports::free_runs(1, 2).expect("free ports")[0]
 }
 
 fn config(node: NodeId, addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> NodeConfig {

@@ -7,7 +7,7 @@ use raftyard::{
 };
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -152,8 +152,7 @@ impl Cluster {
 
 /// Where nodes 1 to `count` can listen.
 pub(crate) fn addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port")).collect();
-    (1..).map(NodeId).zip(held.iter().map(|socket| socket.local_addr().expect("bound"))).collect()
+    (1..).map(NodeId).zip(crate::ports::free_runs(count as u16, 1).expect("free ports")).collect()
 }
 
 pub(crate) fn member(id: u64) -> Member {

@@ -9,6 +9,8 @@ mod entries;
 mod events;
 mod locations;
 mod lost;
+#[path = "../../src/bench/ports.rs"]
+mod ports;
 mod stale;
 mod storage;
 mod transfers;

@@ -74,11 +74,17 @@ def start_foreign():
 
 
 def free_addresses(count):
-    held = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    addresses = [f"127.0.0.1:{one.getsockname()[1]}" for one in held]
-    for one in held:
-        one.close()
-    return addresses
+    """Returns free addresses below the ephemeral range, where no outgoing connection can take them."""
+    addresses = []
+    for port in range(10_000 + os.getpid() % 1_000, 12_000):
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            continue
+        addresses.append(f"127.0.0.1:{port}")
+        if len(addresses) == count:
+            return addresses
+    raise OSError(f"cannot find {count} free ports")
 
 
 def start_members(program, addresses, foreign, home):
