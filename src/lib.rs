@@ -81,6 +81,7 @@ mod options;
 mod pending;
 mod preflight;
 mod session_client;
+mod startup;
 mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
@@ -98,11 +99,12 @@ pub use group::{
     GroupHandle, LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
 };
 pub use log_reader::CommittedEntries;
-pub use node::{Node, OpenError, Shutdown};
+pub use node::{Node, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
 pub use preflight::PreflightError;
 pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
+pub use startup::OpenError;
 pub use statuses::Statuses;
 #[cfg(feature = "executor")]
 pub use tasks::TaskLost;

@@ -1,34 +1,23 @@
-//! A node: one process of a cluster. This covers its whole life, from the checks before the start to the end of its
-//! last thread.
+//! A running node: the calls that manage its groups, and its shutdown.
 
-use crate::config::{ConfigError, NodeConfig};
+use crate::config::NodeConfig;
 use crate::creation::CreateGroups;
 use crate::ending::{self, Ending};
 use crate::group::{self, CreateGroup, GroupHandle, MoveGroup, RemoveGroup};
 use crate::options::NodeOptions;
 use crate::pending::Pending;
-use crate::preflight::{self, DataDirLock, PreflightError};
+use crate::preflight::DataDirLock;
+use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::core::{CoreConfig, Directory, core_of};
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::driver::{
-    self, CoreLost, CoreRunning, CoreStart, CoreStarting, Resolver, StartError, address_of_core,
-};
+use raftyard_runtime::driver::{CoreLost, CoreRunning, Resolver};
 use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFactory};
 use raftyard_runtime::mail::{Mail, Only};
 use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::subscription::Events;
-use raftyard_storage::device::UringDisk;
-use raftyard_storage::io::WalId;
-use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
-use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
-use raftyard_storage::starts::{Starts, StartsError};
-use raftyard_storage::wal::StoreId;
-use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A running node, which hosts replicas of groups. Use [`Node::group`] to get a [`GroupHandle`] for a group.
@@ -70,77 +59,6 @@ pub struct Node {
 
 /// The result of [`Node::begin_shutdown`].
 pub type Shutdown = Pending<Result<(), CoreLost>>;
-
-/// The reason why a node could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// The configuration contains an invalid value.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The host or the data directory does not meet the requirements.
-    #[error(transparent)]
-    Preflight(#[from] PreflightError),
-    /// The data directory cannot be opened for the write-ahead log.
-    #[error("data_dir = {}: {error}", path.display())]
-    Disk {
-        /// The directory.
-        path: PathBuf,
-        /// The operating system's error.
-        error: io::Error,
-    },
-    /// The manifest file cannot be read or written.
-    #[error("data_dir = {}: {error}", path.display())]
-    Manifest {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        error: ManifestError,
-    },
-    /// The data directory belongs to another node.
-    #[error("data_dir = {}: the directory belongs to node {found}, but this is node {expected}", path.display())]
-    OtherNode {
-        /// The directory.
-        path: PathBuf,
-        /// The node id that is stored in the directory.
-        found: NodeId,
-        /// The configured node id.
-        expected: NodeId,
-    },
-    /// The data directory belongs to another cluster.
-    #[error("data_dir = {}: the directory belongs to cluster {found}, but this is cluster {expected}", path.display())]
-    OtherCluster {
-        /// The directory.
-        path: PathBuf,
-        /// The cluster id that is stored in the directory.
-        found: u64,
-        /// The configured cluster id.
-        expected: u64,
-    },
-    /// The number of cores has changed, and the groups could not be redistributed.
-    #[error("data_dir = {}: the groups cannot be redistributed to {cores} cores: {error}", path.display())]
-    Redistribute {
-        /// The directory.
-        path: PathBuf,
-        /// The number of cores in the configuration.
-        cores: u16,
-        /// The cause.
-        error: RedistributeError,
-    },
-    /// The file that records the node's startups cannot be read or written.
-    #[error("data_dir = {}: {error}", path.display())]
-    Starts {
-        /// The directory.
-        path: PathBuf,
-        /// The cause.
-        error: StartsError,
-    },
-    /// The operating system failed to provide random numbers.
-    #[error("cannot get random numbers from the operating system: {0}")]
-    Random(io::Error),
-    /// A core could not start.
-    #[error(transparent)]
-    Core(#[from] StartError),
-}
 
 impl Node {
     /// Starts a node, and blocks until it is serving.
@@ -201,58 +119,7 @@ impl Node {
         options: NodeOptions,
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
-        config.validate()?;
-        options.validate()?;
-        options.check_tls(&config)?;
-        ending::wait_for_dropped();
-        // This is checked before the limit for locked memory. Too many cores exceed that limit too, and their number is
-        // what the user must change.
-        let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
-        preflight::check_system(config.cores)?;
-        let lock = preflight::take_data_dir(&config.data_dir)?;
-        let path = config.data_dir.clone();
-        let mut disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES)
-            .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
-        let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
-        let found = found.map(|manifest| {
-            check_manifest(&manifest, &config)?;
-            settle(&mut disk, manifest, &config)
-        });
-        let found = found.transpose()?;
-        let starts = Starts::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
-        let found = match found {
-            Some(manifest) if starts.outdated => Some(forget_replicas(&manifest, &config)?),
-            found => found,
-        };
-        let start = begin_start(&mut disk, starts, &path)?;
-        let store = match &found {
-            Some(manifest) => manifest.store,
-            None => StoreId(random()?),
-        };
-        let (starting, lost) =
-            open_cores(&config, store, &start, found.is_some(), cpus.as_deref(), &options, Arc::new(machines))?;
-        let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
-        if let Some(manifest) = found.as_ref().filter(|manifest| manifest.forgetful != forgetful) {
-            // Record this before any core serves: a group that is created may be one whose replica this node has lost.
-            let marked = Manifest { forgetful, ..manifest.clone() };
-            if let Err(error) = marked.replace(&mut disk) {
-                starting.into_iter().for_each(CoreStarting::abandon);
-                return Err(OpenError::Manifest { path, error });
-            }
-        }
-        if found.is_none() {
-            // Write the manifest only when every log exists, because it lists them. Write it before any core contacts a
-            // peer: peers remember this node's store id, and a crash could otherwise make the node forget it.
-            let wals = (0..config.cores).map(WalId).collect();
-            let (node, cluster) = (config.node, ClusterId(config.cluster));
-            let manifest = Manifest { node, cluster, store, wals, forgetful: false, unsettled: false };
-            if let Err(error) = manifest.create(&mut disk) {
-                starting.into_iter().for_each(CoreStarting::abandon);
-                return Err(OpenError::Manifest { path, error });
-            }
-        }
-        let (cores, all) = serve_cores(starting, forgetful)?;
-        tracing::info!(node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving");
+        let Started { cores, all, lock } = startup::start(&config, &options, Arc::new(machines))?;
         Ok(Node { cores, all, node: config.node, lock: Some(lock) })
     }
 
@@ -562,151 +429,4 @@ impl Drop for Node {
             ending::add_dropped(thread);
         }
     }
-}
-
-/// The manifest is read and written with one operation at a time.
-const MANIFEST_RING_ENTRIES: u32 = 4;
-
-fn check_manifest(manifest: &Manifest, config: &NodeConfig) -> Result<(), OpenError> {
-    let path = config.data_dir.clone();
-    if manifest.cluster.0 != config.cluster {
-        return Err(OpenError::OtherCluster { path, found: manifest.cluster.0, expected: config.cluster });
-    }
-    if manifest.node != config.node {
-        return Err(OpenError::OtherNode { path, found: manifest.node, expected: config.node });
-    }
-    Ok(())
-}
-
-/// Redistributes the groups if the directory was last used with another number of cores.
-fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
-    let (path, cores) = (config.data_dir.clone(), config.cores);
-    let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
-    if manifest.wals.len() == usize::from(cores) && !manifest.unsettled {
-        clear_copies(disk, &manifest).map_err(failed)?;
-        return Ok(manifest);
-    }
-    tracing::warn!(
-        logs = manifest.wals.len(),
-        cores,
-        "the number of cores has changed; redistributing the groups, which may take a while"
-    );
-    with_logs(config, |disk, plan| redistribute(disk, &manifest, plan))
-}
-
-/// Gives this start a random name, and records it after those of earlier starts.
-fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64, Starts), OpenError> {
-    let boot = random()? as u64;
-    let begun = starts.begin_next(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
-    Ok((boot, begun))
-}
-
-/// Discards the replicas of a data directory that is an older copy.
-fn forget_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
-    tracing::warn!(
-        data_dir = %config.data_dir.display(),
-        "the data directory is an older copy of this node's data; its replicas are discarded and re-replicated \
-         from the other nodes"
-    );
-    with_logs(config, |disk, plan| forget(disk, manifest, plan))
-}
-
-/// Changes the logs of a node while none of its cores is running.
-fn with_logs(
-    config: &NodeConfig,
-    change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
-) -> Result<Manifest, OpenError> {
-    let (path, cores) = (config.data_dir.clone(), config.cores);
-    // This uses a device of its own, which closes all files that are opened here when it is dropped.
-    let disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES);
-    let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
-    let plan = Plan {
-        logs: cores,
-        config: &|wal, initialised| config.wal(CoreId(wal.0), initialised),
-        home: &|group| WalId(core_of(group, cores).0),
-        seed: random()? as u64,
-    };
-    change(&mut disk, &plan).map_err(|error| OpenError::Redistribute { path, cores, error })
-}
-
-/// Opens the logs of all cores in parallel. No core serves yet. Returns whether a log may have lost replicas without a
-/// trace. On an error, all cores are ended.
-fn open_cores(
-    config: &NodeConfig,
-    store: StoreId,
-    (boot, starts): &(u64, Starts),
-    initialised: bool,
-    cpus: Option<&[usize]>,
-    options: &NodeOptions,
-    machines: Arc<dyn StateMachineFactory>,
-) -> Result<(Vec<CoreStarting>, bool), OpenError> {
-    let mut starting = Vec::with_capacity(usize::from(config.cores));
-    let mut failed = None;
-    let resolver = &options.resolver.clone().unwrap_or_else(|| Arc::new(config.peers.clone()));
-    let shared = options.shared();
-    for number in 0..config.cores {
-        let core = CoreId(number);
-        let others = Arc::clone(resolver);
-        let directory = Directory(Some(Arc::new(move |node| others.address(node, CoreId(0)).is_some())));
-        let core_start = CoreStart {
-            config: CoreConfig { directory, ..config.core(shared.clone(), core, store, *boot, starts) },
-            wal: config.wal(core, initialised),
-            data_dir: config.data_dir.clone(),
-            listen: address_of_core(config.listen, core).expect("validated: every core has a port"),
-            resolver: Arc::clone(resolver),
-            pin: cpus.map(|cpus| cpus[usize::from(number)]),
-            machines: Arc::clone(&machines),
-            mailbox_max: config.mailbox_max,
-            mailbox_bytes_max: config.mailbox_bytes_max,
-            connect_timeout: config.connect_timeout,
-            seed: random()? as u64,
-        };
-        match driver::start_with(core_start, options.driver()) {
-            Ok(core) => starting.push(core),
-            Err(error) => {
-                failed = Some(error);
-                break;
-            }
-        }
-    }
-    let opened = failed.map_or_else(|| driver::opened(&mut starting), Err);
-    match opened {
-        Ok(forgetful) => Ok((starting, forgetful)),
-        Err(error) => {
-            starting.into_iter().for_each(CoreStarting::abandon);
-            Err(error.into())
-        }
-    }
-}
-
-/// Lets all cores serve. On an error, all cores are ended.
-fn serve_cores(starting: Vec<CoreStarting>, forgetful: bool) -> Result<(Vec<CoreRunning>, Arc<Cores>), OpenError> {
-    let all = driver::cores(&starting);
-    let mut serving = Vec::with_capacity(starting.len());
-    let mut failed = None;
-    for core in starting {
-        match core.serve(forgetful, &all) {
-            Ok(core) => serving.push(core),
-            Err(error) => {
-                failed.get_or_insert(error);
-            }
-        }
-    }
-    let Some(error) = failed else { return Ok((serving, all)) };
-    serving.iter().for_each(CoreRunning::shut_down);
-    for core in serving {
-        if let Err(lost) = core.join() {
-            tracing::error!("{lost}");
-        }
-    }
-    Err(error.into())
-}
-
-fn random() -> Result<u128, OpenError> {
-    let mut bytes = [0; 16];
-    let got = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
-        .map_err(|error| OpenError::Random(error.into()))?;
-    // The system returns up to 256 bytes completely or not at all.
-    assert_eq!(got, bytes.len(), "getrandom gives small requests whole");
-    Ok(u128::from_le_bytes(bytes))
 }
