@@ -9,6 +9,7 @@ mod drill;
 mod engines;
 mod forcing;
 mod histories;
+mod leases;
 mod limits;
 mod outages;
 mod priorities;
@@ -49,6 +50,7 @@ const SCENARIOS: &[Scenario] = &[
     histories::DIVERGED,
     histories::MIXED_ORIGINS,
     histories::RESTORE_IN_PLACE,
+    leases::DEPOSED_LEADER,
     limits::MEMORY,
     limits::QUEUES,
     limits::RETENTION,
