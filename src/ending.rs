@@ -1,46 +1,92 @@
-//! The end of a node. One that is dropped on a thread that must not block ends on a thread of its own, and the next node of this
-//! process waits for that: it may want the same directory, ports and engines.
+//! The shutdown of a node. A node that is dropped on a thread that must not block shuts down on a separate thread. The next
+//! node of this process waits for that thread, because it may need the same directory, ports and engines.
 
 use crate::preflight::DataDirLock;
+use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::driver::{CoreLost, CoreRunning};
+use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};
 use std::cell::Cell;
+use std::io;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
-/// A node whose cores were asked to end. Dropping it waits for them.
+/// A node whose cores were asked to stop. Dropping it waits for them.
 pub(crate) struct Ending {
     pub(crate) cores: Vec<CoreRunning>,
     pub(crate) all: Arc<Cores>,
-    /// Held until every core has ended.
+    /// Held until every core has stopped, so that no other node opens an engine that is still in use.
     pub(crate) _lock: Option<DataDirLock>,
+    /// Maximum time to wait, if the node has engines.
+    pub(crate) timeout: Option<Duration>,
 }
 
 impl Ending {
-    /// Blocks until the node has ended, and its directory is free.
+    /// Blocks until the node has stopped and its directory is free, or until the timeout expires.
     pub(crate) fn wait(mut self) -> Result<(), CoreLost> {
-        self.join()
+        let current = Arc::new(AtomicU16::new(0));
+        let Some(timeout) = self.timeout else { return self.join(&current) };
+        let ((sender, receiver), all, shared) = (mpsc::channel(), Arc::clone(&self.all), Arc::clone(&current));
+        spawn(move || {
+            let result = self.join(&shared);
+            drop(self);
+            drop(sender.send(result));
+        });
+        receiver.recv_timeout(timeout).unwrap_or_else(|error| {
+            all.events().end();
+            if error == RecvTimeoutError::Disconnected {
+                return Err(CoreLost::ThreadPanicked);
+            }
+            let reason = format!(
+                "the engines did not close within {timeout:?} (engine_close_timeout); data_dir stays locked until they \
+                 do, or until the process exits"
+            );
+            let core = CoreId(current.load(Ordering::Relaxed));
+            Err(CoreLost::Ring { core, error: io::Error::new(io::ErrorKind::TimedOut, reason) })
+        })
     }
 
-    /// Waits on a new thread. If the system has none left, this one waits, and `then` is dropped.
+    /// Waits on a new thread. If no thread can be started, the calling thread waits and `then` is dropped.
     pub(crate) fn in_background(
         self,
         then: impl FnOnce(Result<(), CoreLost>) + Send + 'static,
     ) -> Option<JoinHandle<()>> {
-        thread::Builder::new().name("raftyard-end".to_owned()).spawn(move || then(self.wait())).ok()
+        spawn(move || then(self.wait()))
     }
 
-    fn join(&mut self) -> Result<(), CoreLost> {
-        let ended: Vec<_> = self.cores.drain(..).map(CoreRunning::join).collect();
-        ended.into_iter().collect()
+    /// Waits for the cores in order, and stores the number of the core that it is waiting for in `current`.
+    fn join(&mut self, current: &AtomicU16) -> Result<(), CoreLost> {
+        let mut result = Ok(());
+        for (number, core) in (0..).zip(self.cores.drain(..)) {
+            current.store(number, Ordering::Relaxed);
+            result = result.and(core.join());
+        }
+        result
     }
 }
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        drop(self.join());
+        drop(self.join(&AtomicU16::new(0)));
         self.all.events().end();
     }
+}
+
+/// Stops the cores of a node that could not start, and then unlocks its directory. If an engine hangs, this happens in the
+/// background.
+pub(crate) fn abandon(cores: Vec<CoreStarting>, lock: DataDirLock) {
+    let stalled = cores.iter().any(CoreStarting::is_stalled);
+    let abandon = move || {
+        cores.into_iter().for_each(CoreStarting::abandon);
+        drop(lock);
+    };
+    if stalled { drop(spawn(abandon)) } else { abandon() }
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
+    thread::Builder::new().name("raftyard-end".to_owned()).spawn(work).ok()
 }
 
 thread_local! {

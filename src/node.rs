@@ -19,6 +19,7 @@ use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::subscription::Events;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A running node, which hosts replicas of groups. Use [`Node::group`] to get a [`GroupHandle`] for a group.
 ///
@@ -55,6 +56,8 @@ pub struct Node {
     node: NodeId,
     /// Held until every core has ended. `None`: it has no directory.
     lock: Option<DataDirLock>,
+    /// Maximum time that a shutdown waits. It is `None` if the node has no engines.
+    close_timeout: Option<Duration>,
 }
 
 /// The result of [`Node::begin_shutdown`].
@@ -71,8 +74,9 @@ impl Node {
     /// [`GroupStatus::failure`](crate::GroupStatus::failure) and [`GroupHandle::restart`].
     ///
     /// # Errors
-    /// Returns an error if the node could not start. In that case no part of the node is running, and the failed
-    /// attempt has not damaged its data.
+    /// Returns an error if the node could not start. The failed attempt has not damaged the node's data, and no part of
+    /// the node is running. The exception is an engine that exceeds [`NodeOptions::engine_open_timeout`]: its call
+    /// continues in the background, and the data directory stays locked until the call returns.
     ///
     /// # Examples
     ///
@@ -119,13 +123,14 @@ impl Node {
         options: NodeOptions,
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
+        let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
         let Started { cores, all, lock } = startup::start(&config, &options, Arc::new(machines))?;
-        Ok(Node { cores, all, node: config.node, lock: Some(lock) })
+        Ok(Node { cores, all, node: config.node, lock: Some(lock), close_timeout })
     }
 
     /// A node in the memory of a test.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, all: Arc<Cores>) -> Node {
-        Node { cores: vec![core], all, node, lock: None }
+        Node { cores: vec![core], all, node, lock: None, close_timeout: None }
     }
 
     pub(crate) const fn all(&self) -> &Arc<Cores> {
@@ -388,20 +393,22 @@ impl Node {
     /// The node rejects new proposals and completes the proposals in flight. A proposal that does not complete in time
     /// fails with `Unknown`.
     ///
-    /// An engine on an apply thread finishes its current call, however long that takes. An engine that runs on a core
-    /// gets ten seconds to finish. If it is still waiting for a future after that, Raftyard cancels the call by
-    /// unwinding the engine's stack. To bound the wait, use [`begin_shutdown`](Node::begin_shutdown) with
-    /// [`Pending::wait_timeout`].
+    /// An engine on an apply thread finishes its current call. An engine that runs on a core gets ten seconds to finish.
+    /// If it is still waiting for a future after that, Raftyard cancels the call by unwinding the engine's stack.
     ///
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.
+    ///
+    /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`]. The shutdown
+    /// then continues in the background, and the data directory stays locked until it completes. It is safe to exit the
+    /// process.
     pub fn shutdown(mut self) -> Result<(), CoreLost> {
         self.begin_to_end().wait()
     }
 
     /// Shuts the node down like [`shutdown`](Node::shutdown), but without blocking. Use this on an async executor.
     ///
-    /// When the result resolves, the node has stopped and another node can use its data directory and ports. The
+    /// When the result resolves to `Ok`, the node has stopped and another node can use its data directory and ports. The
     /// shutdown completes even if you drop the result.
     pub fn begin_shutdown(mut self) -> Shutdown {
         let (reply, answer) = oneshot::channel();
@@ -412,7 +419,12 @@ impl Node {
     /// Asks all cores before it waits for any, so that they end in parallel.
     fn begin_to_end(&mut self) -> Ending {
         self.cores.iter().for_each(CoreRunning::shut_down);
-        Ending { cores: std::mem::take(&mut self.cores), all: Arc::clone(&self.all), _lock: self.lock.take() }
+        Ending {
+            cores: std::mem::take(&mut self.cores),
+            all: Arc::clone(&self.all),
+            _lock: self.lock.take(),
+            timeout: self.close_timeout,
+        }
     }
 }
 

@@ -49,6 +49,13 @@ pub struct NodeOptions {
     /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. That limit is
     /// this value or twice [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
+    /// Maximum time that [`Node::open`](crate::Node::open) waits for the [`Engine`](crate::Engine) of one group. If an
+    /// engine takes longer, the node does not start, and the error names the group. Default: 10 min.
+    pub engine_open_timeout: Duration,
+    /// Maximum time that a shutdown waits for the node's [engines](crate::Engine) to finish their calls and to close. If
+    /// they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown continues in the
+    /// background. Default: 1 min.
+    pub engine_close_timeout: Duration,
     /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
     /// Certificates for TLS between nodes. Without TLS, traffic is unencrypted and the node trusts anyone who can reach
@@ -68,6 +75,8 @@ impl Default for NodeOptions {
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
             engine_stall_timeout: None,
+            engine_open_timeout: Duration::from_secs(600),
+            engine_close_timeout: Duration::from_secs(60),
             trace: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -84,10 +93,14 @@ impl NodeOptions {
     /// # Errors
     /// Returns the first invalid setting, with its name and the allowed range.
     pub fn validate(&self) -> Result<(), ConfigError> {
-        if let Some(value) = self.engine_stall_timeout
-            && (value.is_zero() || value > NodeConfig::DURATION_MAX)
-        {
-            return Err(ConfigError::Duration { field: "engine_stall_timeout", value });
+        for (field, value) in [
+            ("engine_stall_timeout", self.engine_stall_timeout),
+            ("engine_open_timeout", Some(self.engine_open_timeout)),
+            ("engine_close_timeout", Some(self.engine_close_timeout)),
+        ] {
+            if let Some(value) = value.filter(|value| value.is_zero() || *value > NodeConfig::DURATION_MAX) {
+                return Err(ConfigError::Duration { field, value });
+            }
         }
         check_ranges(&[
             ("append_bytes_max", self.append_bytes_max, Self::APPEND_BYTES_MAX),
@@ -122,6 +135,7 @@ impl NodeOptions {
     pub(crate) fn driver(&self) -> CoreOptions {
         let mut options = CoreOptions::default();
         options.engine_stall_timeout = self.engine_stall_timeout;
+        options.engine_open_timeout = Some(self.engine_open_timeout);
         options.trace.clone_from(&self.trace);
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
@@ -150,6 +164,8 @@ impl fmt::Debug for NodeOptions {
             .field("apply_bytes_max", &self.apply_bytes_max)
             .field("snapshot_transfers_max", &self.snapshot_transfers_max)
             .field("engine_stall_timeout", &self.engine_stall_timeout)
+            .field("engine_open_timeout", &self.engine_open_timeout)
+            .field("engine_close_timeout", &self.engine_close_timeout)
             .finish_non_exhaustive()
     }
 }

@@ -131,7 +131,15 @@ pub(crate) fn start(
         Some(manifest) => manifest.store,
         None => StoreId(random()?),
     };
-    let (starting, lost) = open_cores(config, store, &start, found.is_some(), cpus.as_deref(), options, machines)?;
+    let mut starting = Vec::with_capacity(usize::from(config.cores));
+    let logs = (store, found.is_some());
+    let lost = match open_cores(&mut starting, config, logs, &start, cpus.as_deref(), options, machines) {
+        Ok(lost) => lost,
+        Err(error) => {
+            ending::abandon(starting, lock);
+            return Err(error);
+        }
+    };
     let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
     if let Some(manifest) = found.as_ref().filter(|manifest| manifest.forgetful != forgetful) {
         // Record this before any core serves: a group that is created may be one whose replica this node has lost.
@@ -223,18 +231,16 @@ fn with_logs(
 }
 
 /// Opens the logs of all cores in parallel. No core serves yet. Returns whether a log may have lost replicas without a
-/// trace. On an error, all cores are ended.
+/// trace. On an error, the caller must abandon the cores in `starting`.
 fn open_cores(
+    starting: &mut Vec<CoreStarting>,
     config: &NodeConfig,
-    store: StoreId,
+    (store, initialised): (StoreId, bool),
     (boot, starts): &(u64, Starts),
-    initialised: bool,
     cpus: Option<&[usize]>,
     options: &NodeOptions,
     machines: Arc<dyn StateMachineFactory>,
-) -> Result<(Vec<CoreStarting>, bool), OpenError> {
-    let mut starting = Vec::with_capacity(usize::from(config.cores));
-    let mut failed = None;
+) -> Result<bool, OpenError> {
     let resolver = &options.resolver.clone().unwrap_or_else(|| Arc::new(config.peers.clone()));
     let shared = options.shared();
     for number in 0..config.cores {
@@ -254,22 +260,9 @@ fn open_cores(
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,
         };
-        match driver::start_with(core_start, options.driver()) {
-            Ok(core) => starting.push(core),
-            Err(error) => {
-                failed = Some(error);
-                break;
-            }
-        }
+        starting.push(driver::start_with(core_start, options.driver())?);
     }
-    let opened = failed.map_or_else(|| driver::opened(&mut starting), Err);
-    match opened {
-        Ok(forgetful) => Ok((starting, forgetful)),
-        Err(error) => {
-            starting.into_iter().for_each(CoreStarting::abandon);
-            Err(error.into())
-        }
-    }
+    Ok(driver::opened(starting)?)
 }
 
 /// Lets all cores serve. On an error, all cores are ended.

@@ -54,6 +54,7 @@ fn quantity(text: &str) -> Option<u64> {
         "TiB" => 1 << 40,
         "ms" => 1_000_000,
         "s" => 1_000_000_000,
+        "min" => 60_000_000_000,
         "h" => 3_600_000_000_000,
         _ => return None,
     };
@@ -122,7 +123,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
 
     let mut options = defaults!(NodeOptions:
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
-        engine_stall_timeout
+        engine_stall_timeout engine_open_timeout engine_close_timeout
     );
     options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
     #[cfg(feature = "tls")]
@@ -163,7 +164,10 @@ fn accepts(setting: &str, value: u64) -> bool {
         snapshots_max;
         election_timeout_max heartbeat_interval proposal_timeout connect_timeout snapshot_timeout
     );
-    assign!(options: append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max;);
+    assign!(options:
+        append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max;
+        engine_open_timeout engine_close_timeout
+    );
     if setting == "engine_stall_timeout" {
         options.engine_stall_timeout = Some(Duration::from_nanos(value));
     }

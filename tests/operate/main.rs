@@ -7,6 +7,7 @@ mod conditional;
 mod engines;
 mod entries;
 mod events;
+mod hung_engines;
 mod locations;
 mod lost;
 #[path = "../../src/bench/ports.rs"]

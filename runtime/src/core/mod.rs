@@ -142,6 +142,19 @@ impl Core {
         now: Instant,
         seed: u64,
     ) -> Result<Core, OpenError> {
+        Core::open_observed(config, wal, recovered, machines, (load, &mut |_| ()), now, seed)
+    }
+
+    /// Like [`open`](Core::open), but calls `observe` before it opens each group.
+    pub(crate) fn open_observed(
+        config: CoreConfig,
+        wal: Wal,
+        recovered: Recovered,
+        machines: Arc<dyn StateMachineFactory>,
+        (load, observe): (LoadSnapshot<'_>, &mut dyn FnMut(GroupId)),
+        now: Instant,
+        seed: u64,
+    ) -> Result<Core, OpenError> {
         assert!(config.core.0 < config.cores, "the core's number is below the number of cores");
         assert!(
             !config.raft.leases || wal.promise() >= config.raft.promise_after_restart(),
@@ -173,6 +186,7 @@ impl Core {
             core.lifecycle.note_lost_replicas();
         }
         for group in recovered.groups {
+            observe(group.group);
             core.open_group(group, &mut *load, recovered.promise, now)?;
         }
         core.host.announce_moved_groups();

@@ -14,6 +14,7 @@ mod link;
 #[cfg(feature = "executor")]
 pub(crate) mod local;
 pub mod memory;
+mod opening;
 mod pace;
 mod ring;
 mod socket;
@@ -33,6 +34,7 @@ use crate::cores::Cores;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::trace::Trace;
+use opening::Opening;
 use raftyard_raft::NodeId;
 use raftyard_storage::wal::{Places, Settled, WalConfig, WalError};
 use std::collections::BTreeMap;
@@ -104,7 +106,9 @@ pub struct CoreOptions {
     /// Receives timestamps of proposals.
     pub trace: Option<Trace>,
     /// See [`Core::set_engine_stall_timeout`](crate::Core::set_engine_stall_timeout). `None` selects the default.
-    pub engine_stall_timeout: Option<std::time::Duration>,
+    pub engine_stall_timeout: Option<Duration>,
+    /// Maximum time that [`opened`] waits for the engine of one group. `None` means no limit.
+    pub engine_open_timeout: Option<Duration>,
     /// The certificates for connections with other nodes.
     #[cfg(feature = "tls")]
     pub tls: Option<tls::NodeTls>,
@@ -117,6 +121,7 @@ pub struct CoreStarting {
     go: mpsc::SyncSender<Go>,
     /// Accepts requests as soon as the core is open. The core processes them when it serves.
     mailbox: Option<Arc<Mailbox>>,
+    opening: Arc<Opening>,
     thread: JoinHandle<Result<(), CoreLost>>,
 }
 
@@ -234,7 +239,13 @@ pub enum CoreLost {
         core: CoreId,
     },
     /// The kernel no longer accepts io_uring operations for the core's log or connections.
-    #[error("core {} has stopped because io_uring failed: {error}", core.0)]
+    ///
+    /// A shutdown also returns this variant if it stops waiting for an engine. In that case the kind of `error` is
+    /// [`TimedOut`](io::ErrorKind::TimedOut).
+    #[error("core {} {}: {error}", core.0, match error.kind() {
+        io::ErrorKind::TimedOut => "has not stopped",
+        _ => "has stopped because io_uring failed",
+    })]
     Ring {
         /// The core.
         core: CoreId,
@@ -270,11 +281,13 @@ pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting
     let (reporter, report) = mpsc::sync_channel(2);
     let (go, gone) = mpsc::sync_channel(1);
     let name = format!("raftyard-{}-{}", start.config.node, start.config.core.0);
+    let opening = Arc::new(Opening::new(start.machines.apply_threads().and(options.engine_open_timeout)));
+    let shared = Arc::clone(&opening);
     let thread = std::thread::Builder::new()
         .name(name)
-        .spawn(move || thread::run(start, options, &reporter, &gone))
+        .spawn(move || thread::run(start, options, shared, &reporter, &gone))
         .map_err(StartError::Thread)?;
-    Ok(CoreStarting { report, go, mailbox: None, thread })
+    Ok(CoreStarting { report, go, mailbox: None, opening, thread })
 }
 
 /// Waits until all cores of a node are open. First their logs are opened and compared, so that each group is on one
@@ -320,7 +333,20 @@ pub fn cores(starting: &[CoreStarting]) -> Arc<Cores> {
 
 impl CoreStarting {
     fn report(&self) -> Result<Stage, StartError> {
-        self.report.recv().unwrap_or(Err(StartError::Panicked))
+        loop {
+            match self.report.recv_timeout(self.opening.time_left()?) {
+                Ok(stage) => return stage,
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                Err(mpsc::RecvTimeoutError::Disconnected) => return Err(StartError::Panicked),
+            }
+        }
+    }
+
+    /// Whether an engine has exceeded [`CoreOptions::engine_open_timeout`] and still has not returned. In that case
+    /// [`abandon`](CoreStarting::abandon) blocks until the engine returns.
+    #[must_use]
+    pub fn is_stalled(&self) -> bool {
+        self.opening.time_left().is_err()
     }
 
     /// Lets an [`opened`] core serve as one of the node's [`cores`], and waits until it does. If

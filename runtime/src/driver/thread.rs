@@ -2,6 +2,7 @@
 
 use super::bell::Bell;
 use super::link::Links;
+use super::opening::Opening;
 use super::pace::Pace;
 use super::ring::Ring;
 use super::state::Driver;
@@ -47,6 +48,7 @@ impl Drop for Lifeline {
 pub(super) fn run(
     start: CoreStart,
     options: CoreOptions,
+    opening: Arc<Opening>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
     go: &mpsc::Receiver<Go>,
 ) -> Result<(), CoreLost> {
@@ -58,7 +60,7 @@ pub(super) fn run(
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
-            Some(Ok(Go::Settled(settled))) => read.open(&settled).map(Some),
+            Some(Ok(Go::Settled(settled))) => read.open(&settled, opening).map(Some),
             _ => Ok(None),
         }
     });
@@ -141,7 +143,7 @@ fn read(start: CoreStart) -> Result<Read, StartError> {
 
 impl Read {
     /// Opens the groups that are on this core, according to the logs of all cores together.
-    fn open(self, settled: &Settled) -> Result<Opened, StartError> {
+    fn open(self, settled: &Settled, opening: Arc<Opening>) -> Result<Opened, StartError> {
         let Read { mut wal, mut recovered, mut disk, socket, bell, start } = self;
         let cores = start.config.cores;
         let home = |group| WalId(core_of(group, cores).0);
@@ -151,7 +153,9 @@ impl Read {
         let (config, machines, seed) = (start.config, Arc::clone(&start.machines), start.seed);
         let open = move || {
             let mut load = |wal: &Wal, group| wal.load_snapshot(&mut disk, group);
-            let core = Core::open(config, wal, recovered, machines, &mut load, now, seed);
+            let mut observe = |group| opening.note(Some(group));
+            let core = Core::open_observed(config, wal, recovered, machines, (&mut load, &mut observe), now, seed);
+            opening.note(None);
             (core, disk)
         };
         #[cfg(feature = "executor")]

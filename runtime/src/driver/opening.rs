@@ -1,0 +1,43 @@
+//! Tracks which group a starting core is opening, so that the node does not wait forever for an engine that hangs.
+
+use super::StartError;
+use crate::core::{MachineError, OpenError};
+use raftyard_raft::GroupId;
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+/// Shared by the core's thread and the thread that starts the node.
+#[derive(Debug)]
+pub(super) struct Opening {
+    timeout: Option<Duration>,
+    /// The group that the core is opening, and when it started to.
+    current: Mutex<Option<(GroupId, Instant)>>,
+}
+
+impl Opening {
+    pub(super) const fn new(timeout: Option<Duration>) -> Opening {
+        Opening { timeout, current: Mutex::new(None) }
+    }
+
+    /// Records that the core starts to open `group`, or with `None` that it has opened all groups.
+    pub(super) fn note(&self, group: Option<GroupId>) {
+        if self.timeout.is_some() {
+            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = group.map(|group| (group, Instant::now()));
+        }
+    }
+
+    /// Returns how long the node may wait before it checks again.
+    ///
+    /// # Errors
+    /// The current group has taken too long.
+    pub(super) fn time_left(&self) -> Result<Duration, StartError> {
+        let timeout = self.timeout.unwrap_or(Duration::MAX);
+        let Some((group, since)) = *self.current.lock().unwrap_or_else(PoisonError::into_inner) else {
+            return Ok(timeout);
+        };
+        timeout.checked_sub(since.elapsed()).ok_or_else(|| {
+            let reason = format!("the engine did not open within {timeout:?}; repair it, or raise engine_open_timeout");
+            StartError::Core(OpenError::Machine { group, error: MachineError::Machine(reason) })
+        })
+    }
+}
