@@ -9,6 +9,7 @@ use raftyard_storage::io::IoOp;
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{Wal, WalConfig};
 use rig::{config, configuration, entry, settle};
+use std::time::Duration;
 
 const REPLICA: ReplicaId = ReplicaId(1);
 
@@ -96,6 +97,14 @@ fn a_loss_that_is_explained_needs_no_note() {
     work(&mut wal, &mut disk, 31);
     let (_, recovered) = Wal::open(&mut disk, eager(true), 4).unwrap();
     assert_eq!(recovered.damage, [], "a checkpoint is behind it");
+}
+
+/// The lost batches may have contained the only promise record, and a leader's lease may rely on that promise.
+#[test]
+fn replicas_keep_the_configured_promise_after_a_loss() {
+    let promise = Duration::from_millis(700);
+    let (_, recovered) = Wal::open(&mut damaged(), WalConfig { promise, ..config(true) }, 2).unwrap();
+    assert_eq!(recovered.promise, promise);
 }
 
 /// The planted bug must be found: otherwise the test above proves nothing. Others must not run beside it.

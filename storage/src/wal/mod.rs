@@ -102,7 +102,7 @@ impl Wal {
     /// Returns a [`WalError`] if a setting is invalid, if the disk fails, or if the log is missing, invalid or of an
     /// unsupported version. The call can be retried after any failure or crash.
     pub fn open(disk: &mut dyn Disk, config: WalConfig, seed: u64) -> Result<(Wal, Recovered), WalError> {
-        let open::Opened { segment, batch, last, index, files, checkpoints, recovered, limited, short } =
+        let open::Opened { segment, batch, last, index, files, checkpoints, mut recovered, limited, short } =
             open::open(disk, &config, seed)?;
         let mut wal = Wal {
             index,
@@ -135,9 +135,11 @@ impl Wal {
         if limited || !recovered.damage.is_empty() {
             wal.record_limits(disk, &recovered)?;
         }
-        let before =
-            if recovered.damage.is_empty() { recovered.promise } else { recovered.promise.max(wal.config.promise) };
-        wal.raise_promise(disk, before, recovered.promise)?;
+        wal.raise_promise(disk, recovered.promise)?;
+        if !recovered.damage.is_empty() {
+            // The lost batches may have contained a promise record.
+            recovered.promise = wal.promised;
+        }
         if recovered.damage.iter().all(|damage| damage.explained) {
             wal.note_loss();
         }
@@ -175,8 +177,8 @@ impl Wal {
 
     /// Makes the promise durable before any peer counts on it. It is the longest that was ever given: a leader may
     /// still count on that.
-    fn raise_promise(&mut self, disk: &mut dyn Disk, before: Duration, recorded: Duration) -> Result<(), WalError> {
-        self.promised = self.config.promise.max(before);
+    fn raise_promise(&mut self, disk: &mut dyn Disk, recorded: Duration) -> Result<(), WalError> {
+        self.promised = self.config.promise.max(recorded);
         if self.promised <= recorded {
             return Ok(());
         }
