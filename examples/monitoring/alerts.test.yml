@@ -12,6 +12,7 @@ tests:
       - { series: 'raftyard_groups{core="0",state="failed"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="core_stuck"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="disk_full"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="under_replicated"}', values: 0x30 1 1 0x27 1x60 }
       - { series: 'raftyard_requests_total{kind="write",outcome="ok"}', values: 0+1000x121 }
       - { series: 'raftyard_requests_total{kind="write",outcome="unavailable"}', values: 0+1x60 60+50x60 }
       - { series: 'raftyard_peer_up{peer="2"}', values: 1x30 0 0 1x27 0x60 }
@@ -40,6 +41,7 @@ tests:
           - { labels: '{alertname="RaftyardGroupsFailed"}', value: 1 }
           - { labels: '{alertname="RaftyardCoreStuck"}', value: 1 }
           - { labels: '{alertname="RaftyardDiskFull"}', value: 1 }
+          - { labels: '{alertname="RaftyardUnderReplicated"}', value: 1 }
           - { labels: '{alertname="RaftyardRequestsFailing"}', value: 1 }
           - { labels: '{alertname="RaftyardNotReady"}', value: 1 }
           - { labels: '{alertname="RaftyardPeerDown"}', value: 1 }

@@ -51,6 +51,14 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full."
           description: "Free some space, and writes resume automatically. See docs/runbooks/full-disk.md."
 
+      - alert: RaftyardUnderReplicated
+        expr: raftyard_problems{kind="under_replicated"} > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} sees groups with fewer copies than the configured number of replicas."
+          description: "Run `raftyard cluster status`, and add nodes if the cluster has too few."
+
       - alert: RaftyardRequestsFailing
         expr: sum without (kind, outcome) (rate(raftyard_requests_total{outcome=~"unavailable|unknown"}[5m]))
           / sum without (kind, outcome) (rate(raftyard_requests_total[5m])) > 0.01

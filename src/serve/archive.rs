@@ -2,9 +2,12 @@
 
 use super::files;
 use super::slots::{SLOTS, Slots};
+use crate::durable::make_durably;
 use serde::{Deserialize, Serialize};
 use sha1_smol::Sha1;
+use std::fs::{self, Permissions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 pub(super) const MANIFEST: &str = "backup.json";
@@ -37,6 +40,13 @@ pub(super) fn place_of(name: &str) -> Option<usize> {
 /// Where a backup waits in a data directory for the node's first start.
 pub(super) fn staged(data_dir: &Path) -> PathBuf {
     data_dir.join("restore.tmp")
+}
+
+/// Creates a directory for user data, which only its owner may read. An existing directory keeps its permissions.
+pub(super) fn make_private(path: &Path) -> io::Result<()> {
+    let existed = path.is_dir();
+    make_durably(path)?;
+    if existed { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(0o700)) }
 }
 
 /// Copies everything to each of `to`.

@@ -28,7 +28,7 @@ use tracing::level_filters::LevelFilter;
 
 /// Bytes of the largest request, chosen so that its command fits into a log entry.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-const GROUPS: u16 = 64;
+pub(super) const GROUPS: u16 = 64;
 pub(super) const PORT: u16 = 6379;
 /// The table in the file with the beacon's settings.
 const BEACON: &str = "beacon";

@@ -1,6 +1,7 @@
 //! Nodes that come and go, lost disks and majorities, backups.
 
 mod founding;
+mod repairs;
 
 use crate::cluster::{Cluster, ask, eventually};
 use serde_json::Value;
@@ -155,6 +156,7 @@ fn emptied_nodes_found_nothing_and_the_last_one_recovers() {
         "{asked}"
     );
     cluster.operate(2, "recover --yes", 0);
+    assert!(cluster.operate(2, "status", 3).contains("only 1 of its 3 replicas: add nodes"));
     (0..2).for_each(|place| drop(cluster.operate(2, &format!("add {}", cluster.addresses[place]), 0)));
     assert_eq!(cluster.held(0), [(3, 16), (4, 16), (5, 16)]);
     cluster.kill(2);

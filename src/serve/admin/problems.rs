@@ -34,6 +34,7 @@ const PEER_DOWN: Kind = kind("peer_down", 2, |node, status| {
     let is_member = status.nodes.iter().any(|row| row.node == node);
     format!("node {node} {}", if is_member { "is back" } else { "has left the cluster" })
 });
+const UNDER_REPLICATED: Kind = kind("under_replicated", 10, |_, _| "every group has all its replicas again".to_owned());
 const DISK_SLOW: Kind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is no longer slow"));
 const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
     let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
@@ -41,7 +42,7 @@ const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
 });
 
 /// Worst first.
-pub(super) static KINDS: [Kind; 11] = [
+pub(super) static KINDS: [Kind; 12] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -51,6 +52,7 @@ pub(super) static KINDS: [Kind; 11] = [
     NO_LEADER,
     APPLY_STALLED,
     PEER_DOWN,
+    UNDER_REPLICATED,
     DISK_SLOW,
     REPLICAS_BEHIND,
 ];
@@ -100,6 +102,7 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, Stri
     for (kind, groups, what) in [
         (NO_MAJORITY, status.groups_without_majority, "no majority of voters is up in"),
         (NO_LEADER, status.groups.leaderless, "no leader is known for"),
+        (UNDER_REPLICATED, status.groups_under_replicated, "replicas are missing in"),
         (GROUPS_FAILED, status.groups.failed, "this node's replica failed or was lost in"),
     ] {
         if groups > 0 {
@@ -119,7 +122,8 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, Stri
         let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging.max(row.replicas_stalled));
         if !row.up {
             let address = if row.address.is_empty() { "address unknown" } else { &row.address };
-            add(PEER_DOWN, Some(node), format!("node {node} is down or unreachable ({address})"));
+            let state = if row.starting { "starting" } else { "down or unreachable" };
+            add(PEER_DOWN, Some(node), format!("node {node} is {state} ({address})"));
         } else if behind > 0 {
             add(REPLICAS_BEHIND, Some(node), format!("node {node} is lagging in {}", count(behind, "group")));
         }

@@ -67,6 +67,7 @@ impl Samples {
             nodes,
             groups: groups(now.health.groups),
             groups_without_majority,
+            groups_under_replicated: view.under_replicated,
             connections: now.clients.connections,
             reads,
             writes,
@@ -84,8 +85,11 @@ fn cluster(own: NodeId, view: &View, health: &Health) -> (Vec<NodeRow>, u64) {
     let mut rows = BTreeMap::new();
     for (&id, node) in &view.nodes {
         let (address, zone, version) = (node.ports.clients.to_string(), node.zone.clone(), node.version.clone());
-        let up = node.up || id == own;
-        rows.insert(id, NodeRow { node: id.0, address, zone, version, up, cores: node.cores, ..NodeRow::default() });
+        let (up, starting) = (node.up || id == own, node.starting);
+        rows.insert(
+            id,
+            NodeRow { node: id.0, address, zone, version, up, starting, cores: node.cores, ..NodeRow::default() },
+        );
     }
     for peer in &health.peers {
         let Some(row) = rows.get_mut(&peer.node) else { continue };

@@ -19,6 +19,8 @@ pub(super) struct Status {
     pub(super) groups: Groups,
     /// Of all groups that hold slots, hosted here or not.
     pub(super) groups_without_majority: u64,
+    /// Of the same groups, the number that have fewer copies than they should have.
+    pub(super) groups_under_replicated: u64,
     pub(super) connections: u64,
     pub(super) reads: Traffic,
     pub(super) writes: Traffic,
@@ -58,6 +60,7 @@ pub(super) struct NodeRow {
     pub(super) zone: String,
     pub(super) version: String,
     pub(super) up: bool,
+    pub(super) starting: bool,
     pub(super) cores: u16,
     /// Groups with slots in which it votes.
     pub(super) groups: u64,

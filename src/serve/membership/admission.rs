@@ -7,7 +7,7 @@
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Founding, Identity};
 use super::random;
-use super::topology::{Id, Topology, list};
+use super::topology::{Id, NodeRecord, Topology, list};
 use crate::serve::slots::Slots;
 use raftyard::beacon::Address;
 use std::collections::BTreeMap;
@@ -27,8 +27,11 @@ pub(super) enum Admission {
 pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
     let own = &knowledge.own.identity;
     let topologies = || knowledge.heard.values().flatten().filter_map(|report| report.topology.as_ref());
-    if let Some((id, topology)) = topologies().find_map(|topology| Some((topology.id_of_disk(own.disk)?, topology))) {
-        return Admission::Member(id, Arc::clone(topology));
+    if let Some((id, topology)) = topologies().find_map(|topology| Some((given_id(knowledge, topology)?, topology))) {
+        // A coordinator of an earlier version adds a node whatever its number of groups.
+        return own
+            .check_groups(topology)
+            .map_or_else(Admission::Wait, |()| Admission::Member(id, Arc::clone(topology)));
     }
     let has_older = own.founding.nodes.iter().any(|id| matches!(knowledge.answer(*id), Some(Err(Failure::Older))));
     if has_older && own.founding.backup.is_none() {
@@ -38,9 +41,26 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
         }
     }
     match topologies().max_by_key(|topology| topology.epoch) {
-        Some(topology) => Admission::Wait(not_member(own, topology)),
+        Some(topology) if own.founding.backup.is_some() => Admission::Wait(not_member(own, topology)),
+        Some(topology) => {
+            Admission::Wait(own.check_groups(topology).err().unwrap_or_else(|| not_member(own, topology)))
+        }
         None => found(knowledge, seeds).unwrap_or_else(Admission::Wait),
     }
+}
+
+/// Returns the id that a topology gives to this process. An initial member may also take the id that it was given just
+/// before it restarted, because a cluster in which most initial members missed their ids could not admit them again.
+fn given_id(knowledge: &Knowledge, topology: &Topology) -> Option<Id> {
+    let own = &knowledge.own.identity;
+    let was_founder = |id: &Id| {
+        let is_same = |node: &NodeRecord| {
+            node.address.as_ref() == Some(&own.address)
+                && node.disk.is_some_and(|disk| knowledge.earlier_disks.contains(&disk))
+        };
+        own.founding.nodes.contains(id) && topology.nodes.get(id).is_some_and(is_same)
+    };
+    topology.id_of_disk(own.disk).or(own.asked.filter(was_founder))
 }
 
 /// Why a node must not serve although it has a topology.

@@ -3,7 +3,7 @@
 
 use super::random;
 use super::topology::{Id, Topology};
-use crate::durable::make_durably;
+use crate::serve::archive::make_private;
 use crate::serve::{ServeError, files};
 use raftyard::{OpenError, PreflightError};
 use serde::{Deserialize, Serialize};
@@ -14,12 +14,18 @@ use std::sync::Arc;
 
 const FILE: &str = "cluster.json";
 const FORMAT: u32 = 1;
+const EARLIER_DISKS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) format: u32,
-    /// Random, drawn when the directory was empty.
+    /// Identifies the directory to the cluster that admits it. Every start draws a new random value until the node is
+    /// a member, so that copies of a waiting node's directory do not share one identity.
     pub(super) disk: u64,
+    /// The values of `disk` in earlier starts, the latest first. A cluster may have been bootstrapped with one of them
+    /// just before this node restarted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier_disks: Vec<u64>,
     /// Zero while it has none.
     pub(super) node: Id,
     /// The id in its settings when it was given `node`.
@@ -46,7 +52,7 @@ impl DataDir {
     }
 
     pub(in crate::serve) fn open(path: &Path) -> Result<DataDir, ServeError> {
-        let lock = make_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+        let lock = make_private(path).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {
@@ -65,10 +71,12 @@ impl DataDir {
         };
         // A member that has lost its logs has lost its votes. A lone one that never got so far is bound to nothing.
         let is_lone = |record: &Record| record.topology.as_ref().is_some_and(|topology| topology.nodes.len() == 1);
-        if let Some(record) = found.filter(|record| has_logs || !(record.created || is_lone(record))) {
-            return Ok((record, false));
-        }
-        let record = Record { format: FORMAT, disk: random(), ..Record::default() };
+        let earlier_disks = match found.filter(|record| has_logs || !(record.created || is_lone(record))) {
+            Some(record) if has_logs || record.topology.is_some() => return Ok((record, false)),
+            Some(waiting) => [waiting.disk].into_iter().chain(waiting.earlier_disks).take(EARLIER_DISKS_MAX).collect(),
+            None => Vec::new(),
+        };
+        let record = Record { format: FORMAT, disk: random(), earlier_disks, ..Record::default() };
         if !has_logs {
             self.save(&record)?;
         }

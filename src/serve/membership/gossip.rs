@@ -1,6 +1,7 @@
 //! Asks the other nodes for their reports.
 
 use super::client::Client;
+use super::knowledge::Knowledge;
 use super::protocol::{Failure, Report, Request, Sender};
 use super::{Membership, TICK, lock};
 use raftyard::beacon::Address;
@@ -12,6 +13,7 @@ use tokio::time::sleep;
 
 /// A node that takes longer for its report has none.
 const REPORT_MAX: Duration = Duration::from_secs(2);
+const ANNOUNCE_MAX: Duration = Duration::from_millis(500);
 /// The pause between two reports grows by this with each node.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 
@@ -59,6 +61,18 @@ impl Membership {
         }
     }
 
+    /// Blocks until the other members have been called once, so that they know that this node is starting before it
+    /// reads its logs. An unreachable member delays the start by `ANNOUNCE_MAX` at most.
+    pub(super) fn announce(&self) {
+        let began = Instant::now();
+        let is_pending = |knowledge: &Knowledge| {
+            knowledge.own.topology.is_some() && knowledge.addresses.keys().any(|id| knowledge.answer(*id).is_none())
+        };
+        while is_pending(&self.knowledge()) && began.elapsed() < ANNOUNCE_MAX {
+            std::thread::sleep(PAUSE_PER_NODE);
+        }
+    }
+
     /// Waits until no report is from before this call, so that what one node has told an operator, all others tell, too.
     pub(super) async fn wait_for_reports(&self) {
         let began = Instant::now();
@@ -80,11 +94,10 @@ impl Membership {
 
     /// Asks for a report. What is the same as in the `last` one is not sent again.
     pub(super) async fn report_of(&self, client: &mut Client, last: Option<Report>) -> Result<Report, Failure> {
-        let Report { identity, node, topology, .. } = self.knowledge().own.clone();
-        let from = topology.map(|topology| Sender { uid: topology.uid, node, address: identity.address });
+        let from = self.knowledge().sender();
         let known = last.as_ref().map(|last| last.serial);
         let report: Report = client.ask(&Request::Report { from, known }, REPORT_MAX).await?;
-        let (theirs, ours) = (report.identity.cluster_id, identity.cluster_id);
+        let (theirs, ours) = (report.identity.cluster_id, self.knowledge().own.identity.cluster_id);
         match last.filter(|last| last.serial == report.serial) {
             _ if theirs != ours => Err(Failure::Refused(format!("the node's cluster_id is {theirs}, not {ours}"))),
             Some(Report { topology, leads, .. }) => Ok(Report { topology, leads, ..report }),
@@ -96,7 +109,7 @@ impl Membership {
     pub(super) fn own_report(&self, from: Option<Sender>, known: Option<u64>) -> Report {
         let mut knowledge = self.knowledge();
         if let Some(sender) = from {
-            knowledge.meet(sender);
+            knowledge.meet(sender, Instant::now());
         }
         match knowledge.own.clone() {
             report if Some(report.serial) == known => Report { topology: None, leads: Arc::default(), ..report },

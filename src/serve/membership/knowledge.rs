@@ -1,5 +1,6 @@
 //! What a node has seen of its own groups and heard from the others, and what follows from it.
 
+use super::calls::Calls;
 use super::data_dir::Record;
 use super::marks::Marks;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
@@ -34,6 +35,9 @@ pub(super) struct Knowledge {
     pub(super) addresses: BTreeMap<Id, Ports>,
     /// Where nodes that asked this one said they are.
     pub(super) announced: BTreeMap<Id, Ports>,
+    calls: Calls,
+    /// See [`Record::earlier_disks`].
+    pub(super) earlier_disks: Vec<u64>,
     /// The last level that each node was seen with.
     levels: BTreeMap<Id, u32>,
     /// The nodes that this node's groups hear from.
@@ -47,7 +51,7 @@ pub(super) struct Knowledge {
 }
 
 impl Knowledge {
-    pub(super) fn new(identity: Identity, record: &Record) -> Knowledge {
+    pub(super) fn new(identity: Identity, record: &Record, now: Instant) -> Knowledge {
         let node = if record.topology.is_some() { record.node } else { identity.asked.unwrap_or(0) };
         let (lagging, leads, topology) = (BTreeSet::new(), Arc::default(), record.topology.clone());
         Knowledge {
@@ -71,12 +75,14 @@ impl Knowledge {
             asked_at: HashMap::new(),
             addresses: BTreeMap::new(),
             announced: BTreeMap::new(),
+            calls: Calls::default(),
+            earlier_disks: record.earlier_disks.clone(),
             levels: BTreeMap::new(),
             in_touch: BTreeSet::new(),
-            committed: (Instant::now(), BTreeMap::new()),
+            committed: (now, BTreeMap::new()),
             replay: None,
             caught_up: false,
-            started: Instant::now(),
+            started: now,
         }
     }
 
@@ -118,9 +124,26 @@ impl Knowledge {
             _ => {}
         }
         self.heard.insert(address, answer);
+        if let Some(id) = id.filter(|id| self.report(*id).is_some_and(Report::serves)) {
+            self.calls.handle_serving(id);
+        }
     }
 
-    pub(super) fn meet(&mut self, sender: Sender) {
+    /// Introduces this node in its requests, once it is a member.
+    pub(super) fn sender(&self) -> Option<Sender> {
+        let Report { identity, node, topology, phase, .. } = &self.own;
+        let (address, starting) = (identity.address.clone(), Some(*phase == Phase::Loading));
+        Some(Sender { uid: topology.as_ref()?.uid, node: *node, address, starting })
+    }
+
+    pub(super) fn meet(&mut self, sender: Sender, now: Instant) {
+        // A member that stopped before an upgraded cluster drew its uid still has none.
+        let is_member = |own: &Arc<Topology>| {
+            own.nodes.contains_key(&sender.node) && (own.uid == sender.uid || (own.upgraded && sender.uid == 0))
+        };
+        if self.own.topology.as_ref().is_some_and(is_member) {
+            self.calls.handle_call(sender.node, sender.starting, now);
+        }
         if self.own.topology.is_none() {
             self.own.called_by = Some(sender.address.clone());
         }
@@ -182,6 +205,21 @@ impl Knowledge {
         }
     }
 
+    /// Returns whether a member's process runs but does not serve yet. Such a member is not lost.
+    pub(super) fn is_starting(&self, id: Id, now: Instant) -> bool {
+        match self.answer(id) {
+            Some(Ok(_)) if self.report(id).is_some() => self.report(id).is_some_and(|own| own.phase == Phase::Loading),
+            // Another process has the member's address, so the process that called has exited.
+            Some(Ok(_)) => false,
+            _ => self.calls.is_starting(id, now),
+        }
+    }
+
+    /// Fails if one of these members is starting, because a command is about to treat them as lost.
+    pub(super) fn check_not_starting(&self, ids: impl IntoIterator<Item = Id>, now: Instant) -> Result<(), Failure> {
+        ids.into_iter().find(|id| self.is_starting(*id, now)).map_or(Ok(()), |id| Err(Failure::starting(id)))
+    }
+
     pub(super) fn level(&self, id: Id) -> Option<u32> {
         if id == self.own.node { Some(LEVEL) } else { self.levels.get(&id).copied() }
     }
@@ -229,7 +267,7 @@ impl Knowledge {
     }
 
     /// Takes in the status of this node's replicas.
-    pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>) {
+    pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>, now: Instant) {
         let Some(topology) = self.own.topology.clone() else { return };
         let slots = topology.slots();
         self.local = statuses.into_iter().filter_map(|status| Some((slots.place_of(status.group)?, status))).collect();
@@ -246,9 +284,9 @@ impl Knowledge {
         }
         self.own.silent = &self.own.lagging - &self.in_touch;
         self.caught_up = self.caught_up || self.has_caught_up(usize::from(slots.groups()));
-        if self.committed.0.elapsed() >= LAG {
+        if now.duration_since(self.committed.0) >= LAG {
             let indexes = self.local.iter().map(|(place, status)| (*place, status.commit_index));
-            self.committed = (Instant::now(), indexes.collect());
+            self.committed = (now, indexes.collect());
         }
         let led = self.local.iter().filter(|(_, status)| status.role == RoleName::Leader);
         let leads: Vec<_> = led.map(|(place, status)| lead(*place, status)).collect();
@@ -260,11 +298,16 @@ impl Knowledge {
         }
     }
 
+    /// Returns the commit index that a replica had up to [`LAG`] ago.
+    pub(super) fn recently_committed(&self, place: usize, status: &GroupStatus) -> LogIndex {
+        self.committed.1.get(&place).copied().unwrap_or(status.commit_index)
+    }
+
     /// Whether the cluster can rely on this node, so that another one may be stopped.
     fn has_caught_up(&self, groups: usize) -> bool {
         let follows = |(place, status): (&usize, &GroupStatus)| {
-            let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
-            status.leader.is_some() && status.applied_index >= *committed && self.unapplied(*place, status) == 0
+            let committed = self.recently_committed(*place, status);
+            status.leader.is_some() && status.applied_index >= committed && self.unapplied(*place, status) == 0
         };
         let agrees = |id: &Id| {
             self.answer(*id).is_some() && self.report(*id).is_none_or(|report| !report.lagging.contains(&self.own.node))

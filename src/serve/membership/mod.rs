@@ -6,6 +6,8 @@
 //! client's request.
 
 mod admission;
+mod calls;
+mod changes;
 pub(super) mod client;
 mod coordinator;
 mod data_dir;
@@ -17,9 +19,13 @@ mod opening;
 mod placement;
 pub(super) mod protocol;
 mod reconcile;
+pub(super) mod recovery;
 mod replay;
 mod requests;
+#[cfg(test)]
+mod simulation;
 mod status;
+mod steps;
 pub(super) mod topology;
 mod view;
 
@@ -236,7 +242,7 @@ impl Membership {
         *looked = Instant::now();
         let Ok(statuses) = self.running().map(|(node, _)| node.statuses()) else { return };
         if let Ok(statuses) = statuses.await {
-            self.knowledge().observe(statuses);
+            self.knowledge().observe(statuses, Instant::now());
         }
         self.publish();
     }
@@ -252,7 +258,7 @@ impl Membership {
         self.own.store(knowledge.own.node, Ordering::Relaxed);
         self.all_current.store(knowledge.below(topology::LEVEL).is_empty(), Ordering::Relaxed);
         self.all_upgraded.store(knowledge.not_upgraded().is_empty(), Ordering::Relaxed);
-        let view = Arc::new(View::new(&knowledge, &self.view()));
+        let view = Arc::new(View::new(&knowledge, &self.view(), Instant::now()));
         *lock(&self.view) = view;
     }
 }

@@ -46,7 +46,7 @@ impl Membership {
     ) -> Result<Arc<Membership>, ServeError> {
         let (record, inherited) = data_dir.load()?;
         check_settings(options, &nodes, &record)?;
-        let knowledge = Knowledge::new(identity(options, &nodes, &record)?, &record);
+        let knowledge = Knowledge::new(identity(options, &nodes, &record)?, &record, Instant::now());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
         let membership = Arc::new(Membership {
             nodes,
@@ -70,6 +70,7 @@ impl Membership {
         let gossip = Arc::clone(&membership).gossip();
         let thread = std::thread::Builder::new().name("membership".to_owned());
         thread.spawn(move || runtime.block_on(gossip)).map_err(ServeError::System)?;
+        membership.announce();
         Ok(membership)
     }
 
@@ -188,7 +189,7 @@ impl Membership {
 
     pub(in crate::serve) fn detach(&self, phase: Phase) {
         *lock(&self.node) = Default::default();
-        self.knowledge().observe(Vec::new());
+        self.knowledge().observe(Vec::new(), Instant::now());
         self.set_phase(phase);
     }
 
@@ -242,6 +243,7 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
         core_port: options.core_port,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: LEVEL,
+        groups: options.slots.map(Slots::groups),
         founding: Founding {
             nodes: nodes.founders.clone(),
             groups: slots.groups(),

@@ -2,9 +2,12 @@
 //! fields are ignored, so a later version can add some.
 
 use super::Phase;
-use super::topology::{Id, NodeRecord, NodeState, Topology, list};
+use super::calls::STARTING_MEMORY;
+use super::topology::{Id, NodeRecord, NodeState, Topology, copies_expected, list};
 use crate::serve::nodes::Ports;
+use crate::serve::options::GROUPS;
 use raftyard::beacon::Address;
+use raftyard::{Configuration, Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +21,9 @@ pub(in crate::serve) enum Request {
     Status,
     /// Answered with the epoch that has the change. Repeating it does no harm.
     Change(Change),
+    /// Answered with the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a
+    /// new field of `Change` and make the change.
+    Preview(Change),
     /// Answered with the [`Replica`]s of this node.
     Replicas,
     /// Makes this node's replica the only member of its group.
@@ -50,6 +56,9 @@ pub(in crate::serve) struct Sender {
     pub(super) uid: u64,
     pub(super) node: Id,
     pub(super) address: Ports,
+    /// Whether the member is still reading its logs. Earlier versions do not say.
+    #[serde(default)]
+    pub(super) starting: Option<bool>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -58,9 +67,30 @@ pub(in crate::serve) enum Change {
     Add { address: String },
     Replace { node: Id, address: Option<String> },
     Remove { node: Id, replicas: Option<usize> },
+    CancelRemoval { node: Id, replicas: Option<usize> },
     Drain { node: Id, undo: bool },
     Rebalance { replicas: Option<usize> },
     Abandon { nodes: Vec<Id> },
+}
+
+/// What a change would do. Each pair holds the values before and after the change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct Preview {
+    pub(in crate::serve) replicas: [usize; 2],
+    pub(in crate::serve) nodes: Vec<NodePreview>,
+    /// The number of replicas that would be copied to another node.
+    pub(in crate::serve) created: usize,
+    pub(in crate::serve) deleted: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::serve) struct NodePreview {
+    pub(in crate::serve) id: Id,
+    pub(in crate::serve) address: Option<Ports>,
+    pub(in crate::serve) is_new: bool,
+    pub(in crate::serve) state: NodeState,
+    pub(in crate::serve) groups: [usize; 2],
+    pub(in crate::serve) leads: [usize; 2],
 }
 
 /// Why a request was not answered.
@@ -92,6 +122,14 @@ impl Failure {
         Failure::Refused(format!(
             "this operation requires all nodes to be upgraded; nodes not yet upgraded: {}",
             list(nodes)
+        ))
+    }
+
+    pub(in crate::serve) fn starting(node: Id) -> Failure {
+        Failure::Later(format!(
+            "node {node} is starting and still has its data: wait until it is up. To give up the node, stop it and \
+             wait {} seconds",
+            STARTING_MEMORY.as_secs()
         ))
     }
 
@@ -131,13 +169,50 @@ pub(super) struct Identity {
     pub(super) version: String,
     pub(super) level: u32,
     pub(super) founding: Founding,
+    /// The number of groups, if the settings specify it. Earlier versions do not say.
+    #[serde(default)]
+    pub(super) groups: Option<u16>,
 }
 
 impl Identity {
+    /// Fails if the node's settings contradict the number of groups that a cluster has.
+    pub(super) fn check_groups(&self, topology: &Topology) -> Result<(), String> {
+        // A node of an earlier version reports only the number with which it would bootstrap a cluster.
+        let implied = Some(self.founding.groups).filter(|groups| *groups != GROUPS);
+        match (self.groups.or(implied), topology.slots().groups()) {
+            (Some(own), groups) if own != groups => Err(format!(
+                "the node at {} has groups = {own}, but the cluster has {groups} groups: remove or correct the \
+                 setting, and restart the node",
+                self.address.clients
+            )),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn record(&self) -> NodeRecord {
         let Identity { cores, level, disk, asked, .. } = *self;
         let (address, zone) = (Some(self.address.clone()), self.zone.clone());
         NodeRecord { address, zone, cores, level, disk: Some(disk), asked, mark: None, state: NodeState::Active }
+    }
+}
+
+#[cfg(test)]
+impl Identity {
+    /// A node with default settings that asks for an id and bootstraps no cluster.
+    pub(super) fn of_test(id: Id) -> Identity {
+        Identity {
+            cluster_id: 1,
+            asked: Some(id),
+            disk: id,
+            address: format!("a:{id}").parse().expect("an address"),
+            zone: String::new(),
+            cores: 1,
+            core_port: None,
+            version: String::new(),
+            level: super::topology::LEVEL,
+            founding: Founding { nodes: BTreeSet::new(), groups: GROUPS, replicas: None, backup: None },
+            groups: None,
+        }
     }
 }
 
@@ -236,6 +311,11 @@ pub(in crate::serve) struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// Returns whether removed nodes have left the groups with fewer copies than they should have.
+    pub(in crate::serve) fn lacks_nodes(&self) -> bool {
+        self.nodes.len() < copies_expected(self.replicas, self.nodes.len(), &self.removed)
+    }
+
     /// Whether all nodes that answer have this epoch.
     pub(in crate::serve) fn has_spread(&self) -> bool {
         self.nodes.iter().all(|node| node.epoch.is_none_or(|epoch| epoch == self.epoch))
@@ -249,6 +329,9 @@ pub(in crate::serve) struct NodeStatus {
     pub(in crate::serve) zone: String,
     pub(in crate::serve) state: NodeState,
     pub(in crate::serve) up: bool,
+    /// Whether its process runs and is still reading its logs.
+    #[serde(default)]
+    pub(in crate::serve) starting: bool,
     /// Why it gives no report, or doesn't serve.
     pub(in crate::serve) trouble: Option<String>,
     pub(in crate::serve) version: String,
@@ -266,6 +349,15 @@ pub(in crate::serve) struct Replica {
     pub(in crate::serve) last: (u64, u64),
     /// The replica ids of which a decision needs a majority: one set, or two amid a change.
     pub(in crate::serve) voters: Vec<Vec<u64>>,
+}
+
+impl Replica {
+    pub(super) fn new(place: usize, id: ReplicaId, last: (u64, u64), configuration: &Configuration) -> Replica {
+        let id_of = |member: Member| member.replica.0;
+        let mut voters = vec![configuration.voters().map(id_of).collect()];
+        voters.extend(configuration.is_joint().then(|| configuration.outgoing().map(id_of).collect()));
+        Replica { place, id: id.0, last, voters }
+    }
 }
 
 /// A copy of a group that is ready to be read.

@@ -68,9 +68,9 @@ fn left_to_wait_for(knowledge: &Knowledge) -> Option<u64> {
 mod tests {
     use super::super::data_dir::Record;
     use super::super::knowledge::Knowledge;
-    use super::super::protocol::{Founding, Identity};
-    use super::super::reconcile::tests::status;
-    use super::super::topology::{LEVEL, Topology};
+    use super::super::protocol::Identity;
+    use super::super::steps::tests::status;
+    use super::super::topology::Topology;
     use crate::serve::slots::Slots;
     use raftyard::{GroupStatus, LogIndex, NodeId, RoleName};
 
@@ -78,29 +78,20 @@ mod tests {
     fn has_caught_up(looks: &[(u64, u64)]) -> bool {
         let (nodes, slots) = ([1, 2].into(), Slots::new(1));
         let record = Record { node: 2, topology: Some(Topology::implied(&nodes, slots).into()), ..Record::default() };
-        let identity = Identity {
-            cluster_id: 1,
-            asked: None,
-            disk: 1,
-            address: "a:1".parse().expect("an address"),
-            zone: String::new(),
-            cores: 1,
-            core_port: None,
-            version: String::new(),
-            level: LEVEL,
-            founding: Founding { nodes, groups: 1, replicas: None, backup: None },
-        };
-        let mut knowledge = Knowledge::new(identity, &record);
+        let mut knowledge = Knowledge::new(Identity::of_test(2), &record, std::time::Instant::now());
         for &(applied, last) in looks {
-            knowledge.observe(vec![GroupStatus {
-                group: slots.group(0),
-                role: RoleName::Follower,
-                leader: Some(NodeId(1)),
-                commit_index: LogIndex(applied),
-                applied_index: LogIndex(applied),
-                last_index: LogIndex(last),
-                ..status(&[1], 0)
-            }]);
+            knowledge.observe(
+                vec![GroupStatus {
+                    group: slots.group(0),
+                    role: RoleName::Follower,
+                    leader: Some(NodeId(1)),
+                    commit_index: LogIndex(applied),
+                    applied_index: LogIndex(applied),
+                    last_index: LogIndex(last),
+                    ..status(&[1], &[], 0)
+                }],
+                std::time::Instant::now(),
+            );
         }
         knowledge.caught_up
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn json(answer: impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&answer).expect("plain data")
@@ -42,9 +42,10 @@ impl Membership {
                 self.wait_for_reports().await;
                 self.look().await;
                 let (_, topology) = self.running()?;
-                Ok(json(status::of_cluster(&self.knowledge(), &topology, &self.view())))
+                Ok(json(status::of_cluster(&self.knowledge(), &topology, &self.view(), Instant::now())))
             }
             Request::Change(change) => self.change(change).await.map(json),
+            Request::Preview(change) => self.preview(change).await.map(json),
             Request::Replicas => self.replicas().await.map(json),
             Request::Force { place } => self.force(place).await.map(json),
             Request::Recreate { place } => self.recreate(place).await.map(json),
@@ -72,10 +73,7 @@ impl Membership {
             }
             let Some(place) = slots.place_of(status.group).filter(|_| has_state(&status)) else { continue };
             let last = self.group(place)?.last_position().await.map_err(Failure::later)?;
-            let (configuration, id) = (&status.configuration, |member: Member| member.replica.0);
-            let mut voters = vec![configuration.voters().map(id).collect()];
-            voters.extend(configuration.is_joint().then(|| configuration.outgoing().map(id).collect()));
-            replicas.push(Replica { place, id: status.replica.0, last: (last.term.0, last.index.0), voters });
+            replicas.push(Replica::new(place, status.replica, (last.term.0, last.index.0), &status.configuration));
         }
         Ok(replicas)
     }
@@ -89,8 +87,15 @@ impl Membership {
         })
     }
 
+    /// A starting member may have a newer replica, or complete the majority.
+    fn check_none_starting(&self) -> Result<(), Failure> {
+        let topology = self.running()?.1;
+        self.knowledge().check_not_starting(topology.nodes.keys().copied(), Instant::now())
+    }
+
     async fn force(&self, place: usize) -> Result<(), Failure> {
         let group = self.group(place)?;
+        self.check_none_starting()?;
         // An earlier attempt may have succeeded.
         if group.status().await.map_err(Failure::later)?.leader.is_none() {
             group.force_membership(Vec::new()).await.map_err(Failure::later)?;
@@ -100,6 +105,7 @@ impl Membership {
 
     async fn recreate(&self, place: usize) -> Result<bool, Failure> {
         let group = self.group(place)?;
+        self.check_none_starting()?;
         if let Ok(status) = group.status().await {
             if has_state(&status) || status.role == RoleName::Failed {
                 return Ok(true);

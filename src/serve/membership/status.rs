@@ -5,8 +5,9 @@ use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
 use super::topology::{Id, LEVEL, NodeRecord, NodeState, Topology};
 use super::{Phase, View};
 use raftyard::NodeId;
+use std::time::Instant;
 
-pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View) -> ClusterStatus {
+pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View, now: Instant) -> ClusterStatus {
     let (leads, not_upgraded) = (knowledge.leads(), knowledge.not_upgraded());
     let is_active = |id: Id| topology.nodes.get(&id).is_some_and(|node| node.state == NodeState::Active);
     let moving = leads.iter().flatten();
@@ -20,7 +21,7 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
         epoch: topology.epoch,
         groups: topology.slots().groups(),
         replicas: topology.replicas,
-        nodes: topology.nodes.iter().map(|(id, record)| of_node(knowledge, view, *id, record)).collect(),
+        nodes: topology.nodes.iter().map(|(id, record)| of_node(knowledge, view, *id, record, now)).collect(),
         removed: topology.removed.clone(),
         next_id: topology.next_id(),
         without_leader: view.groups.iter().filter(|group| group.leader.is_none()).count()
@@ -31,16 +32,16 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
     }
 }
 
-fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> NodeStatus {
-    let report = knowledge.report(id);
+fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord, now: Instant) -> NodeStatus {
+    let (report, starting) = (knowledge.report(id), knowledge.is_starting(id, now));
     let trouble = match knowledge.answer(id) {
         _ if knowledge.is_superseded(id) => Some("being replaced".to_owned()),
+        _ if starting => Some("starting, and still reading its logs".to_owned()),
         None => Some("no reply yet".to_owned()),
         Some(Err(Failure::Older)) => None,
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
         Some(Ok(_)) if report.is_none() => Some("its address is in use by another node".to_owned()),
-        Some(Ok(report)) if !report.serves() => Some("still reading its logs".to_owned()),
         Some(Ok(_)) => {
             let mut reports = knowledge.addresses.keys().filter_map(|other| knowledge.report(*other));
             let leader = reports.find(|leader| leader.silent.contains(&id));
@@ -58,9 +59,11 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord) -> N
         zone: record.zone.clone(),
         state: record.state,
         up: knowledge.is_up(id),
+        starting,
         trouble,
         version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
-        epoch: report.map(Report::epoch),
+        // The `recover` command of an earlier version removes every node that has no epoch.
+        epoch: report.map(Report::epoch).or(starting.then(|| knowledge.own.epoch())),
         groups: view.groups.iter().filter(|group| group.members.iter().any(|(node, _)| node.0 == id)).count(),
         leads: view.groups.iter().filter(|group| group.leader == Some(NodeId(id))).count(),
     }

@@ -67,6 +67,12 @@ pub(in crate::serve) fn list(ids: impl IntoIterator<Item = impl ToString>) -> St
     ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
 
+/// Returns the number of copies below which a group is unhealthy. A cluster that is still growing towards its number
+/// of replicas, such as a single node, has lost nothing. A cluster that has removed a node needs all its replicas.
+pub(super) fn copies_expected(replicas: usize, nodes: usize, removed: &BTreeSet<Id>) -> usize {
+    if removed.is_empty() { replicas.min(nodes) } else { replicas }
+}
+
 impl Topology {
     /// The first topology of a new cluster.
     pub(super) fn found(uid: u64, nodes: BTreeMap<Id, NodeRecord>, slots: Slots, replicas: Option<usize>) -> Topology {
@@ -175,10 +181,19 @@ impl Topology {
         }
     }
 
+    /// Keeps a node that is being removed, and gives it a share of the groups again.
+    pub(super) fn cancel_removal(&mut self, id: Id, replicas: Option<usize>) -> Result<(), String> {
+        let node = self.node(id)?;
+        if node.state == NodeState::Leaving {
+            node.state = NodeState::Active;
+        }
+        self.rebalance(replicas)
+    }
+
     pub(super) fn drain(&mut self, id: Id, undo: bool) -> Result<(), String> {
         let node = self.node(id)?;
         if node.state == NodeState::Leaving {
-            return Err(format!("node {id} is being removed"));
+            return Err(format!("node {id} is being removed; to keep it, run `raftyard cluster remove {id} --cancel`"));
         }
         node.state = if undo { NodeState::Active } else { NodeState::Drained };
         self.rebalance(None)

@@ -2,12 +2,13 @@
 
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Lead, Report};
-use super::topology::Id;
+use super::topology::{Id, copies_expected};
 use crate::serve::nodes::Ports;
 use raftyard::beacon::Address;
 use raftyard::{GroupStatus, NodeId};
 use raftyard_runtime::core::core_of;
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 /// All nodes and groups.
 #[derive(Clone, Debug, Default)]
@@ -18,6 +19,8 @@ pub(in crate::serve) struct View {
     pub(in crate::serve) nodes: BTreeMap<NodeId, NodeView>,
     /// The groups that hold slots, by their index. Empty until the node is a member.
     pub(in crate::serve) groups: Vec<GroupView>,
+    /// The number of these groups that have fewer voters than they should have.
+    pub(in crate::serve) under_replicated: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -28,6 +31,8 @@ pub(in crate::serve) struct NodeView {
     pub(in crate::serve) core_port: Option<u16>,
     /// Whether it serves, as far as this node can tell.
     pub(in crate::serve) up: bool,
+    /// Whether its process runs and is still reading its logs.
+    pub(in crate::serve) starting: bool,
     /// Empty if it has not said.
     pub(in crate::serve) version: String,
     pub(in crate::serve) zone: String,
@@ -44,7 +49,7 @@ pub(in crate::serve) struct GroupView {
 }
 
 impl View {
-    pub(super) fn new(knowledge: &Knowledge, before: &View) -> View {
+    pub(super) fn new(knowledge: &Knowledge, before: &View, now: Instant) -> View {
         let Some(topology) = &knowledge.own.topology else { return View::default() };
         let node = |(id, ports): (&Id, &Ports)| {
             let (record, identity) = (topology.nodes.get(id)?, knowledge.report(*id).map(|report| &report.identity));
@@ -54,6 +59,7 @@ impl View {
                 cores: identity.map_or(record.cores, |identity| identity.cores).max(1),
                 core_port: identity.and_then(|identity| identity.core_port),
                 up: knowledge.is_up(*id),
+                starting: knowledge.is_starting(*id, now),
                 version: identity.map_or(older, |identity| &identity.version).to_owned(),
                 zone: record.zone.clone(),
             };
@@ -61,10 +67,14 @@ impl View {
         };
         let nodes: BTreeMap<_, _> = knowledge.addresses.iter().filter_map(node).collect();
         let leads = knowledge.leads();
+        let expected = copies_expected(topology.replicas, topology.nodes.len(), &topology.removed);
+        let mut under_replicated = 0;
         let group = |place: usize| {
             let wanted = &topology.placement[place];
             let (leader, voters) =
                 newest(knowledge.local.get(&place), leads[place]).unwrap_or_else(|| (None, wanted.clone()));
+            under_replicated +=
+                u64::from(voters.iter().filter(|id| topology.nodes.contains_key(id)).count() < expected);
             let (id, preferred_leader) = (topology.slots().group(place), Some(NodeId(wanted[0])));
             let last =
                 before.groups.get(place).and_then(|group| group.last_leader).filter(|last| nodes.contains_key(last));
@@ -77,7 +87,8 @@ impl View {
                 members: members.collect(),
             }
         };
-        View { epoch: topology.epoch, groups: (0..topology.own_place()).map(group).collect(), nodes }
+        let groups = (0..topology.own_place()).map(group).collect();
+        View { epoch: topology.epoch, groups, nodes, under_replicated }
     }
 
     /// Where clients reach a group on a node: the port of its core, if that has one.

@@ -1,7 +1,8 @@
 //! `raftyard cluster`: asks for a change, and watches until the cluster has made it.
 
+use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
-use super::{OperatorError, recover, status, verify};
+use super::{OperatorError, preview, status, verify};
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
 use crate::serve::membership::protocol::{Change, Request};
@@ -27,6 +28,9 @@ pub(crate) struct ClusterArgs {
     /// Stop waiting for a change after this many seconds without progress. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
+    /// Check a change and show its result without making it.
+    #[arg(long, global = true)]
+    dry_run: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -55,6 +59,9 @@ enum Action {
         /// The new number of replicas per group.
         #[arg(long, value_parser = copies())]
         replicas: Option<usize>,
+        /// Cancel a removal or replacement that has not finished, so that the node stays and gets its share again.
+        #[arg(long, alias = "undo")]
+        cancel: bool,
     },
     /// Replace a node with an empty node, which gets a new id.
     Replace {
@@ -94,20 +101,33 @@ fn copies() -> RangedU64ValueParser<usize> {
 pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     let target = &mut Target::new(&args.target)?;
     let before = target.status()?;
-    let mut change = |change| target.ask(&Request::Change(change));
-    let epoch = match args.action {
+    let timeout = Duration::from_secs(args.timeout);
+    let change = match args.action {
         Action::Status { json } => return status::show(&before, json),
         Action::Verify => return verify::run(target, &before),
-        Action::Add { ref address } => change(Change::Add { address: address.to_string() })?,
-        Action::Remove { node, replicas } => change(Change::Remove { node, replicas })?,
-        Action::Replace { node, ref with } => {
-            change(Change::Replace { node, address: with.as_ref().map(Address::to_string) })?
+        Action::Add { ref address } => Change::Add { address: address.to_string() },
+        Action::Remove { node, replicas, cancel: false } => Change::Remove { node, replicas },
+        Action::Remove { node, replicas, cancel: true } => Change::CancelRemoval { node, replicas },
+        Action::Replace { node, ref with } => Change::Replace { node, address: with.as_ref().map(Address::to_string) },
+        Action::Drain { node, undo } => Change::Drain { node, undo },
+        Action::Rebalance { replicas } => Change::Rebalance { replicas },
+        Action::Recover { yes } => {
+            let mode = match (args.dry_run, yes) {
+                (true, _) => Mode::DryRun,
+                (false, true) => Mode::Confirmed,
+                (false, false) => Mode::Ask,
+            };
+            return match recover::run(target, mode, timeout)? {
+                Some(epoch) => watch(target, epoch, timeout),
+                None => Ok(say(&preview::NOTHING_CHANGED)?),
+            };
         }
-        Action::Drain { node, undo } => change(Change::Drain { node, undo })?,
-        Action::Rebalance { replicas } => change(Change::Rebalance { replicas })?,
-        Action::Recover { yes } => recover::run(target, &before, yes)?,
     };
-    watch(target, epoch, Duration::from_secs(args.timeout))
+    if args.dry_run {
+        return Ok(say(&preview::text(&target.ask(&Request::Preview(change))?))?);
+    }
+    let epoch = target.ask(&Request::Change(change))?;
+    watch(target, epoch, timeout)
 }
 
 /// Waits until all groups are where an epoch, or a later one, wants them.

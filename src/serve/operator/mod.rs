@@ -2,6 +2,7 @@
 
 mod backup;
 mod cluster;
+mod preview;
 mod recover;
 mod restore;
 mod status;

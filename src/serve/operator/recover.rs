@@ -7,25 +7,38 @@ use super::OperatorError;
 use super::target::Target;
 use crate::cli::stdout::say;
 use crate::serve::membership::protocol::{Change, ClusterStatus, Replica, Request};
+use crate::serve::membership::recovery::{self, Plan};
 use crate::serve::membership::topology::{Id, list};
 use crate::serve::slots::Slots;
 use raftyard::beacon::Address;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 /// How long the survivors may take to learn of the removal.
 const SPREAD_MAX: Duration = Duration::from_secs(15);
 
-/// The groups without a majority, each with the node of its best replica, if there is one.
-type Plan = BTreeMap<usize, Option<Id>>;
+/// How long the lost nodes must stay silent. A node that was started a moment ago needs time to call the survivors.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// How long the command waits for a starting node. This is longer than a node that has exited counts as starting.
+const STARTING_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the epoch without the lost nodes.
-pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Result<u64, OperatorError> {
-    // A node that reads its logs is no lost one.
-    let alive = status.nodes.iter().filter(|node| node.epoch.is_some() || node.up);
+/// How far the command goes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    DryRun,
+    Ask,
+    Confirmed,
+}
+
+/// Returns the epoch without the lost nodes, or `None` after a dry run.
+pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<Option<u64>, OperatorError> {
+    let (status, lost) = find_lost(target, timeout.min(STARTING_MAX))?;
+    let silent_since = Instant::now();
+    let alive = status.nodes.iter().filter(|node| !lost.contains(&node.id));
     let alive: BTreeMap<Id, Address> =
         alive.filter_map(|node| Some((node.id, node.address.clone()?.clients))).collect();
-    let lost: Vec<Id> = status.nodes.iter().map(|node| node.id).filter(|id| !alive.contains_key(id)).collect();
     let groups = usize::from(status.groups);
     let planned = survey(target, &alive, groups)?;
     if planned.is_empty() {
@@ -36,29 +49,63 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus, yes: bool) -> Res
         ));
     }
     say(&warning(&planned, &lost, Slots::new(status.groups)))?;
-    if !yes {
-        confirm()?;
+    match mode {
+        Mode::DryRun => return Ok(None),
+        Mode::Ask => confirm()?,
+        Mode::Confirmed => {}
     }
-    if target.status()?.nodes.iter().any(|node| node.epoch.is_some() && lost.contains(&node.id)) {
-        return Err(OperatorError::Refused("a node that was down has come back; nothing was changed".into()));
-    }
+    std::thread::sleep(SILENCE_MIN.saturating_sub(silent_since.elapsed()));
+    check_still_lost(target, &alive, &lost)?;
     if let Some(best) = planned.get(&groups) {
         revive(target, &alive, groups, *best)?;
     }
-    let epoch = target.ask(&Request::Change(Change::Abandon { nodes: lost }))?;
+    let epoch = target.ask(&Request::Change(Change::Abandon { nodes: Vec::from_iter(lost) }))?;
     let began = Instant::now();
     while !target.status()?.nodes.iter().all(|node| node.epoch >= Some(epoch)) {
         if began.elapsed() > SPREAD_MAX {
             return Err(OperatorError::Unsettled("a surviving node stopped responding: run this command again".into()));
         }
-        std::thread::sleep(Duration::from_millis(100));
+        std::thread::sleep(POLL_INTERVAL);
     }
     let mut left = Vec::from_iter(survey(target, &alive, groups)?);
     left.retain(|(place, _)| *place < groups && planned.contains_key(place));
     // Groups with data come first: creating the others may fail.
     left.sort_by_key(|(_, best)| best.is_none());
     left.into_iter().try_for_each(|(place, best)| revive(target, &alive, place, best))?;
-    Ok(epoch)
+    Ok(Some(epoch))
+}
+
+/// Waits until no node is starting, and returns the nodes that are down.
+fn find_lost(target: &mut Target, timeout: Duration) -> Result<(ClusterStatus, BTreeSet<Id>), OperatorError> {
+    let began = Instant::now();
+    loop {
+        let status = target.status()?;
+        match recovery::lost(&status) {
+            Ok(lost) => return Ok((status, lost)),
+            Err(starting) if began.elapsed() > timeout => return Err(unchanged(starting)),
+            Err(_) => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+/// Asks every survivor, because a returning node may have reached only some of them.
+fn check_still_lost(
+    target: &mut Target,
+    alive: &BTreeMap<Id, Address>,
+    lost: &BTreeSet<Id>,
+) -> Result<(), OperatorError> {
+    for (id, address) in alive {
+        let status: ClusterStatus = target.ask_node(address, &Request::Status)?;
+        let silent = recovery::lost(&status).map_err(unchanged)?;
+        if let Some(node) = status.nodes.iter().find(|node| lost.contains(&node.id) && !silent.contains(&node.id)) {
+            return Err(unchanged(format!("node {} is not lost: node {id} is in contact with it", node.id)));
+        }
+    }
+    Ok(())
+}
+
+fn unchanged(reason: impl Display) -> OperatorError {
+    OperatorError::Refused(format!("{reason}; nothing was changed"))
 }
 
 fn survey(target: &mut Target, alive: &BTreeMap<Id, Address>, groups: usize) -> Result<Plan, OperatorError> {
@@ -67,21 +114,7 @@ fn survey(target: &mut Target, alive: &BTreeMap<Id, Address>, groups: usize) -> 
         let held: Vec<Replica> = target.ask_node(address, &Request::Replicas)?;
         replicas.extend(held.into_iter().map(|replica| (*id, replica)));
     }
-    Ok(plan(replicas, groups))
-}
-
-fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
-    let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
-    replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
-    let decide = |(place, held): (usize, Vec<(Id, Replica)>)| {
-        let Some((node, best)) = held.iter().max_by_key(|(_, replica)| replica.last) else {
-            return Some((place, None));
-        };
-        let is_left = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id);
-        let has_majority = best.voters.iter().all(|voters| voters.iter().filter(is_left).count() * 2 > voters.len());
-        (!has_majority).then_some((place, Some(*node)))
-    };
-    by_group.into_iter().filter_map(decide).collect()
+    Ok(recovery::plan(replicas, groups))
 }
 
 fn revive(
@@ -104,7 +137,7 @@ fn revive(
     ))
 }
 
-fn warning(plan: &Plan, lost: &[Id], slots: Slots) -> String {
+fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
     let mut text = String::new();
     if !lost.is_empty() {
         text += &format!(
@@ -138,16 +171,4 @@ fn confirm() -> Result<(), OperatorError> {
     std::io::stdin().read_line(&mut answer)?;
     let agrees = answer.trim().eq_ignore_ascii_case("yes");
     if agrees { Ok(()) } else { Err(OperatorError::Refused("nothing was changed".to_owned())) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_groups_without_a_majority_are_forced_and_on_their_newest_copy() {
-        let held = |place, id, last, voters| (id, Replica { place, id, last, voters: vec![(1..=voters).collect()] });
-        let replicas = vec![held(0, 1, (1, 1), 3), held(0, 2, (1, 1), 3), held(1, 1, (3, 5), 5), held(1, 2, (2, 9), 5)];
-        assert_eq!(plan(replicas, 2), [(1, Some(1)), (2, None)].into());
-    }
 }

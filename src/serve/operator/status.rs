@@ -51,7 +51,11 @@ pub(super) fn table(status: &ClusterStatus) -> String {
 }
 
 fn state(node: &NodeStatus) -> String {
-    let health = if node.up { "up" } else { "down" };
+    let health = match node {
+        NodeStatus { starting: true, .. } => "starting",
+        NodeStatus { up: true, .. } => "up",
+        _ => "down",
+    };
     match node.state {
         NodeState::Active => health.to_owned(),
         NodeState::Drained => format!("{health}, drained"),
@@ -65,5 +69,12 @@ pub(super) fn troubles(status: &ClusterStatus) -> Vec<String> {
     let groups =
         groups.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("groups {what}: {count}"));
     let nodes = status.nodes.iter().filter_map(|node| Some(format!("node {}: {}", node.id, node.trouble.as_ref()?)));
-    groups.chain(nodes).collect()
+    let copies = status.lacks_nodes().then(|| {
+        let (nodes, replicas) = (status.nodes.len(), status.replicas);
+        format!(
+            "each group has only {nodes} of its {replicas} replicas: add nodes, or accept this with `raftyard cluster \
+             rebalance --replicas {nodes}`"
+        )
+    });
+    groups.chain(nodes).chain(copies).collect()
 }

@@ -124,7 +124,10 @@ impl Target {
     }
 
     fn ask_once<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, Failure> {
-        if !matches!(request, Request::Export { .. } | Request::Verify { .. } | Request::Change(_)) {
+        if !matches!(
+            request,
+            Request::Export { .. } | Request::Verify { .. } | Request::Change(_) | Request::Preview(_)
+        ) {
             return self.runtime.block_on(self.client.ask(request, ANSWER_MAX));
         }
         let probe = Client::new(self.client.address.clone(), self.access.clone());

@@ -1,0 +1,125 @@
+//! The coordinator's decisions: whether an operator's change is allowed, and which topology results from it. Pure.
+
+use super::Phase;
+use super::knowledge::Knowledge;
+use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
+use super::topology::{Id, NodeRecord, NodeState, Topology};
+use std::time::Instant;
+
+/// Changes a topology, or returns the reason why it cannot.
+pub(super) type Edit = Box<dyn FnOnce(&mut Topology) -> Result<(), String> + Send>;
+
+/// Rejects a change that could not be completed, or that would give up a node that is about to return.
+pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Result<(), Failure> {
+    let going = match change {
+        Change::Replace { node, .. } | Change::Remove { node, .. } => std::slice::from_ref(node),
+        Change::Abandon { nodes } => nodes,
+        _ => &[],
+    };
+    let mut older = knowledge.not_upgraded();
+    older.retain(|id| going.is_empty() || knowledge.is_up(*id));
+    if !older.is_empty() {
+        return Err(Failure::not_upgraded(&older));
+    }
+    knowledge.check_not_starting(going.iter().copied(), now)?;
+    match change {
+        Change::Abandon { .. } => match going.iter().find(|id| knowledge.is_up(**id)) {
+            Some(id) => Err(Failure::Later(format!("node {id} is not lost: it is still serving"))),
+            None => Ok(()),
+        },
+        Change::CancelRemoval { node, .. } if knowledge.is_superseded(*node) => {
+            Err(Failure::Refused(format!("node {node} cannot stay, because its replacement has taken its address")))
+        }
+        Change::CancelRemoval { .. } => Ok(()),
+        _ => match knowledge.leads().iter().filter(|lead| lead.is_none()).count() {
+            0 => Ok(()),
+            groups => Err(Failure::Later(format!(
+                "{groups} groups have no leader; if they have permanently lost their majority, run `raftyard cluster \
+                 recover`"
+            ))),
+        },
+    }
+}
+
+/// Returns the edit that makes a change. `joining` is the report of the node that the change adds, if it adds one.
+pub(super) fn edit(
+    knowledge: &Knowledge,
+    next: &Topology,
+    change: Change,
+    joining: Option<Report>,
+) -> Result<Edit, String> {
+    let add = |replaces| add(knowledge, next, joining.ok_or("the new node has not replied")?, replaces);
+    Ok(match change {
+        Change::Add { .. } => add(None)?,
+        Change::Replace { node, .. } => add(Some(node))?,
+        Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
+        Change::CancelRemoval { node, replicas } => Box::new(move |next| next.cancel_removal(node, replicas)),
+        Change::Drain { node, undo } => Box::new(move |next| next.drain(node, undo)),
+        Change::Rebalance { replicas } => Box::new(move |next| next.rebalance(replicas)),
+        Change::Abandon { nodes } => Box::new(move |next| next.abandon(&nodes)),
+    })
+}
+
+fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option<Id>) -> Result<Edit, String> {
+    let Report { identity, phase, topology, .. } = joining;
+    let address = &identity.address.clients;
+    let stays = |id: &Id| next.nodes.get(id).is_some_and(|node| node.state != NodeState::Leaving);
+    if next.id_of_disk(identity.disk).is_some() && !replaces.as_ref().is_some_and(stays) {
+        return Ok(Box::new(|_| Ok(())));
+    }
+    if topology.is_some() || !matches!(phase, Phase::Waiting(_)) || identity.founding.backup.is_some() {
+        return Err(format!(
+            "the node at {address} already has data: start a new node with an empty data directory and --join"
+        ));
+    }
+    identity.check_groups(next)?;
+    let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == *address);
+    if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
+        return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
+    }
+    Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
+}
+
+/// Describes what would change between two topologies. The counts leave out the group of the topology.
+pub(super) fn preview(knowledge: &Knowledge, before: &Topology, after: &Topology) -> Preview {
+    let [old, new] = [before, after].map(|topology| &topology.placement[..topology.own_place()]);
+    let node = |(&id, record): (&Id, &NodeRecord)| NodePreview {
+        id,
+        address: knowledge.addresses.get(&id).or(record.address.as_ref()).cloned(),
+        is_new: !before.nodes.contains_key(&id),
+        state: record.state,
+        groups: [old, new].map(|groups| groups.iter().filter(|nodes| nodes.contains(&id)).count()),
+        leads: [old, new].map(|groups| groups.iter().filter(|nodes| nodes[0] == id).count()),
+    };
+    let missing = |from: &[Vec<Id>], to: &[Vec<Id>]| {
+        from.iter().zip(to).map(|(from, to)| to.iter().filter(|id| !from.contains(id)).count()).sum()
+    };
+    Preview {
+        replicas: [before.replicas, after.replicas],
+        nodes: after.nodes.iter().map(node).collect(),
+        created: missing(old, new),
+        deleted: missing(new, old),
+    }
+}
+
+/// The topology with what the nodes say of themselves now, and without those that have left.
+pub(super) fn updated(knowledge: &Knowledge, current: &Topology) -> Topology {
+    let (mut next, leads) = (current.clone(), knowledge.leads());
+    for (id, node) in &mut next.nodes {
+        if let Some(report) = knowledge.report(*id) {
+            let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);
+            *node = NodeRecord { disk: node.disk, mark, state: node.state, ..report.identity.record() };
+        }
+        node.level = knowledge.level(*id).unwrap_or(node.level);
+        node.address = node.address.take().or_else(|| knowledge.addresses.get(id).cloned());
+    }
+    for (id, _) in current.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving) {
+        let is_without = |(report, lead): (&Report, &Lead)| {
+            report.epoch() == current.epoch && lead.committed && lead.replica_on(*id).is_none()
+        };
+        if leads.iter().all(|lead| lead.is_some_and(is_without)) {
+            next.retire(*id);
+        }
+    }
+    next
+}

@@ -1,0 +1,44 @@
+//! Decides which nodes a recovery gives up, and from which replicas the groups continue. Pure.
+
+use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
+use super::topology::Id;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The groups without a majority, each with the node of its best replica, if there is one.
+pub(in crate::serve) type Plan = BTreeMap<usize, Option<Id>>;
+
+/// Returns the nodes that show no sign of life. Fails while a node is starting, because its replicas are unknown.
+pub(in crate::serve) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Failure> {
+    if let Some(node) = status.nodes.iter().find(|node| node.starting) {
+        return Err(Failure::starting(node.id));
+    }
+    let is_lost = |node: &&NodeStatus| node.epoch.is_none() && !node.up;
+    Ok(status.nodes.iter().filter(is_lost).map(|node| node.id).collect())
+}
+
+/// Plans the recovery from the survivors' replicas. `groups` does not count the group of the topology.
+pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
+    let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
+    replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
+    let decide = |(place, held): (usize, Vec<(Id, Replica)>)| {
+        let Some((node, best)) = held.iter().max_by_key(|(_, replica)| replica.last) else {
+            return Some((place, None));
+        };
+        let is_left = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id);
+        let has_majority = best.voters.iter().all(|voters| voters.iter().filter(is_left).count() * 2 > voters.len());
+        (!has_majority).then_some((place, Some(*node)))
+    };
+    by_group.into_iter().filter_map(decide).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_groups_without_a_majority_are_forced_and_on_their_newest_copy() {
+        let held = |place, id, last, voters| (id, Replica { place, id, last, voters: vec![(1..=voters).collect()] });
+        let replicas = vec![held(0, 1, (1, 1), 3), held(0, 2, (1, 1), 3), held(1, 1, (3, 5), 5), held(1, 2, (2, 9), 5)];
+        assert_eq!(plan(replicas, 2), [(1, Some(1)), (2, None)].into());
+    }
+}

@@ -1,0 +1,294 @@
+//! Simulated nodes that run the real membership decisions, and the invariants that their actions must keep.
+
+use super::group::{Group, Replica};
+use super::rng::Rng;
+use crate::serve::membership::admission::{self, Admission};
+use crate::serve::membership::data_dir::Record;
+use crate::serve::membership::knowledge::Knowledge;
+use crate::serve::membership::protocol::{self, Change, Failure, Identity};
+use crate::serve::membership::reconcile::{self, Action};
+use crate::serve::membership::topology::{Id, NodeState, Topology};
+use crate::serve::membership::{Phase, View, changes, recovery, status};
+use crate::serve::slots::Slots;
+use raftyard::{Configuration, Member, NodeId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const TICK: Duration = Duration::from_millis(250);
+const GROUPS: u16 = 3;
+/// Maximum number of ticks for which leaders still consider a dead node healthy.
+const DETECTION_TICKS_MAX: u64 = 2;
+
+struct Host {
+    record: Record,
+    /// `None` while the node is dead.
+    process: Option<Knowledge>,
+    /// The remaining ticks until the node has read its logs, or until its death is noticed.
+    delay: u64,
+}
+
+pub(super) struct World {
+    pub(super) rng: Rng,
+    now: Instant,
+    hosts: BTreeMap<Id, Host>,
+    groups: Vec<Group>,
+    /// The last epoch that was committed.
+    topology: Arc<Topology>,
+    /// Every action, in order.
+    pub(super) history: Vec<String>,
+}
+
+impl World {
+    /// Creates a cluster of nodes `1..=members`, and `spares` further nodes that wait to be added.
+    pub(super) fn new(seed: u64, members: Id, spares: Id, replicas: usize) -> World {
+        let (slots, founders) = (Slots::new(GROUPS), (1..=members).map(|id| (id, Identity::of_test(id).record())));
+        let topology = Arc::new(Topology::found(1, founders.collect(), slots, Some(replicas)));
+        let member = |id: &Id| Member { replica: ReplicaId(*id), node: NodeId(*id) };
+        let groups = topology.initial.iter().enumerate();
+        let groups = groups.map(|(place, nodes)| Group::new(slots.group(place), nodes.iter().map(member).collect()));
+        let host = |node| {
+            let record =
+                Record { node, topology: (node <= members).then(|| Arc::clone(&topology)), ..Record::default() };
+            (node, Host { record, process: None, delay: 0 })
+        };
+        let (groups, hosts) = (groups.collect(), (1..=members + spares).map(host).collect());
+        let mut world =
+            World { rng: Rng::new(seed), now: Instant::now(), hosts, groups, topology, history: Vec::new() };
+        (1..=members + spares).for_each(|id| world.start(id, 0));
+        (0..3).for_each(|_| world.tick());
+        world
+    }
+
+    pub(super) fn kill(&mut self, id: Id) {
+        let delay = if self.serving().contains(&id) { self.rng.below(DETECTION_TICKS_MAX + 1) } else { 0 };
+        let host = self.hosts.get_mut(&id).expect("a host");
+        (host.process, host.delay) = (None, delay);
+        self.groups.iter_mut().for_each(|group| group.leader = group.leader.filter(|leader| *leader != id));
+        self.history.push(format!("node {id} dies"));
+    }
+
+    /// Starts a dead node, which then reads its logs for some ticks.
+    pub(super) fn start(&mut self, id: Id, loading_ticks: u64) {
+        let host = self.hosts.get_mut(&id).expect("a host");
+        if host.process.is_none() {
+            host.process = Some(Knowledge::new(Identity::of_test(id), &host.record, self.now));
+            host.delay = loading_ticks;
+            self.history.push(format!("node {id} starts"));
+            self.gossip(id, 100);
+        }
+    }
+
+    pub(super) fn tick(&mut self) {
+        self.now += TICK;
+        let serving = self.serving();
+        self.groups.iter_mut().for_each(|group| group.tick(&serving, &mut self.rng));
+        for id in Vec::from_iter(self.hosts.keys().copied()) {
+            self.run_node(id);
+        }
+        if let Some(coordinator) = self.coordinator() {
+            let next = changes::updated(self.knowledge(coordinator), &self.topology);
+            self.commit(coordinator, next);
+        }
+    }
+
+    /// Sends an operator's change to the coordinator. `joining` is the node that the change adds.
+    pub(super) fn change(&mut self, change: &Change, joining: Option<Id>) -> Result<(), Failure> {
+        let coordinator = self.coordinator().ok_or_else(|| Failure::later("no coordinator"))?;
+        let report = |id| self.hosts[&id].process.as_ref().map(|process| process.own.clone());
+        let report = |id| report(id).filter(|report| report.phase != Phase::Loading);
+        let report = joining.map(|id| report(id).ok_or_else(|| Failure::later("no reply"))).transpose()?;
+        let knowledge = self.knowledge(coordinator);
+        changes::check(knowledge, change, self.now)?;
+        let mut next = changes::updated(knowledge, &self.topology);
+        let edit = changes::edit(knowledge, &next, change.clone(), report);
+        edit.and_then(|edit| edit(&mut next)).map_err(Failure::Refused)?;
+        self.history.push(format!("{change:?}"));
+        self.commit(coordinator, next);
+        Ok(())
+    }
+
+    /// Returns the nodes that `cluster recover` would give up, if all serving members agree on them.
+    pub(super) fn lost(&self) -> Option<BTreeSet<Id>> {
+        let lost_for = |id: Id| {
+            let knowledge = self.knowledge(id);
+            let (topology, view) = (knowledge.own.topology.as_ref()?, View::new(knowledge, &View::default(), self.now));
+            recovery::lost(&status::of_cluster(knowledge, topology, &view, self.now)).ok()
+        };
+        let opinions: BTreeSet<_> = self.serving().into_iter().map(lost_for).collect();
+        if opinions.len() == 1 { opinions.into_iter().next()? } else { None }
+    }
+
+    /// Forces the groups without a majority and removes the lost nodes, as `cluster recover` does.
+    pub(super) fn recover(&mut self, lost: &BTreeSet<Id>) -> Result<(), Failure> {
+        let survivors: Vec<Id> = self.topology.nodes.keys().copied().filter(|id| !lost.contains(id)).collect();
+        if !survivors.iter().all(|id| self.serving().contains(id)) {
+            return Err(Failure::later("a survivor does not reply"));
+        }
+        let plan = recovery::plan(survivors.iter().flat_map(|id| self.replicas_of(*id)).collect(), GROUPS.into());
+        if plan.is_empty() {
+            return Ok(());
+        }
+        for id in lost {
+            assert!(self.hosts[id].process.is_none(), "the recovery gives up node {id}, which is running");
+        }
+        let mut next = Topology::clone(&self.topology);
+        next.abandon(&Vec::from_iter(lost.iter().copied())).map_err(Failure::Refused)?;
+        for (place, best) in plan {
+            self.groups[place].force(best.unwrap_or(survivors[0]), ReplicaId(next.first_replica() + 999));
+        }
+        self.history.push(format!("recovered without {lost:?}"));
+        self.commit(survivors[0], next);
+        Ok(())
+    }
+
+    /// Returns whether all groups are led and on their assigned nodes, and no node is still leaving.
+    pub(super) fn is_settled(&self) -> bool {
+        let is_in_place = |(group, wanted): (&Group, &Vec<Id>)| {
+            let voters: BTreeSet<Id> = group.configuration.voters().map(|voter| voter.node.0).collect();
+            let has_only_voters = group.configuration.members().len() == voters.len();
+            group.leader == Some(wanted[0]) && has_only_voters && voters == wanted.iter().copied().collect()
+        };
+        self.groups.iter().zip(&self.topology.placement).all(is_in_place)
+            && self.topology.nodes.values().all(|node| node.state != NodeState::Leaving)
+    }
+
+    fn run_node(&mut self, id: Id) {
+        let host = self.hosts.get_mut(&id).expect("a host");
+        host.delay = host.delay.saturating_sub(1);
+        let Some(process) = &mut host.process else { return };
+        if process.own.topology.is_none() {
+            process.own.phase = Phase::Waiting(String::new());
+            if let Admission::Member(node, topology) = admission::decide(process, &[]) {
+                (process.own.node, process.own.phase) = (node, Phase::Loading);
+                process.set_topology(topology);
+            }
+        } else if process.own.topology.as_ref().is_some_and(|topology| topology.removed.contains(&id)) {
+            return self.kill(id);
+        } else if host.delay == 0 {
+            process.own.phase = Phase::Serving;
+        }
+        process.fill(&mut host.record);
+        process.own.mark = host.record.marks.last().copied();
+        let is_loading = process.own.phase == Phase::Loading;
+        self.gossip(id, if is_loading { 50 } else { 75 });
+        if self.serving().contains(&id) {
+            let (reachable, now) = (self.reachable(), self.now);
+            let statuses = self.groups.iter().filter_map(|group| group.status(id, &reachable)).collect();
+            self.knowledge_mut(id).observe(statuses, now);
+            for (group, action) in reconcile::plan(self.knowledge(id)) {
+                self.act(id, self.topology.slots().place_of(group).expect("a group of the cluster"), action);
+            }
+        }
+    }
+
+    /// Lets a node ask each of the others for its report, with some probability.
+    fn gossip(&mut self, id: Id, percent: u64) {
+        let (now, topology) = (self.now, self.knowledge(id).own.topology.clone());
+        let known = topology.as_ref().unwrap_or(&self.topology).nodes.iter();
+        let known: BTreeMap<_, _> = known.filter_map(|(id, node)| Some((*id, node.address.clone()?))).collect();
+        for (other, ports) in known.iter().filter(|(other, _)| **other != id) {
+            if !self.rng.chance(percent) {
+                continue;
+            }
+            let sender = self.knowledge(id).sender();
+            // The client port is closed while a node reads its logs.
+            let process = self.hosts.get_mut(other).and_then(|host| host.process.as_mut());
+            let answer = process.filter(|process| process.own.phase != Phase::Loading).map(|process| {
+                sender.into_iter().for_each(|sender| process.meet(sender, now));
+                process.own.clone()
+            });
+            self.knowledge_mut(id).hear(ports.clients.clone(), answer.ok_or(Failure::Unreachable(String::new())));
+        }
+        if topology.is_some() {
+            self.knowledge_mut(id).addresses = known;
+        }
+    }
+
+    fn act(&mut self, id: Id, place: usize, action: Action) {
+        self.history.push(format!("node {id}, group {place}: {action:?}"));
+        let (serving, reachable) = (self.serving(), self.reachable());
+        let wanted = self.knowledge(id).own.topology.as_ref().expect("a member").placement[place].len();
+        let group = &mut self.groups[place];
+        match action {
+            Action::Join(replica) => {
+                group
+                    .replicas
+                    .insert(id, Replica { id: replica, last: 0, configuration: Configuration::joining().into() });
+            }
+            Action::Delete => {
+                let deleted = group.replicas.remove(&id).expect("a replica");
+                assert!(group.configuration.node_of(deleted.id).is_none(), "node {id} deleted a member's replica");
+            }
+            Action::Transfer(to) => group.transfer(to.0, &serving),
+            Action::Change(index, changes) => {
+                let before = Arc::clone(&group.configuration);
+                group.change(index, &changes);
+                check_tolerance(group, &before, &reachable, wanted);
+                // The library promotes these learners without asking.
+                assert_eq!(group.configuration.promoting().count(), 0, "a promotion was left to the library");
+            }
+        }
+    }
+
+    fn replicas_of(&self, node: Id) -> Vec<(Id, protocol::Replica)> {
+        let describe = |(place, group): (usize, &Group)| {
+            let Replica { id, last, configuration } = group.replicas.get(&node).filter(|replica| replica.last > 0)?;
+            Some((node, protocol::Replica::new(place, *id, (0, *last), configuration)))
+        };
+        self.groups.iter().enumerate().filter_map(describe).collect()
+    }
+
+    /// Returns the leader of the topology's group, after it has read the last epoch.
+    fn coordinator(&mut self) -> Option<Id> {
+        let (group, topology) = (self.groups.last()?, Arc::clone(&self.topology));
+        let leader = group.leader.filter(|_| group.has_quorum(&group.configuration, &self.serving(), 1))?;
+        self.knowledge_mut(leader).adopt(&topology);
+        Some(leader)
+    }
+
+    fn commit(&mut self, coordinator: Id, next: Topology) {
+        if next != *self.topology {
+            let next = Arc::new(Topology { epoch: next.epoch + 1, ..next });
+            self.knowledge_mut(coordinator).adopt(&next);
+            self.topology = next;
+        }
+    }
+
+    fn serving(&self) -> BTreeSet<Id> {
+        let serves = |host: &Host| host.process.as_ref().is_some_and(|process| process.own.serves());
+        self.hosts.iter().filter(|(_, host)| serves(host)).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the serving nodes, and the dead nodes whose death no leader can have noticed yet.
+    fn reachable(&self) -> BTreeSet<Id> {
+        let unnoticed = self.hosts.iter().filter(|(_, host)| host.process.is_none() && host.delay > 0);
+        unnoticed.map(|(id, _)| *id).chain(self.serving()).collect()
+    }
+
+    fn knowledge(&self, id: Id) -> &Knowledge {
+        self.hosts[&id].process.as_ref().expect("the node runs")
+    }
+
+    fn knowledge_mut(&mut self, id: Id) -> &mut Knowledge {
+        self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()).expect("the node runs")
+    }
+}
+
+/// Checks that a change has not made a group less tolerant of failures than the `wanted` number of replicas implies.
+fn check_tolerance(group: &Group, before: &Configuration, up: &BTreeSet<Id>, wanted: usize) {
+    let [old, new] = [before, &group.configuration].map(|configuration| fatal_failures(group, configuration, up));
+    let fewest = |fatal: &[BTreeSet<Id>]| fatal.iter().map(BTreeSet::len).min().expect("losing all nodes is fatal");
+    let (was, is) = (fewest(&old), fewest(&new));
+    assert!(is >= was.min(wanted.div_ceil(2)), "the group now loses its majority after {is} failures, not {was}");
+    // One or two replicas always depend on each of their nodes.
+    if let Some(node) = new.iter().find(|failed| failed.len() == 1 && !old.contains(failed) && wanted > 2) {
+        panic!("the group's majority now depends on node {node:?}");
+    }
+}
+
+/// Returns every set of further failures that leaves a configuration without a majority of complete replicas.
+fn fatal_failures(group: &Group, configuration: &Configuration, up: &BTreeSet<Id>) -> Vec<BTreeSet<Id>> {
+    let subset = |bits: u32| up.iter().zip(0..).filter(|(_, bit)| bits & (1 << bit) != 0).map(|(id, _)| *id).collect();
+    (0..1 << up.len()).map(subset).filter(|failed| !group.has_quorum(configuration, &(up - failed), 1)).collect()
+}

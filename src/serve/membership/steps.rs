@@ -1,0 +1,226 @@
+//! Chooses a leader's next membership change. Pure.
+//!
+//! A step must never make a group less tolerant of failures, unless the operator has lowered the number of replicas.
+//! New replicas therefore catch up as learners, and a single joint change then exchanges the old voters for the new
+//! ones. Adding a voter and removing another afterwards would not do: in between, three voters would be four, and the
+//! group would depend on the new node although the old majority is intact.
+
+use super::topology::Id;
+use raftyard::{GroupStatus, LogIndex, Member, MemberChange};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Add a learner on this node.
+    Add(Id),
+    Change(Vec<MemberChange>),
+    Transfer(Id),
+}
+
+/// A group as its leader sees it. Its configuration is committed and not joint.
+pub(super) struct Group<'a> {
+    pub(super) status: &'a GroupStatus,
+    /// The nodes that the topology assigns to the group, the preferred leader first.
+    pub(super) wanted: &'a [Id],
+    /// The nodes that serve and have the same topology as the leader.
+    pub(super) agreeing: &'a [Id],
+    /// The commit index of a moment ago. A learner that has reached it has caught up.
+    pub(super) committed: LogIndex,
+    /// Whether other nodes may get a replica or a vote. See [`marks`](super::marks).
+    pub(super) may_share: bool,
+}
+
+impl Group<'_> {
+    /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
+    pub(super) fn next_step(&self, may_add: bool) -> Option<Step> {
+        self.tidy_learners()
+            .or_else(|| self.add_learner().filter(|_| may_add && self.may_share))
+            .or_else(|| self.prefer(self.voter_on(self.wanted[0])?))
+            .or_else(|| self.change_voters().filter(|_| self.may_share))
+    }
+
+    /// Returns whether a learner on a running node is still receiving the group's data.
+    pub(super) fn is_filling(&self) -> bool {
+        let mut learners = self.status.configuration.learners();
+        learners.any(|learner| self.agreeing.contains(&learner.node.0) && !self.is_ready(&learner))
+    }
+
+    fn tidy_learners(&self) -> Option<Step> {
+        let configuration = &self.status.configuration;
+        let unwanted = configuration.learners().find(|learner| !self.is_wanted(learner));
+        // A leader of an earlier version asks for automatic promotion, which would add a voter without removing one.
+        let promoting = configuration.promoting().next().filter(|_| self.voters() >= self.wanted.len());
+        let change = unwanted.map(remove).or(promoting.map(|learner| MemberChange::Demote(learner.replica)))?;
+        Some(Step::Change(vec![change]))
+    }
+
+    fn add_learner(&self) -> Option<Step> {
+        let is_missing = |id: &Id| self.status.configuration.members().iter().all(|member| member.node.0 != *id);
+        self.wanted.iter().copied().find(|id| is_missing(id) && self.agreeing.contains(id)).map(Step::Add)
+    }
+
+    fn prefer(&self, voter: Member) -> Option<Step> {
+        let change = MemberChange::PreferLeader(voter.replica);
+        (self.status.preferred_leader != Some(voter.node)).then(|| Step::Change(vec![change]))
+    }
+
+    fn change_voters(&self) -> Option<Step> {
+        let configuration = &self.status.configuration;
+        // The library promotes the other learners, once their state machines have caught up.
+        let can_vote = |learner: &Member| self.is_ready(learner) && !configuration.is_promoting(learner.replica);
+        let ready: Vec<Member> = configuration.learners().filter(can_vote).collect();
+        let surplus: Vec<Member> = configuration.voters().filter(|voter| !self.is_wanted(voter)).collect();
+        let staying = configuration.voters().filter(|voter| self.is_wanted(voter) && self.is_ready(voter));
+        if staying.count() + ready.len() < self.wanted.len() {
+            return self.repair(&ready, &surplus);
+        }
+        if surplus.iter().all(|voter| voter.replica != self.status.replica) {
+            return exchange(&ready, &surplus);
+        }
+        self.repair(&ready, &surplus).or_else(|| self.hand_over(&ready, &surplus))
+    }
+
+    /// The changes that help even if the group cannot have all of its wanted voters yet. A healthy voter stays.
+    fn repair(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
+        let down: Vec<Member> = surplus.iter().copied().filter(|voter| !self.is_healthy(voter)).collect();
+        let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
+        if pairs > 0 {
+            return exchange(&ready[..pairs], &down[..pairs]);
+        }
+        // An even number of voters needs a larger majority than one voter fewer, and tolerates no more failures.
+        if !down.is_empty() && (voters > self.wanted.len() || voters % 2 == 0) {
+            return exchange(&[], &down[..1]);
+        }
+        let room = ready.len().min(self.wanted.len().saturating_sub(voters));
+        let promoted = (1..=room).rfind(|count| (voters + count) % 2 == 1)?;
+        exchange(&ready[..promoted], &[])
+    }
+
+    /// Moves the leadership to a wanted node. A leader that removed itself would leave the group to an election.
+    fn hand_over(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
+        if let Some(successor) = self.wanted.iter().find_map(|id| self.voter_on(*id)) {
+            // The library would return the leadership to the preferred leader.
+            return self.prefer(successor).or(Some(Step::Transfer(successor.node.0)));
+        }
+        // No voter is wanted, so a learner needs a vote first. The only voter of a group has no other to exchange.
+        let other = surplus.iter().copied().find(|voter| voter.replica != self.status.replica);
+        exchange(ready.get(..1)?, other.as_slice())
+    }
+
+    fn voters(&self) -> usize {
+        self.status.configuration.voters().count()
+    }
+
+    fn voter_on(&self, node: Id) -> Option<Member> {
+        self.status.configuration.voters().find(|voter| voter.node.0 == node)
+    }
+
+    fn is_wanted(&self, member: &Member) -> bool {
+        self.wanted.contains(&member.node.0)
+    }
+
+    /// The leader is not among its own peers, and counts as healthy.
+    fn is_healthy(&self, member: &Member) -> bool {
+        self.status.peers.iter().all(|peer| peer.replica != member.replica || peer.is_healthy())
+    }
+
+    /// Returns whether the group may depend on a member for its majority.
+    fn is_ready(&self, member: &Member) -> bool {
+        let needed = self.committed.max(self.status.configuration_index);
+        let has_log = self.status.configuration.is_voter(member.replica)
+            || self.status.peers.iter().any(|peer| peer.replica == member.replica && peer.match_index >= needed);
+        has_log && self.is_healthy(member) && self.agreeing.contains(&member.node.0)
+    }
+}
+
+fn remove(member: Member) -> MemberChange {
+    MemberChange::Remove(member.replica)
+}
+
+/// Promotes learners and removes voters in one change. Returns `None` if there is nothing to change.
+fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
+    let promotions = promoted.iter().map(|learner| MemberChange::Promote(learner.replica));
+    let changes: Vec<_> = promotions.chain(removed.iter().copied().map(remove)).collect();
+    (!changes.is_empty()).then_some(Step::Change(changes))
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use raftyard::{Configuration, GroupId, NodeId, PeerStatus, ReplicaId, RoleName, Term};
+
+    fn members(ids: &[Id]) -> Vec<Member> {
+        ids.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect()
+    }
+
+    /// A group that node 1 leads. All members have the whole log.
+    pub(in super::super) fn status(voters: &[Id], learners: &[Id], down: Id) -> GroupStatus {
+        let configuration = Configuration::with_learners(members(voters), members(learners)).expect("distinct");
+        let index = LogIndex(1);
+        let peer = |&Member { replica, node }: &Member| PeerStatus {
+            replica,
+            node,
+            match_index: index,
+            down_for: None,
+            reachable: node.0 != down,
+            pending: false,
+        };
+        GroupStatus {
+            group: GroupId(1),
+            replica: ReplicaId(1),
+            role: RoleName::Leader,
+            term: Term(1),
+            leader: Some(NodeId(1)),
+            preferred_leader: Some(NodeId(1)),
+            peers: configuration.members()[1..].iter().map(peer).collect(),
+            configuration: configuration.into(),
+            configuration_index: index,
+            last_index: index,
+            durable_index: index,
+            commit_index: index,
+            applied_index: index,
+            failure: None,
+        }
+    }
+
+    fn step_of(status: &GroupStatus, down: Id, wanted: &[Id]) -> Option<Step> {
+        let agreeing: Vec<Id> = (1..=9).filter(|id| *id != down).collect();
+        Group { status, wanted, agreeing: &agreeing, committed: LogIndex(1), may_share: true }.next_step(true)
+    }
+
+    fn step(voters: &[Id], learners: &[Id], down: Id, wanted: &[Id]) -> Option<Step> {
+        step_of(&status(voters, learners, down), down, wanted)
+    }
+
+    fn change(promoted: &[Id], removed: &[Id]) -> Option<Step> {
+        exchange(&members(promoted), &members(removed))
+    }
+
+    #[test]
+    fn a_voter_is_exchanged_for_a_learner_in_one_change() {
+        for down in [0, 3] {
+            assert_eq!(step(&[1, 2, 3], &[], down, &[1, 2, 4]), Some(Step::Add(4)));
+            assert_eq!(step(&[1, 2, 3], &[4], down, &[1, 2, 4]), change(&[4], &[3]));
+        }
+    }
+
+    #[test]
+    fn a_healthy_voter_stays_while_a_wanted_member_is_down() {
+        assert_eq!(step(&[1, 2, 3], &[4], 2, &[1, 2, 4]), None);
+        assert_eq!(step(&[1, 2, 3], &[4], 4, &[1, 2, 4]), None);
+    }
+
+    #[test]
+    fn a_group_grows_through_odd_numbers_of_voters() {
+        assert_eq!(step(&[1], &[2, 3], 3, &[1, 2, 3]), None);
+        assert_eq!(step(&[1], &[2, 3], 0, &[1, 2, 3]), change(&[2, 3], &[]));
+        assert_eq!(step(&[1], &[2, 3, 4], 5, &[1, 2, 3, 4, 5]), change(&[2, 3], &[]));
+    }
+
+    #[test]
+    fn the_automatic_promotion_of_an_earlier_version_is_cancelled() {
+        let mut status = status(&[1, 2, 3], &[], 3);
+        let added = status.configuration.changed(&[MemberChange::AddVoterWhenCaughtUp(members(&[4])[0])]);
+        status.configuration = added.expect("a new member").into();
+        assert_eq!(step_of(&status, 3, &[1, 2, 4]), Some(Step::Change(vec![MemberChange::Demote(ReplicaId(4))])));
+    }
+}

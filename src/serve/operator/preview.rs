@@ -1,0 +1,34 @@
+//! The output of `raftyard cluster --dry-run`.
+
+use crate::cli::table::Table;
+use crate::serve::membership::protocol::{NodePreview, Preview};
+use crate::serve::membership::topology::NodeState;
+
+/// The last line of every dry run.
+pub(super) const NOTHING_CHANGED: &str = "dry run: nothing was changed\n";
+
+pub(super) fn text(preview: &Preview) -> String {
+    let mut table = Table::new(["node", "address", "state", "groups", "leads"]);
+    for node in &preview.nodes {
+        let address = node.address.as_ref().map_or("-".to_owned(), |ports| ports.clients.to_string());
+        table.row([node.id.to_string(), address, state(node).to_owned(), change(node.groups), change(node.leads)]);
+    }
+    let Preview { replicas, created, deleted, .. } = *preview;
+    format!(
+        "{table}\nreplicas per group {}, replicas to create {created}, replicas to delete {deleted}\n{NOTHING_CHANGED}",
+        change(replicas)
+    )
+}
+
+fn state(node: &NodePreview) -> &'static str {
+    match node.state {
+        NodeState::Active if node.is_new => "added",
+        NodeState::Active => "active",
+        NodeState::Drained => "drained",
+        NodeState::Leaving => "removed",
+    }
+}
+
+fn change([before, after]: [usize; 2]) -> String {
+    if before == after { after.to_string() } else { format!("{before} -> {after}") }
+}

@@ -1,0 +1,105 @@
+//! Repair commands lose neither data nor availability, and can be previewed and cancelled.
+
+use crate::cluster::{Cluster, eventually, free_ports};
+use std::process::Command;
+
+impl Cluster {
+    /// Returns what `cluster status` prints, whatever its exit code.
+    fn status(&self, place: usize) -> String {
+        let ended = self.run(&format!("cluster status --target {}", self.addresses[place]));
+        String::from_utf8([ended.stdout, ended.stderr].concat()).expect("text")
+    }
+}
+
+#[test]
+fn recover_waits_for_a_starting_node_and_reports_the_missing_copies_afterwards() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    (0..3).for_each(|place| cluster.kill(place));
+    let admin = free_ports(1)[0];
+    cluster.flags[0].push(format!("--admin={admin}"));
+    cluster.spawn(0);
+    // Node 2 fails to open its logs and is restarted, so it keeps starting and never opens its client port.
+    std::fs::write(cluster.home.path().join("raftyard-2/manifest"), "corrupt").expect("written");
+    let restart = |cluster: &mut Cluster| {
+        cluster.spawn(1);
+        assert_eq!(cluster.exit_code(1), Some(1));
+    };
+    eventually("node 2 is starting", || {
+        restart(&mut cluster);
+        cluster.status(0).contains("node 2: starting")
+    });
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
+    command.args(["cluster", "recover", "--yes", "--timeout=1", &format!("--target={}", cluster.addresses[0])]);
+    let recovery = std::thread::spawn(move || command.output().expect("it starts"));
+    eventually("the command ends", || {
+        restart(&mut cluster);
+        recovery.is_finished()
+    });
+    let refusal = String::from_utf8(recovery.join().expect("no panic").stderr).expect("text");
+    assert!(refusal.contains("node 2 is starting") && refusal.contains("nothing was changed"), "{refusal}");
+
+    // An empty node at its address shows that the starting process is gone.
+    std::fs::remove_dir_all(cluster.home.path().join("raftyard-2")).expect("nobody uses it");
+    cluster.spawn(1);
+    eventually("node 2 is empty", || cluster.status(0).contains("this was node 2"));
+    let preview = cluster.operate(0, "recover --dry-run", 0);
+    assert!(preview.contains("removed permanently: 2, 3") && preview.contains("dry run"), "{preview}");
+    assert!(cluster.operate(0, "status", 3).contains("groups without a leader"));
+    cluster.operate(0, "recover --yes", 0);
+    eventually("the node reports the problem", || {
+        String::from_utf8_lossy(&cluster.run(&format!("status {admin}")).stdout).contains("replicas are missing in 16")
+    });
+    cluster.operate(0, "rebalance --replicas 1", 0);
+    cluster.operate(0, "status", 0);
+}
+
+#[test]
+fn only_a_fitting_node_is_added_and_not_a_copy_of_its_directory() {
+    let mut cluster = Cluster::start();
+    let addresses = [cluster.spawn_joining(), cluster.spawn_joining()];
+    let directories = addresses.map(|address| cluster.home.path().join(format!("raftyard-{}", address.port())));
+    (3..5).for_each(|place| cluster.refuses(place, "raftyard cluster add"));
+    (3..5).for_each(|place| cluster.kill(place));
+    std::fs::copy(directories[0].join("cluster.json"), directories[1].join("cluster.json")).expect("copied");
+    cluster.flags[3].push("--groups=64".to_owned());
+    (3..5).for_each(|place| cluster.spawn(place));
+    cluster.refuses(3, "has groups = 64, but the cluster has 16 groups");
+    assert!(cluster.operate(0, &format!("add {}", addresses[0]), 1).contains("the cluster has 16 groups"));
+    cluster.operate(0, &format!("add {}", addresses[1]), 0);
+    cluster.kill(3);
+    cluster.flags[3].pop();
+    cluster.spawn(3);
+    cluster.refuses(3, &format!("raftyard cluster add {}", addresses[0]));
+}
+
+#[test]
+fn a_dry_run_changes_nothing_and_a_removal_can_be_cancelled() {
+    let mut cluster = Cluster::start();
+    cluster.fill();
+    let fourth = cluster.spawn_joining();
+    for (line, expected) in [
+        (format!("add {fourth}"), "replicas to create 12, replicas to delete 12"),
+        (format!("replace 3 --with {fourth}"), "16 -> 0"),
+        ("remove 3 --replicas 2".to_owned(), "replicas to create 0, replicas to delete 16"),
+        ("drain 1".to_owned(), "6 -> 0"),
+        ("rebalance --replicas 1".to_owned(), "replicas per group 3 -> 1"),
+    ] {
+        let preview = cluster.operate(0, &format!("{line} --dry-run"), 0);
+        assert!(preview.contains(expected), "{line}: {preview}");
+    }
+    assert!(cluster.operate(0, "remove 3 --dry-run", 1).contains("--replicas 2"));
+    assert!(cluster.status(0).contains("epoch 1,"), "{}", cluster.status(0));
+
+    // While node 2 is down, the groups cannot do without node 3, so its removal does not finish.
+    cluster.kill(1);
+    [0, 2].into_iter().for_each(|place| eventually("it is noticed", || cluster.status(place).contains("down")));
+    eventually("the removal is accepted", || {
+        let line = format!("cluster remove 3 --replicas 2 --timeout 0 --target {}", cluster.addresses[0]);
+        cluster.run(&line).status.code() == Some(3)
+    });
+    cluster.assert_full(0);
+    cluster.operate(0, "remove 3 --cancel --replicas 3", 0);
+    assert_eq!(cluster.held(0), [(1, 16), (2, 16), (3, 16)]);
+    assert!(!cluster.status(0).contains("leaving"));
+}
