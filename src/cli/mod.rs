@@ -93,9 +93,11 @@ enum Command {
 
 /// Runs the program with these arguments, the first being its own name.
 pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(arguments) {
+    let arguments: Vec<_> = arguments.into_iter().collect();
+    let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
-        Err(error) if error.use_stderr() && !is_bare_help(&error) => {
+        Err(mut error) if error.use_stderr() && !is_bare_help(&error) => {
+            password::hide_in(&mut error, &arguments);
             complain(&one_line(&error));
             return ExitCode::from(EXIT_USAGE);
         }

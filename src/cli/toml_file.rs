@@ -11,6 +11,8 @@ pub(crate) enum TomlFileError {
     Read { path: PathBuf, error: io::Error },
     #[error("{}: {}", path.display(), one_line(error))]
     Toml { path: PathBuf, error: toml::de::Error },
+    #[error("{}: {key} is inside the table [{table}]; move it above the first table", path.display())]
+    NestedPassword { path: PathBuf, table: String, key: String },
 }
 
 /// Reads a file.
@@ -23,7 +25,21 @@ pub(crate) fn load(path: &Path) -> Result<Table, TomlFileError> {
 }
 
 pub(crate) fn parse(path: &Path, text: &str) -> Result<Table, TomlFileError> {
-    text.parse().map_err(|error| TomlFileError::Toml { path: path.to_owned(), error })
+    let table = text.parse().map_err(|error| TomlFileError::Toml { path: path.to_owned(), error })?;
+    match nested_password(&table) {
+        Some((table, key)) => Err(TomlFileError::NestedPassword { path: path.to_owned(), table, key }),
+        None => Ok(table),
+    }
+}
+
+/// Finds a password setting that was appended to a file and became part of its last table. An error about that table's
+/// value would print the password. Returns the names of the table and the key.
+fn nested_password(outer: &Table) -> Option<(String, String)> {
+    outer.iter().find_map(|(name, value)| {
+        let table = value.as_table()?;
+        let key = table.keys().find(|key| key.ends_with("password") || key.ends_with("password_file"));
+        key.map(|key| (name.clone(), key.clone())).or_else(|| nested_password(table))
+    })
 }
 
 /// A value as a variable or a flag would have it; a table as a list `key=value,key=value`. `None`: it has no such form.

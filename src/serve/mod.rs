@@ -8,6 +8,7 @@ mod archive;
 mod cluster;
 mod commands;
 mod connection;
+mod credentials;
 mod files;
 mod front;
 mod leave;

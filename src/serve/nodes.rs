@@ -3,10 +3,11 @@
 use super::ServeError;
 use super::options::{Cluster, Options, PORT};
 use raftyard::NodeId;
-use raftyard::beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place};
+use raftyard::beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place, TlsFiles};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -92,6 +93,10 @@ pub(super) struct Nodes {
     pub(super) seeds: Vec<Address>,
     /// The other nodes in the list.
     pub(super) peers: BTreeMap<NodeId, Ports>,
+    /// The beacon's port, if this node runs a beacon.
+    pub(super) beacon_listen: Option<SocketAddr>,
+    /// The beacon's certificates, if it requires TLS.
+    pub(super) beacon_tls: Option<TlsFiles>,
     beacon: Mutex<Option<(Arc<Beacon>, Directory)>>,
 }
 
@@ -99,6 +104,7 @@ impl Nodes {
     /// Starts the beacon, if there is one. It keeps its votes in the data directory too.
     pub(super) fn find(options: &Options, cluster: Cluster) -> Result<Nodes, ServeError> {
         let (asked, ports) = (cluster.own().map(|own| own.0), cluster.own_ports().clone());
+        let (mut beacon_listen, mut beacon_tls) = (None, None);
         let (founders, peers, beacon) = match cluster {
             Cluster::Joining { .. } => Default::default(),
             Cluster::Listed { own, mut nodes } => {
@@ -108,6 +114,8 @@ impl Nodes {
             }
             Cluster::Beacon { own, ports, all, mut config } => {
                 config.data_dir = options.node.data_dir.join("beacon");
+                config.tls = config.tls.take().or_else(|| options.beacon_tls());
+                (beacon_listen, beacon_tls) = (config.listen, config.tls.clone());
                 let tls = config.tls.clone();
                 let beacon = Arc::new(Beacon::start(*config)?);
                 let directory = Directory::join(&beacon, tls, own, ports.place(Some(options.node.cores)), all.clone());
@@ -115,7 +123,16 @@ impl Nodes {
             }
         };
         let founders = BTreeSet::into_iter(founders).map(|node| node.0).collect();
-        Ok(Nodes { asked, ports, founders, seeds: options.join.clone(), peers, beacon: Mutex::new(beacon) })
+        Ok(Nodes {
+            asked,
+            ports,
+            founders,
+            seeds: options.join.clone(),
+            peers,
+            beacon_listen,
+            beacon_tls,
+            beacon: Mutex::new(beacon),
+        })
     }
 
     /// Where the list has another node.

@@ -8,6 +8,7 @@ mod reference_tests;
 
 pub(super) use cluster::Cluster;
 
+use super::credentials::{Credentials, Password};
 use super::front::Limits;
 use super::nodes::Ports;
 use super::slots::Slots;
@@ -16,7 +17,7 @@ use crate::cli::password;
 use crate::cli::toml_file::{self, TomlFileError, plain};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
-use raftyard::beacon::{Address, EnvironmentError, MemberId, variable_text};
+use raftyard::beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_text};
 use raftyard::{NodeConfig, NodeId};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -57,11 +58,12 @@ pub(super) struct Options {
     /// The first core's own port for clients.
     pub(super) core_port: Option<u16>,
     pub(super) admin: AdminPort,
-    pub(super) password: Option<String>,
+    pub(super) credentials: Credentials,
     pub(super) tls_dir: Option<PathBuf>,
     pub(super) tls_peers: raftyard::TlsMode,
     pub(super) tls_clients: bool,
     pub(super) tls_admin: bool,
+    tls_beacon: bool,
     pub(super) log_json: bool,
     pub(super) log_level: Option<LevelFilter>,
     entry_bytes_max: Option<usize>,
@@ -69,6 +71,8 @@ pub(super) struct Options {
     pub(super) slots: Option<Slots>,
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
+    /// Settings that are valid but probably unintended.
+    pub(super) warnings: Vec<String>,
     /// The beacon's settings in the file.
     beacon: Option<(PathBuf, toml::Table)>,
 }
@@ -111,6 +115,16 @@ pub(crate) enum OptionError {
     Kind { at: Source },
     #[error("tls_clients and tls_admin require certificates: set tls_dir")]
     NoCertificates,
+    #[error("tls_beacon requires certificates: set tls_dir")]
+    NoBeaconCertificates,
+    #[error("alternate_{0}_file contains a password, but {0} is not set: set {0}_file")]
+    OnlyAlternate(&'static str),
+    #[error("admin_password must differ from password, because every application has the latter")]
+    SharedPassword,
+    #[error("the new settings have no {0}; to turn authentication off, restart the node")]
+    PasswordRemoved(&'static str),
+    #[error("{at}: expected {allowed} (the value is not shown, because it may contain a password)")]
+    HiddenValue { at: Source, allowed: String },
     #[error("{0} is not valid UTF-8")]
     NotText(String),
     #[error("{at} = {value:?}: expected {allowed}")]
@@ -147,10 +161,15 @@ fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Optio
     text.map_err(|_| OptionError::NotText(name.to_owned()))
 }
 
-/// The first line of a file. The error says what is allowed.
-pub(super) fn read_password(path: &Path) -> Result<String, String> {
+/// Reads the first line of a file, which may be empty. The error says what is allowed.
+fn read_optional_password(path: &Path) -> Result<Option<Password>, String> {
     let line = password::read(path).map_err(|error| format!("a readable text file ({error})"))?;
-    Some(line).filter(|line| !line.is_empty()).ok_or_else(|| "a file with the password on its first line".to_owned())
+    Ok(Password::new(&line))
+}
+
+/// Reads the first line of a file. The error says what is allowed.
+pub(super) fn read_password(path: &Path) -> Result<Password, String> {
+    read_optional_password(path)?.ok_or_else(|| "a file with the password on its first line".to_owned())
 }
 
 impl Args for ServeArgs {
@@ -201,15 +220,18 @@ impl Options {
         }
         for (key, flag) in KEYS.iter().zip(&args.flags) {
             let name = key.variable();
+            let is_overridden = |(other, flag): (&Key, &Option<String>)| flag.is_some() && other.sets_same_as(key);
             match (flag, text(&variable, &name)?) {
                 (Some(flag), _) => options.set(key, flag, Source::Flag(key.flag))?,
+                (None, Some(_)) if KEYS.iter().zip(&args.flags).any(is_overridden) => {}
                 (None, Some(value)) => options.set(key, &value, Source::Variable(name))?,
+                (None, None) if key.is_about_password() && variable(&name).is_some() => {
+                    options.warnings.push(format!("{name} is empty, so it is ignored"));
+                }
                 (None, None) => {}
             }
         }
-        if options.tls_dir.is_none() && (options.tls_clients || options.tls_admin) {
-            return Err(OptionError::NoCertificates);
-        }
+        options.check_security()?;
         options.node.entry_bytes_max = options.entry_bytes_max.unwrap_or(options.node.entry_bytes_max);
         options.limits.request_bytes_max = options.limits.request_bytes_max.min(options.node.entry_bytes_max);
         Ok(options)
@@ -217,7 +239,39 @@ impl Options {
 
     fn set(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
         let value = value.trim();
-        (key.set)(self, value).map_err(|allowed| OptionError::Value { at, value: value.to_owned(), allowed })
+        (key.set)(self, value).map_err(|allowed| {
+            if !key.is_about_password() && !password::may_be_in(value) {
+                return OptionError::Value { at, value: value.to_owned(), allowed };
+            }
+            // The explanation for a list quotes the invalid entry after this phrase.
+            let allowed = allowed.split(", but ").next().unwrap_or_default().to_owned();
+            OptionError::HiddenValue { at, allowed }
+        })
+    }
+
+    /// Rejects combinations of security settings that would not have the intended effect.
+    fn check_security(&self) -> Result<(), OptionError> {
+        if self.tls_dir.is_none() && (self.tls_clients || self.tls_admin) {
+            return Err(OptionError::NoCertificates);
+        }
+        if self.tls_dir.is_none() && self.tls_beacon {
+            return Err(OptionError::NoBeaconCertificates);
+        }
+        let Credentials { client, admin } = &self.credentials;
+        for (setting, passwords) in [("password", client), ("admin_password", admin)] {
+            if passwords.alternate.is_some() && !passwords.is_set() {
+                return Err(OptionError::OnlyAlternate(setting));
+            }
+        }
+        if admin.iter().any(|password| client.iter().any(|other| other == password)) {
+            return Err(OptionError::SharedPassword);
+        }
+        Ok(())
+    }
+
+    /// The certificates for a beacon that has no TLS settings of its own.
+    pub(super) fn beacon_tls(&self) -> Option<TlsFiles> {
+        self.tls_dir.as_deref().filter(|_| self.tls_beacon).map(super::tls::files)
     }
 
     /// The local address to listen on.
@@ -245,11 +299,13 @@ impl Default for Options {
             zone: String::new(),
             core_port: None,
             admin: AdminPort::Default,
-            password: None,
+            credentials: Credentials::default(),
+            warnings: Vec::new(),
             tls_dir: None,
             tls_peers: Default::default(),
             tls_clients: false,
             tls_admin: false,
+            tls_beacon: false,
             log_json: false,
             log_level: None,
             entry_bytes_max: None,
@@ -294,6 +350,43 @@ mod tests {
         let Cluster::Listed { own, nodes } = options.cluster(|_| None).expect("listed") else { panic!("a list") };
         let nodes: Vec<_> = nodes.iter().map(|(node, ports)| format!("{node}={ports}")).collect();
         assert_eq!((own, nodes), (NodeId(2), vec!["1=a:1@2".to_owned(), "2=b:1@10001".to_owned()]));
+    }
+
+    #[test]
+    fn a_password_flag_overrides_both_password_variables() {
+        let variables = [("RAFTYARD_PASSWORD_FILE", "missing"), ("RAFTYARD_ADMIN_PASSWORD_FILE", "missing")];
+        let options = read(&["--password", "one", "--admin-password", "two"], &variables, None).expect("valid");
+        let passwords: Vec<_> = options.credentials.iter().map(|(_, password)| password.reveal()).collect();
+        assert_eq!(passwords, ["two", "one"]);
+    }
+
+    #[test]
+    fn an_empty_password_variable_is_reported_and_overrides_nothing() {
+        let options = read(&[], &[("RAFTYARD_PASSWORD", "")], Some("password = \"one\"")).expect("valid");
+        assert!(options.credentials.client.is_set());
+        assert_eq!(options.warnings, ["RAFTYARD_PASSWORD is empty, so it is ignored"]);
+    }
+
+    #[test]
+    fn password_mistakes_are_rejected_without_printing_the_password() {
+        let alternate = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&alternate, "s3cret").expect("written");
+        for (flags, file, words) in [
+            (&["--password", ""][..], None, "--password: expected a password that is not empty"),
+            (&["--admin-password", " "], None, "--admin-password: expected a password"),
+            (&[], Some("password = \"\""), "serve.toml: password: expected a password"),
+            (&["--password-file", "s3cret"], None, "--password-file: expected a readable text file"),
+            (&["--join", "redis://:s3cret@a:1"], None, "--join: expected a list"),
+            (&["--peers", "1=a:1,password=s3cret"], None, "--peers: expected a list"),
+            (&[], Some("[peers]\n1 = \"a:1\"\npassword = \"s3cret\""), "password is inside the table [peers]"),
+            (&[], Some("[beacon.cluster]\npassword = \"s3cret\""), "password is inside the table [cluster]"),
+            (&[], Some("password = s3cret"), "at line 1"),
+            (&["--password", "s3cret", "--admin-password", "s3cret"], None, "must differ"),
+            (&["--alternate-password-file", &alternate.path().to_string_lossy()], None, "password is not set"),
+        ] {
+            let error = read(flags, &[], file).expect_err(words);
+            assert!(error.contains(words) && !error.contains("s3cret"), "{error}");
+        }
     }
 
     #[test]

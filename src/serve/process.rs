@@ -100,6 +100,7 @@ impl Process<'_> {
 
     fn reload(&self) -> Result<(), ServeError> {
         let options = Options::read(self.args, variable)?;
+        self.server.check_reload(&options)?;
         self.tls.iter().try_for_each(Tls::reload)?;
         self.membership.set_access(access(&options, self.options.tls_clients, self.tls.as_ref()));
         self.server.reload(&options);
@@ -196,7 +197,8 @@ impl Process<'_> {
 
 /// How this node reaches the others' ports for clients: they are set up like its own.
 fn access(options: &Options, tls_clients: bool, tls: Option<&Tls>) -> Access {
-    Access { password: options.password.clone(), tls: tls.filter(|_| tls_clients).map(Tls::client_config) }
+    let tls = tls.filter(|_| tls_clients).map(Tls::client_config);
+    Access { credentials: options.credentials.for_peers(), tls, ..Access::default() }
 }
 
 /// Raises the limit for open files, so that every client connection can have one beside those of the node.

@@ -1,6 +1,7 @@
 //! What an operator sees of a node: the admin port, the log, `raftyard status`, and what a supervisor is told.
 
 mod node;
+mod passwords;
 mod process;
 mod terminal;
 

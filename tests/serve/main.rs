@@ -6,6 +6,7 @@ mod cluster;
 mod commands;
 mod connections;
 mod discovery;
+mod impostors;
 mod judged;
 mod kills;
 mod limits;

@@ -20,6 +20,8 @@ use tracing_subscriber::{Registry, reload};
 
 /// The target of the line that says why the process ends. No level hides it.
 const EXIT: &str = "raftyard::exit";
+/// The target of the lines about admin operations. Only the level `off` hides them.
+pub(in crate::serve) const AUDIT: &str = "raftyard::audit";
 /// Its `info` lines are shown by default. Those of the library are about single groups, and are not.
 const SERVER: &str = "raftyard::serve";
 /// Targets that answer an operator's action, or limit their lines themselves.
@@ -68,6 +70,7 @@ fn filter(level: Option<LevelFilter>) -> Targets {
     Targets::new()
         .with_default(level.unwrap_or(LevelFilter::WARN))
         .with_target(SERVER, level.unwrap_or(LevelFilter::INFO))
+        .with_target(AUDIT, if level == Some(LevelFilter::OFF) { LevelFilter::OFF } else { LevelFilter::INFO })
         .with_target(EXIT, LevelFilter::ERROR)
 }
 

@@ -4,6 +4,7 @@
 //! changes the node.
 
 pub(crate) mod command;
+mod exposure;
 mod http;
 mod journal;
 pub(crate) mod log;
@@ -75,7 +76,9 @@ impl Admin {
             Ok(listener) => format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?),
             Err(off) => off.clone(),
         };
-        let monitor = Arc::new(Monitor::new(membership, counters, options.node.data_dir.clone(), url));
+        let address = listener.as_ref().ok().map(TcpListener::local_addr).transpose()?;
+        let warnings = exposure::warnings(options, membership.nodes(), address);
+        let monitor = Arc::new(Monitor::new(membership, counters, options.node.data_dir.clone(), url, warnings));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         if let Ok(listener) = listener {
             let _context = runtime.enter();

@@ -30,6 +30,8 @@ pub(super) struct Monitor {
     data_dir: PathBuf,
     /// Where the admin port is, or why there is none.
     url: String,
+    /// The security warnings, which are logged with the start.
+    warnings: Vec<String>,
     started: Instant,
     start_logged: Once,
     /// Asks for a look ahead of time.
@@ -50,9 +52,25 @@ struct State {
 }
 
 impl Monitor {
-    pub(super) fn new(membership: Arc<Membership>, counters: Arc<Counters>, data_dir: PathBuf, url: String) -> Monitor {
+    pub(super) fn new(
+        membership: Arc<Membership>,
+        counters: Arc<Counters>,
+        data_dir: PathBuf,
+        url: String,
+        warnings: Vec<String>,
+    ) -> Monitor {
         let (started, start_logged, changed) = (Instant::now(), Once::new(), Notify::new());
-        Monitor { membership, counters, data_dir, url, started, start_logged, changed, state: Mutex::default() }
+        Monitor {
+            membership,
+            counters,
+            data_dir,
+            url,
+            warnings,
+            started,
+            start_logged,
+            changed,
+            state: Mutex::default(),
+        }
     }
 
     pub(super) fn set_node(&self, node: Weak<Node>) {
@@ -165,6 +183,7 @@ impl Monitor {
                 admin = self.url,
                 "started"
             );
+            self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         });
     }
 

@@ -46,7 +46,7 @@ impl Dispatch {
             self.session.leaves = true;
             return Work::Done(self.front.clients.reject());
         }
-        let authenticated = self.session.authenticated;
+        let authenticated = self.session.is_authenticated();
         let Some(groups) = groups.filter(|_| authenticated) else {
             return match topic_without_node(request) {
                 Some(topic) if authenticated || !matches!(topic, Topic::Raftyard) => self.answer(topic, request),
@@ -86,7 +86,9 @@ impl Dispatch {
         match topic_without_node(request) {
             Some(Topic::Auth) => true,
             Some(Topic::Raftyard) => {
-                !self.session.authenticated || self.permit.move_to(Class::Control) || self.permit.move_to(Class::Client)
+                !self.session.is_authenticated()
+                    || self.permit.move_to(Class::Control)
+                    || self.permit.move_to(Class::Client)
             }
             _ => {
                 self.is_client = true;
@@ -112,7 +114,7 @@ impl Dispatch {
             Topic::Info => return Work::Question(cluster::info(front, Arc::clone(client), request)),
             Topic::Raftyard => {
                 let arguments = request.from(1).map(Bytes::copy_from_slice).collect();
-                return Work::Question(Box::pin(async move { front.membership.answer(arguments).await }));
+                return Work::Question(Box::pin(self.session.operate(arguments)));
             }
         })
     }

@@ -60,7 +60,7 @@ impl Connection {
     /// Counts the replies that the client has not read. Returns whether there is room for more.
     pub(super) fn count_replies(&mut self) -> bool {
         let bytes = self.output.bytes() + self.pipeline.reply_bytes();
-        self.budget.set_replies(bytes) && (self.dispatch.session.authenticated || bytes < ALLOWANCE_BYTES / 2)
+        self.budget.set_replies(bytes) && (self.dispatch.session.is_authenticated() || bytes < ALLOWANCE_BYTES / 2)
     }
 
     fn take_request(&mut self, now: Instant) -> Result<Work, Input> {
@@ -116,7 +116,7 @@ impl Connection {
     /// Finds room for the rest of an incomplete request.
     fn make_room(&mut self, now: Instant) -> Input {
         let expected = self.incoming.expected();
-        if !self.dispatch.session.authenticated && expected > UNAUTHENTICATED_BYTES_MAX {
+        if !self.dispatch.session.is_authenticated() && expected > UNAUTHENTICATED_BYTES_MAX {
             return self.end_with(Reply::error("NOAUTH Authentication required."), now);
         }
         let reserves = expected > 0 && now - *self.announced.get_or_insert(now) < RESERVATION;

@@ -211,7 +211,7 @@ impl Connection {
             Input::Wanted => {
                 // An open transaction may rest, unless it takes room from others.
                 let holds_room = self.dispatch.commands.bytes() > ALLOWANCE_BYTES;
-                holds_room || !self.incoming.bytes.is_empty() || !self.dispatch.session.authenticated
+                holds_room || !self.incoming.bytes.is_empty() || !self.dispatch.session.is_authenticated()
             }
             Input::Ended => true,
             Input::Paused | Input::Loading => false,

@@ -8,6 +8,7 @@ mod server;
 pub(super) use server::Server;
 
 use super::commands::client::Store;
+use super::credentials::Credentials;
 use super::membership::{Membership, Phase};
 use super::options::Options;
 use super::reply::Reply;
@@ -17,7 +18,6 @@ use raftyard::Durability;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
-use subtle::ConstantTimeEq;
 use tokio::task::JoinHandle;
 
 /// Limits for clients.
@@ -43,7 +43,7 @@ pub(super) struct Front {
     pub(super) started: Instant,
     pub(super) clients: Arc<Clients>,
     pub(super) counters: Arc<Counters>,
-    password: RwLock<Option<String>>,
+    credentials: RwLock<Arc<Credentials>>,
     groups: RwLock<Option<Arc<Groups>>>,
 }
 
@@ -65,7 +65,7 @@ impl Front {
             started: Instant::now(),
             clients: Arc::new(Clients::new(options.limits.connections_max, Arc::clone(&counters))),
             counters,
-            password: RwLock::new(options.password.clone()),
+            credentials: RwLock::new(Arc::new(options.credentials.clone())),
             groups: RwLock::default(),
         }
     }
@@ -92,16 +92,8 @@ impl Front {
         }
     }
 
-    pub(super) fn has_password(&self) -> bool {
-        self.password.read().unwrap_or_else(PoisonError::into_inner).is_some()
-    }
-
-    /// Whether `given` is the password, or none is set. The time that this takes depends on the length of `given` alone.
-    pub(super) fn accepts_password(&self, given: &[u8]) -> bool {
-        self.password.read().unwrap_or_else(PoisonError::into_inner).as_ref().is_none_or(|password| {
-            let pairs = given.iter().zip(password.as_bytes().iter().cycle());
-            pairs.fold(given.len().ct_eq(&password.len()), |same, (given, right)| same & given.ct_eq(right)).into()
-        })
+    pub(super) fn credentials(&self) -> Arc<Credentials> {
+        Arc::clone(&self.credentials.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 

@@ -5,7 +5,7 @@ use super::{Front, Groups};
 use crate::serve::ServeError;
 use crate::serve::commands::client::Store;
 use crate::serve::membership::Membership;
-use crate::serve::options::Options;
+use crate::serve::options::{OptionError, Options};
 use crate::serve::port::{self, Port};
 use crate::serve::tls::Tls;
 use raftyard::Node;
@@ -60,7 +60,6 @@ impl Server {
         for port in &self.ports {
             port.listen().map_err(|error| refused(port.address, port.core, error))?;
         }
-        self.warn_if_open();
         Ok(())
     }
 
@@ -83,23 +82,25 @@ impl Server {
         self.ports.iter().for_each(|port| port.detach());
     }
 
-    /// Takes the password of `options`. Connections that have authenticated stay so.
+    /// Rejects settings that would turn authentication off, because a truncated or emptied file looks the same.
+    pub(in crate::serve) fn check_reload(&self, options: &Options) -> Result<(), OptionError> {
+        let (old, new) = (self.front.credentials(), &options.credentials);
+        for (setting, old, new) in [("password", &old.client, &new.client), ("admin_password", &old.admin, &new.admin)]
+        {
+            if old.is_set() && !new.is_set() {
+                return Err(OptionError::PasswordRemoved(setting));
+            }
+        }
+        Ok(())
+    }
+
+    /// Uses the passwords of `options` from now on. Connections that have authenticated keep their role.
     pub(in crate::serve) fn reload(&self, options: &Options) {
-        self.front.password.write().unwrap_or_else(PoisonError::into_inner).clone_from(&options.password);
-        self.warn_if_open();
+        *self.front.credentials.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(options.credentials.clone());
     }
 
     pub(in crate::serve) fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.front.counters)
-    }
-
-    fn warn_if_open(&self) {
-        let address = self.ports[0].address;
-        if !address.ip().is_loopback() && !self.front.has_password() {
-            tracing::warn!(
-                "no password is set: anyone who can reach {address} can read and change all data; set password_file"
-            );
-        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Sends [`Request`]s to a node.
 
 use super::protocol::{Failure, Request};
+use crate::serve::credentials::Credentials;
+use crate::serve::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
 use crate::serve::tls::server_name;
 use raftyard::beacon::Address;
 use rustls::ClientConfig;
@@ -18,12 +20,28 @@ const CONNECT_MAX: Duration = Duration::from_secs(3);
 const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 const LINE_BYTES_MAX: u64 = 16 << 10;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+const UNPROVEN: &str = "the peer has not proved that it knows the password: it has no password, runs an earlier \
+                        release, or is not a node of this cluster";
 
 /// What opens the ports for clients.
 #[derive(Clone, Debug, Default)]
 pub(in crate::serve) struct Access {
-    pub(in crate::serve) password: Option<String>,
+    pub(in crate::serve) credentials: Credentials,
     pub(in crate::serve) tls: Option<Arc<ClientConfig>>,
+    pub(in crate::serve) trust: Trust,
+}
+
+/// What the caller knows about the peer at an address before that peer has authenticated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::serve) enum Trust {
+    /// Anyone may have published the address. The peer must prove a password, and it must advertise this address.
+    Hearsay,
+    /// The address belongs to a node, but another process may be listening there. The peer must prove a password.
+    #[default]
+    Known,
+    /// The operator, a certificate or an authenticated node vouches for the peer. If the peer runs an earlier release, it
+    /// receives the client password. It never receives the admin password.
+    Vouched,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -35,13 +53,21 @@ type Connection = BufStream<Box<dyn Stream>>;
 /// A client of one node. It connects when it needs to.
 pub(in crate::serve) struct Client {
     pub(in crate::serve) address: Address,
-    pub(super) access: Access,
+    access: Access,
     connection: Option<Connection>,
 }
 
 impl Client {
     pub(in crate::serve) fn new(address: Address, access: Access) -> Client {
         Client { address, access, connection: None }
+    }
+
+    /// Uses `access` from now on. If the passwords have changed, the next request logs in again to get its new role.
+    pub(super) fn set_access(&mut self, access: Access) {
+        if access.credentials != self.access.credentials {
+            self.connection = None;
+        }
+        self.access = access;
     }
 
     pub(in crate::serve) async fn ask<T: DeserializeOwned>(
@@ -63,9 +89,12 @@ impl Client {
         let exchange = async {
             let mut connection = match self.connection.take() {
                 Some(connection) => connection,
-                None => timeout(CONNECT_MAX, connect(&self.address, &self.access)).await??,
+                None => match timeout(CONNECT_MAX, connect(&self.address, &self.access)).await?? {
+                    Ok(connection) => connection,
+                    Err(failure) => return Ok(Err(failure)),
+                },
             };
-            let answer = command(&mut connection, "RAFTYARD", &request).await?;
+            let answer = command(&mut connection, &["RAFTYARD", &request]).await?;
             if !matches!(answer, Err(Failure::Refused(_) | Failure::Unreachable(_))) {
                 self.connection = Some(connection);
             }
@@ -76,7 +105,7 @@ impl Client {
     }
 }
 
-async fn connect(address: &Address, access: &Access) -> io::Result<Connection> {
+async fn connect(address: &Address, access: &Access) -> io::Result<Result<Connection, Failure>> {
     let socket = dial(address).await?;
     socket.set_nodelay(true)?;
     let mut connection: Connection = BufStream::new(match &access.tls {
@@ -86,11 +115,54 @@ async fn connect(address: &Address, access: &Access) -> io::Result<Connection> {
         }
         None => Box::new(socket),
     });
-    if let Some(password) = &access.password {
-        // A node without a password may refuse this. One with another password refuses the request, too.
-        drop(command(&mut connection, "AUTH", password).await?);
+    if access.credentials.is_empty() {
+        return Ok(Ok(connection));
     }
-    Ok(connection)
+    let trust = if access.tls.is_some() { Trust::Vouched } else { access.trust };
+    Ok(log_in(&mut connection, address, &access.credentials, trust).await?.map(|()| connection))
+}
+
+/// Authenticates both sides with the [challenge-response login](proof).
+async fn log_in(
+    connection: &mut Connection,
+    address: &Address,
+    credentials: &Credentials,
+    trust: Trust,
+) -> io::Result<Result<(), Failure>> {
+    let nonce = proof::nonce();
+    let reply = command(connection, &["AUTH", CHALLENGE_USER, &nonce]).await?;
+    let Some(challenge) = reply.as_ref().ok().and_then(|reply| Challenge::parse(reply, &nonce)) else {
+        return match (trust, reply) {
+            // The peer has no passwords.
+            (Trust::Vouched, Ok(_)) => Ok(Ok(())),
+            (Trust::Vouched, Err(_)) => send_password(connection, credentials).await.map(Ok),
+            // The first release has no passwords, and it rejects every `AUTH` with this prefix.
+            (Trust::Known, Err(Failure::Unreachable(error))) if error.starts_with("ERR ") => Ok(Err(Failure::Older)),
+            _ => Ok(Err(Failure::refused(UNPROVEN))),
+        };
+    };
+    if trust == Trust::Hearsay && challenge.address != *address {
+        return Ok(Err(Failure::Refused(format!("the node at this address advertises {}", challenge.address))));
+    }
+    let proofs: Vec<_> = credentials.iter().map(|(_, password)| challenge.prove(Side::Caller, password)).collect();
+    Ok(match command(connection, &["AUTH", PROOF_USER, &proofs.join(" ")]).await? {
+        Ok(proof) if credentials.iter().any(|(_, password)| challenge.verify(Side::Node, password, &proof)) => Ok(()),
+        Ok(_) => Err(Failure::refused(UNPROVEN)),
+        Err(_) if credentials.admin.is_set() => {
+            Err(Failure::refused("the admin password is wrong (RAFTYARD_ADMIN_PASSWORD, --admin-password-file)"))
+        }
+        Err(_) => Err(Failure::parse("NOAUTH")),
+    })
+}
+
+/// Logs in to a node of an earlier release. If the node accepts no password, it rejects the request that follows.
+async fn send_password(connection: &mut Connection, credentials: &Credentials) -> io::Result<()> {
+    for password in credentials.client.iter() {
+        if command(connection, &["AUTH", password.reveal()]).await?.is_ok() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 async fn dial(address: &Address) -> io::Result<TcpStream> {
@@ -110,8 +182,9 @@ async fn dial(address: &Address) -> io::Result<TcpStream> {
     result
 }
 
-async fn command(connection: &mut Connection, name: &str, argument: &str) -> io::Result<Result<Vec<u8>, Failure>> {
-    let request = format!("*2\r\n${}\r\n{name}\r\n${}\r\n{argument}\r\n", name.len(), argument.len());
+async fn command(connection: &mut Connection, words: &[&str]) -> io::Result<Result<Vec<u8>, Failure>> {
+    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    let request = format!("*{}\r\n{bulks}", words.len());
     connection.write_all(request.as_bytes()).await?;
     connection.flush().await?;
     let mut line = Vec::new();

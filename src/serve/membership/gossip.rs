@@ -3,7 +3,7 @@
 use super::client::Client;
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Report, Request, Sender};
-use super::{Membership, TICK, lock};
+use super::{Membership, TICK};
 use raftyard::beacon::Address;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -46,7 +46,7 @@ impl Membership {
     async fn keep_asking(self: Arc<Self>, address: Address) {
         let (mut client, mut last) = (self.client(address.clone()), None);
         loop {
-            client.access = lock(&self.access).clone();
+            client.set_access(self.access_to_peer(&address));
             let asked_at = Instant::now();
             let answer = self.report_of(&mut client, last.take()).await;
             last = answer.as_ref().ok().cloned();
@@ -89,7 +89,8 @@ impl Membership {
     }
 
     pub(super) fn client(&self, address: Address) -> Client {
-        Client::new(address, lock(&self.access).clone())
+        let access = self.access_to(&address, true);
+        Client::new(address, access)
     }
 
     /// Asks for a report. What is the same as in the `last` one is not sent again.

@@ -27,6 +27,7 @@ mod simulation;
 mod status;
 mod steps;
 pub(super) mod topology;
+mod trust;
 mod view;
 
 pub(super) use data_dir::DataDir;
@@ -81,6 +82,7 @@ pub(super) struct Membership {
     saved: tokio::sync::Mutex<Record>,
     knowledge: Mutex<Knowledge>,
     access: Mutex<Access>,
+    older_peers: Mutex<trust::OlderPeers>,
     node: Mutex<Weak<Node>>,
     exports: Exports,
     executor: tokio::runtime::Handle,

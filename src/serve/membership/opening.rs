@@ -58,6 +58,7 @@ impl Membership {
             saved: record.into(),
             knowledge: Mutex::new(knowledge),
             access: Mutex::new(access),
+            older_peers: Mutex::default(),
             node: Mutex::default(),
             executor: runtime.handle().clone(),
             looked: Instant::now().into(),

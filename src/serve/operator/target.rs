@@ -1,7 +1,8 @@
 //! The command line's way into a cluster.
 
 use super::OperatorError;
-use crate::serve::membership::client::{Access, Client};
+use crate::serve::credentials::{Credentials, Password, Passwords};
+use crate::serve::membership::client::{Access, Client, Trust};
 use crate::serve::membership::protocol::{ClusterStatus, Failure, Request};
 use crate::serve::nodes::client_address;
 use crate::serve::options::read_password;
@@ -10,7 +11,7 @@ use futures_lite::future::or;
 use raftyard::beacon::Address;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
@@ -33,6 +34,10 @@ pub(super) struct TargetArgs {
     /// RAFTYARD_PASSWORD].
     #[arg(long, global = true, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// A file that contains the admin password, if the cluster has one [default: the file in
+    /// RAFTYARD_ADMIN_PASSWORD_FILE, or the value of RAFTYARD_ADMIN_PASSWORD].
+    #[arg(long, global = true, value_name = "FILE")]
+    admin_password_file: Option<PathBuf>,
     /// Connect with TLS and trust this CA certificate.
     #[arg(long, global = true, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
@@ -42,31 +47,37 @@ pub(super) struct Target {
     client: Client,
     /// The nodes to turn to when this one doesn't answer.
     others: VecDeque<Address>,
+    /// The addresses at which the cluster itself gets no report. Any process may be listening there.
+    unconfirmed: Vec<Address>,
     access: Access,
     runtime: Runtime,
 }
 
 impl Target {
     pub(super) fn new(args: &TargetArgs) -> Result<Target, OperatorError> {
-        let variable =
-            |name| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
-        let password = match args.password_file.clone().or_else(|| variable("RAFTYARD_PASSWORD_FILE").map(Into::into)) {
-            Some(path) => {
-                let refused = |allowed| OperatorError::Usage(format!("{}: expected {allowed}", path.display()));
-                Some(read_password(&path).map_err(refused)?)
-            }
-            None => variable("RAFTYARD_PASSWORD"),
+        let credentials = Credentials {
+            client: password(args.password_file.as_deref(), "--password-file", "RAFTYARD_PASSWORD")?,
+            admin: password(args.admin_password_file.as_deref(), "--admin-password-file", "RAFTYARD_ADMIN_PASSWORD")?,
         };
-        let access = Access { password, tls: args.tls_ca.as_deref().map(tls::client_config).transpose()? };
+        let tls = args.tls_ca.as_deref().map(tls::client_config).transpose()?;
+        let access = Access { credentials, tls, trust: Trust::Vouched };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = Client::new(args.target[0].clone(), access.clone());
-        Ok(Target { client, others: args.target[1..].iter().cloned().collect(), access, runtime })
+        Ok(Target {
+            client,
+            others: args.target[1..].iter().cloned().collect(),
+            unconfirmed: Vec::new(),
+            access,
+            runtime,
+        })
     }
 
     pub(super) fn status(&mut self) -> Result<ClusterStatus, OperatorError> {
         let status: ClusterStatus = self.ask(&Request::Status)?;
         let up = status.nodes.iter().filter(|node| node.up);
         self.others = up.filter_map(|node| Some(node.address.clone()?.clients)).collect();
+        let silent = status.nodes.iter().filter(|node| node.epoch.is_none());
+        self.unconfirmed = silent.filter_map(|node| Some(node.address.clone()?.clients)).collect();
         Ok(status)
     }
 
@@ -130,15 +141,37 @@ impl Target {
         ) {
             return self.runtime.block_on(self.client.ask(request, ANSWER_MAX));
         }
-        let probe = Client::new(self.client.address.clone(), self.access.clone());
+        let probe = self.client_of(&self.client.address);
         self.runtime.block_on(or(self.client.ask(request, WORK_MAX), async { Err(gone(probe).await) }))
     }
 
     fn turn_to(&mut self, address: &Address) {
         if *address != self.client.address {
-            self.client = Client::new(address.clone(), self.access.clone());
+            self.client = self.client_of(address);
         }
     }
+
+    fn client_of(&self, address: &Address) -> Client {
+        let trust = if self.unconfirmed.contains(address) { Trust::Known } else { Trust::Vouched };
+        Client::new(address.clone(), Access { trust, ..self.access.clone() })
+    }
+}
+
+/// Reads a password from the file that `flag` names, from the file in `{variable}_FILE`, or from `variable`.
+fn password(file: Option<&Path>, flag: &str, variable: &str) -> Result<Passwords, OperatorError> {
+    let value =
+        |name: &str| std::env::var(name).ok().map(|text| text.trim().to_owned()).filter(|text| !text.is_empty());
+    // The error does not show the path, which may be the password itself.
+    let read = |source: &str, path: &Path| {
+        read_password(path).map_err(|allowed| OperatorError::Usage(format!("{source}: expected {allowed}")))
+    };
+    let file_variable = format!("{variable}_FILE");
+    let current = match (file, value(&file_variable)) {
+        (Some(path), _) => Some(read(flag, path)?),
+        (None, Some(path)) => Some(read(&file_variable, path.as_ref())?),
+        (None, None) => value(variable).and_then(|text| Password::new(&text)),
+    };
+    Ok(Passwords { current, alternate: None })
 }
 
 /// Returns when a node answers no more. One that has lost its power or its network closes no connection.

@@ -1,6 +1,7 @@
 //! Every setting of `raftyard serve`: its names, its help, and what it takes.
 
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
+use crate::serve::credentials::Password;
 use crate::serve::nodes::{Ports, client_address};
 use crate::serve::slots::{SLOTS, Slots};
 use raftyard::{Configuration, Durability, NodeConfig, NodeId};
@@ -24,6 +25,15 @@ impl Key {
         self.flag.replace('-', "_")
     }
 
+    pub(super) fn is_about_password(&self) -> bool {
+        self.flag.contains("password")
+    }
+
+    /// Whether both keys set the same value, as `password` and `password-file` do.
+    pub(super) fn sets_same_as(&self, other: &Key) -> bool {
+        self.flag.trim_end_matches("-file") == other.flag.trim_end_matches("-file")
+    }
+
     pub(super) fn variable(&self) -> String {
         format!("RAFTYARD_{}", self.in_file().to_ascii_uppercase())
     }
@@ -38,7 +48,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 41] = [
+pub(super) const KEYS: [Key; 46] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -140,13 +150,44 @@ pub(super) const KEYS: [Key; 41] = [
         },
     ),
     key("password", "TEXT", "The password that clients send with AUTH. Must match on all nodes", |o, v| {
-        o.password = Some(v.to_owned()).filter(|password| !password.is_empty());
+        o.credentials.client.current = Some(password(v)?);
         Ok(())
     }),
     key("password-file", "FILE", "Read the password from the first line of this file", |o, v| {
-        o.password = Some(super::read_password(v.as_ref())?);
+        o.credentials.client.current = Some(super::read_password(v.as_ref())?);
         Ok(())
     }),
+    key(
+        "alternate-password-file",
+        "FILE",
+        "Also accept the password in this file, during a rotation. An empty file means no second password",
+        |o, v| {
+            o.credentials.client.alternate = super::read_optional_password(v.as_ref())?;
+            Ok(())
+        },
+    ),
+    key(
+        "admin-password",
+        "TEXT",
+        "The password that `raftyard cluster` and `raftyard backup` need. Must match on all nodes",
+        |o, v| {
+            o.credentials.admin.current = Some(password(v)?);
+            Ok(())
+        },
+    ),
+    key("admin-password-file", "FILE", "Read the admin password from the first line of this file", |o, v| {
+        o.credentials.admin.current = Some(super::read_password(v.as_ref())?);
+        Ok(())
+    }),
+    key(
+        "alternate-admin-password-file",
+        "FILE",
+        "Also accept the admin password in this file, during a rotation. An empty file means no second password",
+        |o, v| {
+            o.credentials.admin.alternate = super::read_optional_password(v.as_ref())?;
+            Ok(())
+        },
+    ),
     key(
         "tls-dir",
         "DIR",
@@ -172,6 +213,10 @@ pub(super) const KEYS: [Key; 41] = [
     }),
     key("tls-admin", "BOOL", "Use TLS on the admin port. Requires --tls-dir [default: false]", |o, v| {
         o.tls_admin = boolean(v)?;
+        Ok(())
+    }),
+    key("tls-beacon", "BOOL", "Use mutual TLS on the beacon port. Requires --tls-dir [default: false]", |o, v| {
+        o.tls_beacon = boolean(v)?;
         Ok(())
     }),
     key("log-format", "FORMAT", "Format of log messages: human or json [default: human]", |o, v| {
@@ -380,6 +425,10 @@ pub(super) const KEYS: [Key; 41] = [
 const PLACE: &str = "host:port, such as 10.0.0.1:6379, or host:port@port to also set the replication port (default: client port + \
      10000)";
 const ZONE_BYTES_MAX: usize = 128;
+
+fn password(value: &str) -> Result<Password, String> {
+    Password::new(value).ok_or_else(|| "a password that is not empty".to_owned())
+}
 
 fn boolean(value: &str) -> Result<bool, String> {
     value.to_ascii_lowercase().parse().map_err(|_| "true or false".to_owned())

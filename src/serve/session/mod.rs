@@ -1,13 +1,16 @@
 //! The settings of a client's connection, and the commands that change them.
 
 mod client;
+mod login;
+mod operations;
 
 use super::commands::shown;
 use super::front::Front;
 use super::front::clients::Client;
-use super::reply::{OK, Reply, Version};
+use super::reply::{Reply, Version};
 use super::request::Request;
 use crate::serve::machine::answer::SYNTAX;
+use login::Login;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -21,7 +24,7 @@ pub(super) struct Session {
     front: Arc<Front>,
     client: Arc<Client>,
     pub(super) version: Version,
-    pub(super) authenticated: bool,
+    login: Login,
     /// When it was opened or reset.
     began: Instant,
     /// Whether the latest request is the last one.
@@ -31,7 +34,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) fn new(front: Arc<Front>, client: Arc<Client>) -> Session {
         Session {
-            authenticated: !front.has_password(),
+            login: Login::new(&front),
             began: client.connected,
             front,
             client,
@@ -40,14 +43,18 @@ impl Session {
         }
     }
 
+    pub(super) fn is_authenticated(&self) -> bool {
+        self.login.role.is_some()
+    }
+
     /// Whether the client has had its time for giving the password.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        !self.authenticated && now - self.began >= self.front.limits.client_timeout
+        !self.is_authenticated() && now - self.began >= self.front.limits.client_timeout
     }
 
     pub(super) fn reset(&mut self) -> Reply {
         self.client.details().name.clear();
-        (self.version, self.authenticated) = (Version::default(), !self.front.has_password());
+        (self.version, self.login) = (Version::default(), Login::new(&self.front));
         self.began = Instant::now();
         Reply::Word("RESET")
     }
@@ -55,8 +62,8 @@ impl Session {
     pub(super) fn auth(&mut self, request: Request<'_>) -> Result<Reply, String> {
         match [1, 2, 3].map(|index| request.get(index)) {
             [None, ..] => Err("ERR wrong number of arguments for 'auth' command".into()),
-            [Some(password), None, _] => self.authenticate(USER, password),
-            [Some(user), Some(password), None] => self.authenticate(user, password),
+            [Some(password), None, _] => self.login.with_password(&self.front, USER, password),
+            [Some(user), Some(password), None] => self.login.with_user(&self.front, user, password),
             _ => Err(SYNTAX.into()),
         }
     }
@@ -79,9 +86,9 @@ impl Session {
             }
         }
         if let Some((user, password)) = login {
-            self.authenticate(user, password)?;
+            self.login.with_password(&self.front, user, password)?;
         }
-        if !self.authenticated {
+        if !self.is_authenticated() {
             return Err("NOAUTH HELLO needs the password: send AUTH first, or HELLO 3 AUTH default <password>".into());
         }
         self.version = version;
@@ -97,14 +104,6 @@ impl Session {
             ("role", Reply::text("master")),
             ("modules", Reply::List(Vec::new())),
         ]))
-    }
-
-    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Result<Reply, String> {
-        if user != USER || !self.front.accepts_password(password) {
-            return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
-        }
-        self.authenticated = true;
-        Ok(OK)
     }
 }
 

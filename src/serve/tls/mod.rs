@@ -2,6 +2,7 @@
 
 pub(crate) mod certs;
 
+use raftyard::beacon::TlsFiles;
 use raftyard::{CertificateError, NodeId, NodeTls, TlsMode};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
@@ -102,6 +103,12 @@ fn read<T>(
     let peers = for_peers(&authorities.bytes, &certificate.bytes, &key.bytes)
         .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })?;
     Ok((Configs { server: Arc::new(server), client }, peers))
+}
+
+/// The files in a certificate directory, as the beacon's settings name them.
+pub(crate) fn files(directory: &Path) -> TlsFiles {
+    let [certificate, key, authority] = [CERTIFICATE_FILE, KEY_FILE, AUTHORITY_FILE].map(|name| directory.join(name));
+    TlsFiles { certificate, key, authority }
 }
 
 /// Reads the setting `tls_peers`. The error says what is allowed.

@@ -1,0 +1,109 @@
+//! The client password, the admin password, their rotation, and the warnings about unprotected ports.
+
+use super::node::{Single, run};
+use crate::cluster::eventually;
+use rustix::process::Signal;
+use std::fs;
+
+/// Starts a node whose settings may refer to the given files.
+fn start(files: &[(&str, &str)], settings: &str) -> Single {
+    let mut node = Single::new();
+    files.iter().for_each(|(name, text)| fs::write(node.home.path().join(name), text).expect("a file"));
+    node.spawn(node.command(&node.with_admin(&format!("groups = 2\n{settings}"))));
+    node.wait_for_line("INFO ready");
+    node
+}
+
+fn accepts(node: &Single, password: &str) -> bool {
+    node.ask(&format!("AUTH {password}\r\n")) == "+OK\r\n"
+}
+
+/// Runs an operator command with one password file. Returns its exit code and its standard error.
+fn operate(node: &Single, command: &[&str], flag: &str, file: &str) -> (Option<i32>, String) {
+    let (target, file) = (node.clients.to_string(), node.home.path().join(file));
+    let (code, _, complaint) = run(&[command, &["--target", &target, flag, &file.to_string_lossy()]].concat());
+    (code, complaint)
+}
+
+#[test]
+fn admin_operations_need_the_admin_password_and_are_logged_with_their_source() {
+    let files = [("app", "app-secret"), ("root", "root-secret"), ("wrong", "guess")];
+    let node = start(&files, "password_file = 'app'\nadmin_password_file = 'root'");
+    for request in [
+        r#"{"change":{"remove":{"node":1}}}"#,
+        r#"{"force":{"place":0}}"#,
+        r#"{"recreate":{"place":0}}"#,
+        r#"{"export":{"place":0}}"#,
+        r#"{"read":{"export":1,"offset":1}}"#,
+    ] {
+        let replies = node.ask(&format!("AUTH app-secret\r\nRAFTYARD '{request}'\r\n"));
+        assert!(replies.starts_with("+OK\r\n-REFUSED this operation requires the admin password"), "{replies}");
+    }
+    assert_eq!(operate(&node, &["cluster", "status"], "--password-file", "app").0, Some(0));
+
+    let directory = node.home.path().join("backup");
+    let backup = ["backup", &*directory.to_string_lossy()];
+    for (flag, file, words) in
+        [("--password-file", "app", "requires the admin password"), ("--admin-password-file", "wrong", "is wrong")]
+    {
+        let (code, complaint) = operate(&node, &backup, flag, file);
+        assert!(code == Some(1) && complaint.contains(words), "{complaint}");
+    }
+    let (code, complaint) = operate(&node, &backup, "--admin-password-file", "root");
+    assert_eq!(code, Some(0), "{complaint}");
+
+    for (message, request) in [("WARN admin operation denied", "force"), ("INFO admin operation", "export")] {
+        let is_entry = |line: &str| line.contains(&format!("{message} source=127.0.0.1:")) && line.contains(request);
+        eventually(message, || node.log().lines().any(is_entry));
+    }
+    assert!(!node.log().contains("-secret"));
+}
+
+#[test]
+fn two_passwords_are_valid_during_a_rotation_and_a_reload_never_removes_the_last() {
+    let files = [("current", "old"), ("alternate", "")];
+    let node = start(&files, "password_file = 'current'\nalternate_password_file = 'alternate'");
+    assert!(accepts(&node, "old") && !accepts(&node, "new") && !accepts(&node, "''"));
+    let write = |name, text| fs::write(node.home.path().join(name), text).expect("a file");
+
+    write("alternate", "new");
+    node.signal(Signal::HUP);
+    eventually("the new password is valid", || accepts(&node, "new"));
+    assert!(accepts(&node, "old"));
+    assert_eq!(operate(&node, &["cluster", "status"], "--password-file", "alternate").0, Some(0));
+
+    write("current", "new");
+    write("alternate", "");
+    node.signal(Signal::HUP);
+    eventually("the old password is invalid", || !accepts(&node, "old"));
+
+    write("node.toml", "");
+    node.signal(Signal::HUP);
+    node.wait_for_line("no settings were reloaded: the new settings have no password");
+    assert!(node.ask("GET k\r\n").starts_with("-NOAUTH") && accepts(&node, "new"));
+}
+
+#[test]
+fn a_node_with_a_password_names_the_port_that_the_password_does_not_protect() {
+    let node = start(&[], "password = 'secret'\ncores = 2");
+    node.wait_for_line(&format!(
+        "the replication port 127.0.0.1:{}-{} accepts",
+        node.replication,
+        node.replication + 1
+    ));
+}
+
+#[test]
+fn command_line_errors_do_not_print_passwords() {
+    for arguments in [
+        &["serve", "--password", "two", "s3cret"][..],
+        &["serve", "--password", "--s3cret"],
+        &["serve", "--password-file", "s3cret"],
+        &["cluster", "status", "--password-file", "s3cret"],
+        &["cluster", "status", "--target", "redis://:s3cret@localhost:1"],
+    ] {
+        let (code, _, complaint) = run(arguments);
+        assert!(code == Some(2) && !complaint.is_empty() && !complaint.contains("s3cret"), "{complaint}");
+    }
+    assert!(run(&["serve", "--password", "a", "--cors", "1"]).2.contains("--cors"), "a typing error is still shown");
+}
