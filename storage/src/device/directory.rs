@@ -45,10 +45,10 @@ pub enum DirectoryError {
 }
 
 /// f_type of statfs(2).
-const IN_MEMORY: [(i64, &str); 3] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs"), (0x9584_58f6, "hugetlbfs")];
-const OVERLAY: i64 = 0x794c_7630;
+const IN_MEMORY: [(u32, &str); 3] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs"), (0x9584_58f6, "hugetlbfs")];
+const OVERLAY: u32 = 0x794c_7630;
 /// ext2 to ext4, xfs, btrfs, f2fs, zfs, bcachefs.
-const KNOWN: [i64; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, OVERLAY];
+const KNOWN: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, OVERLAY];
 /// The smallest blocks that a log could not write, and the largest there are.
 const LARGE_BLOCKS: [usize; 4] = [8 << 10, 16 << 10, 32 << 10, 64 << 10];
 /// Made and removed at once. A leftover is harmless and taken again by the next start.

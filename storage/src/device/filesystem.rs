@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 /// What statfs(2) says of the filesystem that a file is on.
 pub(super) struct Status {
     /// Which filesystem it is: its magic number.
-    pub(super) kind: i64,
+    pub(super) kind: u32,
     /// Bytes that a process without privileges may still write there; `None` if the filesystem doesn't tell.
     pub(super) free_bytes: Option<u64>,
 }
@@ -20,7 +20,8 @@ pub(super) fn status(file: &impl AsRawFd) -> io::Result<Status> {
     // SAFETY: the call succeeded, so it filled the structure.
     let status = unsafe { status.assume_init() };
     let block = u64::try_from(status.f_frsize).ok().filter(|_| status.f_blocks > 0);
-    Ok(Status { kind: status.f_type, free_bytes: block.map(|bytes| status.f_bavail.saturating_mul(bytes)) })
+    // The width and sign of `f_type` depend on the C library, but every magic number has 32 bits.
+    Ok(Status { kind: status.f_type as u32, free_bytes: block.map(|bytes| status.f_bavail.saturating_mul(bytes)) })
 }
 
 /// The options of the mount that a file is on, split by commas; `None` without /proc.
