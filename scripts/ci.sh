@@ -39,8 +39,16 @@ step cargo check -p raftyard --lib --no-default-features --features beacon --loc
 step cargo check -p raftyard --lib --no-default-features --features tls --locked
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
+# The library must compile for other platforms.
+for target in x86_64-unknown-linux-musl aarch64-unknown-linux-gnu; do
+    if [[ -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
+        step cargo check -p raftyard --lib --no-default-features --locked --target "$target"
+    else
+        echo "== skipped $target; install it with: rustup target add $target"
+    fi
+done
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
-for crate in glommio mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua redis-protocol raft raft-engine slog; do
+for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua redis-protocol raft raft-engine slog; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
         exit 1

@@ -31,7 +31,7 @@ impl Node {
     /// # Cost
     /// The first task creates the core's executor, which uses about 15 MiB. From then on, the core's thread uses the
     /// executor to wait for events, which adds about 10 µs each time the thread sleeps. Cores without tasks do not pay
-    /// these costs. glommio leaks one file descriptor per executor.
+    /// these costs.
     ///
     /// # Panics
     /// Panics if the node has no such core.

@@ -5,6 +5,7 @@ mod clients;
 mod cluster;
 mod commands;
 mod connections;
+mod descheduled;
 mod discovery;
 mod impostors;
 mod judged;

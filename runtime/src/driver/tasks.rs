@@ -8,7 +8,7 @@
 use super::fibers::{self, Fiber};
 use super::state::Driver;
 use super::turn::{SHUTDOWN_MAX, mails_max};
-use super::watchdog::watched;
+use super::watchdog::run_watched;
 use super::{CoreLost, clock, local};
 use crate::core::jobs::{Done, Job};
 use crate::core::port::CoreId;
@@ -122,7 +122,7 @@ pub(super) fn open_core<T: 'static>(
 ) -> io::Result<(Option<EnginesHere>, T)> {
     let Some(hosting) = machines.apply_threads().and_then(ApplyThreads::begin_core) else { return Ok((None, open())) };
     let executor = executor(&name_of(core))?;
-    let opened = executor.run(watched(async { Fiber::new(open).await.await }));
+    let opened = run_watched(&executor, async { Fiber::new(open).await.await });
     Ok((Some(EnginesHere { executor, hosting }), opened))
 }
 
@@ -165,7 +165,7 @@ impl Driver {
             Ok((executor, eventfd, bell))
         });
         match made {
-            Ok((executor, eventfd, bell)) => executor.run(watched(self.serve_beside_tasks(eventfd, bell, hosting))),
+            Ok((executor, eventfd, bell)) => run_watched(&executor, self.serve_beside_tasks(eventfd, bell, hosting)),
             Err(error) if has_engines => self.lose(CoreLost::Ring { core: self.id, error }),
             Err(error) => {
                 tracing::error!(core = self.id.0, "cannot create the executor for tasks: {error}");
