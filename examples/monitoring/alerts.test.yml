@@ -13,6 +13,9 @@ tests:
       - { series: 'raftyard_problems{kind="core_stuck"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="disk_full"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="under_replicated"}', values: 0x30 1 1 0x27 1x60 }
+      - { series: 'raftyard_problems{kind="memory_full"}', values: 0x60 1x60 }
+      - { series: 'raftyard_memory_used_bytes', values: 50x60 99x60 }
+      - { series: 'raftyard_memory_limit_bytes', values: 100x121 }
       - { series: 'raftyard_requests_total{kind="write",outcome="ok"}', values: 0+1000x121 }
       - { series: 'raftyard_requests_total{kind="write",outcome="unavailable"}', values: 0+1x60 60+50x60 }
       - { series: 'raftyard_peer_up{peer="2"}', values: 1x30 0 0 1x27 0x60 }
@@ -42,6 +45,8 @@ tests:
           - { labels: '{alertname="RaftyardCoreStuck"}', value: 1 }
           - { labels: '{alertname="RaftyardDiskFull"}', value: 1 }
           - { labels: '{alertname="RaftyardUnderReplicated"}', value: 1 }
+          - { labels: '{alertname="RaftyardMemoryFull"}', value: 1 }
+          - { labels: '{alertname="RaftyardMemoryFilling"}', value: 1 }
           - { labels: '{alertname="RaftyardRequestsFailing"}', value: 1 }
           - { labels: '{alertname="RaftyardNotReady"}', value: 1 }
           - { labels: '{alertname="RaftyardPeerDown"}', value: 1 }

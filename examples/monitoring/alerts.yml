@@ -1,5 +1,5 @@
 # Alert rules for Prometheus. RaftyardNodeDown expects the scrape job to be named "raftyard".
-# No rule covers memory exhaustion, certificate expiry or missing copies. See docs/monitoring.md for those conditions.
+# No rule covers certificate expiry or missing copies. See docs/monitoring.md for those conditions.
 groups:
   - name: raftyard
     rules:
@@ -59,6 +59,14 @@ groups:
           summary: "{{ $labels.instance }} sees groups with fewer copies than the configured number of replicas."
           description: "Run `raftyard cluster status`, and add nodes if the cluster has too few."
 
+      - alert: RaftyardMemoryFull
+        expr: raftyard_problems{kind="memory_full"} > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} or one of its peers has reached maxmemory."
+          description: "Writes that add data are rejected. See docs/runbooks/out-of-memory.md."
+
       - alert: RaftyardRequestsFailing
         expr: sum without (kind, outcome) (rate(raftyard_requests_total{outcome=~"unavailable|unknown"}[5m]))
           / sum without (kind, outcome) (rate(raftyard_requests_total[5m])) > 0.01
@@ -107,6 +115,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk space left."
           description: "Enlarge the disk, delete keys, or add nodes. See docs/runbooks/full-disk.md."
+
+      - alert: RaftyardMemoryFilling
+        expr: raftyard_memory_used_bytes / (raftyard_memory_limit_bytes > 0) > 0.85
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its maxmemory."
+          description: "Delete keys, add memory, or add nodes. See docs/runbooks/out-of-memory.md."
 
       - alert: RaftyardDiskSlow
         expr: histogram_quantile(0.99, rate(raftyard_wal_write_duration_seconds_bucket[5m])) > 0.1

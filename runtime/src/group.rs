@@ -344,6 +344,15 @@ pub trait StateMachine: Send {
         None
     }
 
+    /// Estimates how long a command or query takes to execute in the current state. Implement this if the time depends
+    /// on the stored data, for example on the size of a collection that a query returns.
+    ///
+    /// The core calls this only if [`cost_estimator`](StateMachine::cost_estimator) returns a function, and the default
+    /// returns that function's estimate. Earlier commands of the same batch may not have been applied yet.
+    fn estimate_cost(&self, command: &[u8]) -> std::time::Duration {
+        self.cost_estimator().map_or(std::time::Duration::ZERO, |cost| cost(command))
+    }
+
     /// Serves a query from `GroupHandle::read` or `GroupHandle::read_stale`. It must not change the replicated state.
     /// The default returns an empty response.
     fn read(&mut self, query: &Bytes) -> Bytes {

@@ -14,6 +14,7 @@ mod front;
 mod leave;
 mod machine;
 mod membership;
+mod memory;
 mod nodes;
 mod operator;
 mod options;

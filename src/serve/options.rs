@@ -69,6 +69,7 @@ pub(super) struct Options {
     entry_bytes_max: Option<usize>,
     /// `None`: the same as when the data directory was created.
     pub(super) slots: Option<Slots>,
+    pub(super) maxmemory: super::memory::Setting,
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
     /// Settings that are valid but probably unintended.
@@ -310,6 +311,7 @@ impl Default for Options {
             log_level: None,
             entry_bytes_max: None,
             slots: None,
+            maxmemory: Default::default(),
             limits: Limits {
                 connections_max: 1000,
                 request_bytes_max: REQUEST_BYTES_MAX,

@@ -22,10 +22,16 @@ use std::time::{Duration, Instant};
 pub(super) const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whether a request was certainly not done, because its group is between two leaders.
-pub(super) fn is_between_leaders(failure: &Failure, own: NodeId) -> bool {
-    use NotProposed::{NotLeader, Superseded, Transferring};
+/// Whether a request was certainly not done, because its group is between two leaders. A node without a replica
+/// treats every request in this way, unless it knows a leader that is up.
+pub(super) fn is_between_leaders(failure: &Failure, membership: &Membership, slots: Slots) -> bool {
+    use NotProposed::{NoSuchGroup, NotLeader, Superseded, Transferring};
+    let own = membership.own();
     match failure {
+        &(Failure::Write(slot, ProposeError::NotProposed(NoSuchGroup))
+        | Failure::Read(slot, ReadError::Unavailable(Unavailable::NoSuchGroup))) => {
+            Route { membership, slot, place: slots.place(slot) }.elsewhere().is_none()
+        }
         Failure::Write(_, ProposeError::NotProposed(NotLeader { leader }))
         | Failure::Read(_, ReadError::NotLeader { leader }) => leader.is_none_or(|leader| leader == own),
         Failure::Write(_, error) => matches!(error, ProposeError::NotProposed(Transferring | Superseded)),
@@ -47,9 +53,15 @@ pub(super) fn await_leader(
     Box::pin(async move {
         // Clients follow only a few redirects, so these must not come in quick succession.
         Delay::new(LEADER_POLL_INTERVAL.saturating_sub(began.elapsed())).await;
-        while let Ok(status) = group.status().await {
-            match status.leader {
-                Some(leader) => return Ok(Route { membership: &membership, slot, place }.moved(leader)),
+        let route = Route { membership: &membership, slot, place };
+        loop {
+            let redirect = match group.status().await {
+                Ok(status) => status.leader.map(|leader| route.moved(leader)),
+                Err(Unavailable::NoSuchGroup) => route.elsewhere(),
+                Err(_) => break,
+            };
+            match redirect {
+                Some(redirect) => return Ok(redirect),
                 None if began.elapsed() >= LEADER_WAIT_MAX => break,
                 None => Delay::new(LEADER_POLL_INTERVAL).await,
             }
@@ -86,7 +98,8 @@ fn of_write(route: &Route<'_>, error: &NotProposed) -> Reply {
         }
         NotProposed::TooLarge { .. } => Reply::error(format!("ERR {error}")),
         NotProposed::DiskFull => route.elsewhere_or(format!("ERR {error}")),
-        NotProposed::NoSuchGroup | NotProposed::WalFailed | NotProposed::GroupFailed | NotProposed::ShuttingDown => {
+        NotProposed::NoSuchGroup => route.to_replica(),
+        NotProposed::WalFailed | NotProposed::GroupFailed | NotProposed::ShuttingDown => {
             route.elsewhere_or(format!("CLUSTERDOWN {error}"))
         }
     }
@@ -96,6 +109,7 @@ fn of_read(route: &Route<'_>, error: ReadError) -> Reply {
     match error {
         ReadError::NotLeader { leader } => route.to(leader),
         ReadError::Unavailable(Unavailable::Overloaded(overload)) => Reply::error(format!("TRYAGAIN {overload}")),
+        ReadError::Unavailable(Unavailable::NoSuchGroup) => route.to_replica(),
         ReadError::Unavailable(error) => route.elsewhere_or(format!("CLUSTERDOWN {error}")),
         // A failed read has no effect, so it can always be repeated.
         error => Reply::error(format!("TRYAGAIN {error}")),
@@ -136,6 +150,18 @@ impl Route<'_> {
         let view = self.membership.view();
         let serves = |node: &NodeId| *node != self.membership.own() && view.nodes.get(node).is_some_and(|node| node.up);
         view.groups.get(self.place)?.leader.filter(serves).map(|leader| self.moved(leader))
+    }
+
+    /// From a node without a replica: to the leader, or else to a replica that is up. That replica learns the result of
+    /// an election first.
+    fn to_replica(&self) -> Reply {
+        let (view, own) = (self.membership.view(), self.membership.own());
+        let mut members =
+            view.groups.get(self.place).into_iter().flat_map(|group| &group.members).map(|(node, _)| *node);
+        // Two members that both still lack their replicas must not redirect to each other.
+        let is_member = members.clone().any(|node| node == own);
+        let replica = members.find(|node| !is_member && view.nodes.get(node).is_some_and(|node| node.up));
+        self.elsewhere().or_else(|| replica.map(|node| self.moved(node))).unwrap_or_else(|| self.to(None))
     }
 
     fn elsewhere_or(&self, error: String) -> Reply {

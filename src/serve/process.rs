@@ -62,6 +62,7 @@ impl Process<'_> {
         let signals = Signals::listen().map_err(ServeError::Signals)?;
         let mut options = Options::read(args, variable)?;
         admin::log::configure(&options);
+        super::memory::fit_log(&mut options.node);
         let cluster = options.cluster(variable)?;
         if options.node.data_dir.as_os_str().is_empty() {
             let name = cluster.own().map_or(cluster.own_ports().clients.port().into(), |own| own.0);
@@ -103,6 +104,7 @@ impl Process<'_> {
         self.server.check_reload(&options)?;
         self.tls.iter().try_for_each(Tls::reload)?;
         self.membership.set_access(access(&options, self.options.tls_clients, self.tls.as_ref()));
+        self.membership.memory.set_limit(options.maxmemory);
         self.server.reload(&options);
         self.admin.reload(&options);
         Ok(())
@@ -141,7 +143,7 @@ impl Process<'_> {
         if !self.wait_for(certify)? {
             return Ok(());
         }
-        let clocks = Arc::new(Clocks::new(config.node));
+        let clocks = Arc::new(Clocks::new(config.node, Arc::clone(&self.membership.memory.usage)));
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
         let machines = move |group| Machine::with_clock(of_groups.of(group));
         let mut node = Arc::new(Node::open_with_options(config, further, machines)?);
@@ -169,7 +171,7 @@ impl Process<'_> {
         if !membership.wait_for_replay(node, || self.poll() && !node.has_ended()) {
             return Ok(());
         }
-        let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), self.options.node.leases));
+        let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), &self.options.node));
         membership.set_phase(Phase::Serving);
         self.server.attach(node, store);
         self.server.listen()?;

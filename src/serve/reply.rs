@@ -1,5 +1,6 @@
 //! Replies to clients, in both versions of the protocol.
 
+use super::machine::answer;
 use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
 use std::io::{Cursor, Write};
@@ -23,6 +24,8 @@ pub(super) enum Reply {
     Map(Vec<(&'static str, Reply)>),
     /// The same with any names.
     Pairs(Vec<(Reply, Reply)>),
+    /// A large list or map in the encoding of the state machine. Its items are decoded only while they are written.
+    Packed(Bytes),
 }
 
 /// The protocol version that a client has chosen.
@@ -65,7 +68,7 @@ impl Reply {
         let content = match self {
             Reply::Word(_) | Reply::Integer(_) | Reply::Missing | Reply::MissingList => 0,
             Reply::Error(text) => text.len(),
-            Reply::Status(bytes) | Reply::Value(bytes) => bytes.len(),
+            Reply::Status(bytes) | Reply::Value(bytes) | Reply::Packed(bytes) => bytes.len(),
             Reply::List(list) | Reply::Set(list) => list.iter().map(Reply::bytes).sum(),
             Reply::Map(map) => map.iter().map(|(_, value)| value.bytes()).sum(),
             Reply::Pairs(pairs) => pairs.iter().map(|(name, value)| name.bytes() + value.bytes()).sum(),
@@ -95,10 +98,29 @@ impl Reply {
                 let pairs = map.into_iter().map(|(name, value)| (Reply::Value(name.into()), value));
                 Reply::Pairs(pairs.collect()).write(version, out);
             }
+            Reply::Packed(answer) => write_packed(&answer, version, out),
             Reply::Pairs(pairs) => {
                 let (kind, count) = if resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
                 aggregate(kind, count, pairs.into_iter().flat_map(<[Reply; 2]>::from), version, out);
             }
+        }
+    }
+}
+
+fn write_packed(packed: &Bytes, version: Version, out: &mut impl Sink) {
+    let count = answer::items(packed).count() as i64;
+    match answer::is_map(packed) && version == Version::Resp3 {
+        true => number(b'%', count / 2, out),
+        false => number(b'*', count, out),
+    }
+    for item in answer::items(packed) {
+        match answer::short_value(item) {
+            Some(value) => {
+                number(b'$', value.len() as i64, out);
+                out.put(value);
+                out.put(b"\r\n");
+            }
+            None => answer::packed_reply(packed.slice_ref(item)).write(version, out),
         }
     }
 }
@@ -109,6 +131,9 @@ fn aggregate(kind: u8, count: usize, parts: impl IntoIterator<Item = Reply>, ver
 }
 
 fn number(kind: u8, number: i64, out: &mut impl Sink) {
+    if let digit @ 0..10 = number {
+        return out.put(&[kind, b'0' + digit as u8, b'\r', b'\n']);
+    }
     let mut line = Cursor::new([kind; 24]);
     line.set_position(1);
     write!(line, "{number}\r\n").expect("a number has at most 20 characters");
@@ -133,6 +158,21 @@ mod tests {
         reply.write(version, &mut out);
         let text = String::from_utf8(out.to_vec()).expect("text");
         text.strip_prefix("+before\r\n").expect("what was there stays").to_owned()
+    }
+
+    #[test]
+    fn a_packed_reply_is_written_like_the_decoded_reply() {
+        let item = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
+        let items = [item(b"$short"), item(b""), item(b"-ERR no"), item(&[b'$'; 70_000]), item(b"."), item(b"*")];
+        for kind in [b"*", b"%"] {
+            let bytes = Bytes::from([kind, &items.concat()[..]].concat());
+            assert!(matches!(answer::packed_reply(bytes.clone()), Reply::Packed(_)));
+            for version in [Version::Resp2, Version::Resp3] {
+                assert!(
+                    written(Reply::Packed(bytes.clone()), version) == written(answer::reply(bytes.clone()), version)
+                );
+            }
+        }
     }
 
     #[test]

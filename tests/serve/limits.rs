@@ -10,7 +10,7 @@ pub(crate) const PASSWORD: &str = "secret";
 
 /// A cluster of one.
 pub(crate) struct Single {
-    _home: TempDir,
+    pub(crate) _home: TempDir,
     pub(crate) address: SocketAddr,
     pub(crate) child: Child,
 }

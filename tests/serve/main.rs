@@ -11,6 +11,8 @@ mod impostors;
 mod judged;
 mod kills;
 mod limits;
+mod memory;
+mod redirects;
 mod refused;
 mod tls;
 mod topology;

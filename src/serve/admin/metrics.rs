@@ -69,6 +69,13 @@ impl Metrics {
         if let bytes @ 1.. = resident_bytes() {
             out.single("resident_memory_bytes", "Resident memory of the process.", Gauge(bytes))?;
         }
+        if let Some(memory) = &status.memory {
+            out.single("memory_used_bytes", "Estimated memory of the keys on this node.", Gauge(memory.used_bytes))?;
+            out.single("memory_limit_bytes", "The node's maxmemory, or 0 for no limit.", Gauge(memory.limit_bytes))?;
+            out.single("memory_rejected_writes", "Writes rejected with OOM.", Counter(memory.rejected_writes))?;
+            out.single("keys", "Keys in all replicas on this node.", Gauge(memory.keys))?;
+            out.single("keys_expiring", "Keys with a TTL in all replicas on this node.", Gauge(memory.expiring_keys))?;
+        }
         let Some(space) = &status.filesystem else { return Ok(()) };
         out.single("filesystem_size_bytes", "Size of the data directory's filesystem.", Gauge(space.size_bytes))?;
         out.single(

@@ -148,6 +148,7 @@ impl Monitor {
             size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
             available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),
         });
+        status.memory = Some(self.membership.memory.summary());
         status.problems = problems::find(&status, self.silence());
         status
     }

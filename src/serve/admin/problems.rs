@@ -26,6 +26,7 @@ const LOG_FAILED: Kind = kind("log_failed", 0, |core, _| format!("the log of cor
 const CORE_STUCK: Kind = kind("core_stuck", 0, |_, _| "all cores are responding again".to_owned());
 const NO_MAJORITY: Kind = kind("no_majority", 2, |_, _| "every group has a majority again".to_owned());
 const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has free space again"));
+const MEMORY_FULL: Kind = kind("memory_full", 0, |_, _| "memory is no longer full".to_owned());
 const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node are running again".to_owned());
 const NO_LEADER: Kind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
 const APPLY_STALLED: Kind =
@@ -42,12 +43,13 @@ const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
 });
 
 /// Worst first.
-pub(super) static KINDS: [Kind; 12] = [
+pub(super) static KINDS: [Kind; 13] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
     NO_MAJORITY,
     DISK_FULL,
+    MEMORY_FULL,
     GROUPS_FAILED,
     NO_LEADER,
     APPLY_STALLED,
@@ -66,6 +68,13 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
     }
     if silence > ANSWER_MAX {
         add(CORE_STUCK, None, format!("a core has not responded for {} s", silence.as_secs()));
+    }
+    if status.memory.as_ref().is_some_and(|memory| memory.full) {
+        add(
+            MEMORY_FULL,
+            None,
+            "this node or a peer has reached maxmemory: writes that add data are rejected".to_owned(),
+        );
     }
     find_on_disks(status, &mut add);
     if status.phase == Phase::Serving {

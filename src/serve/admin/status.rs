@@ -27,6 +27,7 @@ pub(super) struct Status {
     pub(super) cores: Vec<CoreRow>,
     /// That of the data directory.
     pub(super) filesystem: Option<Space>,
+    pub(super) memory: Option<crate::serve::memory::Summary>,
     pub(super) busiest: Vec<BusyGroup>,
     pub(super) unhealthy: Vec<UnhealthyGroup>,
     /// The last two minutes, oldest first.

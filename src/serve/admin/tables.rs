@@ -49,6 +49,11 @@ pub(super) fn facts(status: &Status) -> Vec<String> {
         count(groups, "group"),
         count(status.connections, "client"),
     ];
+    if let Some(memory) = &status.memory {
+        let limit =
+            if memory.limit_bytes > 0 { format!(" (limit {})", bytes(memory.limit_bytes)) } else { String::new() };
+        facts.push(format!("{} in {} of memory{limit}", count(memory.keys, "key"), bytes(memory.used_bytes)));
+    }
     if let Some(space) = &status.filesystem {
         facts.push(format!("{} of {} free", bytes(space.available_bytes), bytes(space.size_bytes)));
     }

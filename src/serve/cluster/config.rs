@@ -40,7 +40,7 @@ fn settings(front: &Front, client: &Client) -> Vec<(&'static str, Reply)> {
         ("cluster-require-full-coverage", Reply::text("no")),
         ("databases", number(1)),
         ("maxclients", number(front.limits.connections_max)),
-        ("maxmemory", number(0)),
+        ("maxmemory", Reply::text(front.membership.memory.summary().limit_bytes.to_string())),
         ("maxmemory-policy", Reply::text("noeviction")),
         ("notify-keyspace-events", Reply::text("")),
         ("port", number(client.local_address.port().into())),

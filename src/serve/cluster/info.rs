@@ -75,14 +75,21 @@ fn clients(Facts { front, totals, .. }: &Facts) -> String {
     ])
 }
 
-fn memory(_: &Facts) -> String {
-    let bytes = resident_bytes();
+fn memory(Facts { front, .. }: &Facts) -> String {
+    let memory = front.membership.memory.summary();
+    let human = |bytes: u64| format!("{:.2}M", bytes as f64 / f64::from(1 << 20));
     lines(&[
-        ("used_memory", &bytes),
-        ("used_memory_human", &format!("{:.2}M", bytes as f64 / f64::from(1 << 20))),
-        ("used_memory_rss", &bytes),
-        ("maxmemory", &0),
+        // Tools compare this field with `maxmemory`, so it is the figure that the limit applies to.
+        ("used_memory", &memory.used_bytes),
+        ("used_memory_human", &human(memory.used_bytes)),
+        ("used_memory_rss", &resident_bytes()),
+        ("used_memory_replay", &memory.replay_bytes),
+        ("maxmemory", &memory.limit_bytes),
+        ("maxmemory_human", &human(memory.limit_bytes)),
         ("maxmemory_policy", &"noeviction"),
+        ("stored_keys", &memory.keys),
+        ("stored_keys_with_expiry", &memory.expiring_keys),
+        ("oom_rejected_writes", &memory.rejected_writes),
     ])
 }
 

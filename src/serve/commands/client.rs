@@ -5,6 +5,7 @@ pub(in crate::serve) use super::store::Store;
 pub(in crate::serve) use crate::serve::machine::calls::table::Topic;
 
 use super::job::Route;
+use super::long_form::{LongForm, rules_for};
 use super::scripts::in_turn;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
@@ -175,10 +176,10 @@ impl Client {
             None => {
                 let logged = spec.writes && slot != NO_SLOT;
                 if logged {
-                    store.require_upgrade(spec.name)?;
+                    store.require_rules(spec.name, spec.since)?;
                 }
-                let metered = matches!(spec.action, Action::Eval { .. }) && can_meter(store, logged);
-                long_form(store, spec, if metered { Operation::MeteredCall } else { Operation::Call }, slot, words)?
+                let call = LongForm::new(store, spec, words)?;
+                call.draft(Operation::call(rules_for(store, call.rules(), logged).max(spec.since)), slot)
             }
         };
         let route = if spec.writes { Route::Write } else { Route::Read(self.mode) };
@@ -233,26 +234,6 @@ impl Client {
     fn end_transaction(&mut self) -> Option<(Transaction, Watches)> {
         Some((self.transaction.take()?, std::mem::take(&mut self.watches)))
     }
-}
-
-/// A command word for word, but with the text of a script for its digest.
-pub(super) fn long_form(
-    store: &Store,
-    spec: &Spec,
-    operation: Operation,
-    slot: u16,
-    words: Words<'_>,
-) -> Result<Draft, Refusal> {
-    let Action::Eval { by_digest } = spec.action else {
-        return Ok(Draft::new(operation, slot, words.iter().copied(), None));
-    };
-    let text = store.scripts.text(words[1], by_digest)?;
-    Ok(Draft::new(operation, slot, [words[0], &text].into_iter().chain(words[2..].iter().copied()), None))
-}
-
-/// Whether all nodes that will run a command can meter it.
-pub(super) fn can_meter(store: &Store, logged: bool) -> bool {
-    !logged || store.membership.all_current()
 }
 
 #[cfg(test)]

@@ -131,6 +131,7 @@ impl Entry {
         match (self.spec.action, self.spec.writes) {
             (Action::Eval { .. }, true) => &["noscript", "movablekeys"],
             (Action::Eval { .. }, false) => &["readonly", "noscript", "movablekeys"],
+            (_, true) if self.spec.grows => &["write", "denyoom"],
             (_, true) => &["write"],
             (Action::Client(Control::Size | Control::Scan | Control::Keys), _) => &["readonly"],
             (Action::Client(_) | Action::Node(_), _) => &["noscript"],
@@ -182,9 +183,13 @@ fn key_spec(spec: &Spec) -> Option<Reply> {
     let (first, others) = match (spec.action, spec.keys) {
         (Action::Eval { .. }, _) => (2, search("keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", 1)])),
         (_, [0, ..]) => return None,
-        (_, [first, last, step]) => {
-            (first, search("range", &[("lastkey", last.min(0)), ("keystep", step), ("limit", 0)]))
-        }
+        (_, [first, last, step]) => (
+            first,
+            search(
+                "range",
+                &[("lastkey", if last < 0 { last } else { last - first }), ("keystep", step), ("limit", 0)],
+            ),
+        ),
     };
     let flags = set(if spec.writes { &["RW", "access", "update"] } else { &["RO", "access"] });
     Some(Reply::Map(vec![

@@ -1,9 +1,10 @@
 //! A request on its way to a group and back, on any executor. Plain reads and writes allocate nothing here.
 
+use super::admission::Reservation;
 use super::store::{Store, is_brief};
-use crate::serve::machine::answer::{is_late, reply};
+use crate::serve::machine::answer::{is_late, packed_reply, reply};
 use crate::serve::machine::clock::{Role, wall};
-use crate::serve::machine::command::{Draft, Operation, Tail};
+use crate::serve::machine::command::{Draft, Operation, Rules, Tail};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
 use futures_timer::Delay;
@@ -70,18 +71,40 @@ pub(in crate::serve) struct Job {
 }
 
 enum Work {
-    Direct { draft: Draft, route: Route, leads: bool },
+    Direct {
+        draft: Draft,
+        route: Route,
+        leads: bool,
+        reservation: Reservation,
+    },
+    /// A write that arrived at a follower. It has no reservation, so it is redirected even if this node is elected.
+    Moved {
+        slot: u16,
+        leader: NodeId,
+    },
     Alone(Box<dyn FnOnce(Arc<Store>) -> Task + Send>),
 }
 
 impl Job {
     pub(super) fn new(store: &Store, draft: Draft, route: Route, gathers: bool) -> Job {
         let (bytes, writes) = (draft.bytes(), matches!(route, Route::Write));
-        match store.group(draft.slot).role() {
-            role @ (Role::Leader | Role::Follower(_)) => {
-                Job { work: Work::Direct { draft, route, leads: role == Role::Leader }, bytes, gathers, writes }
+        let group = store.group(draft.slot);
+        let role = group.role();
+        let reservation = match (role, route) {
+            (Role::Leader | Role::Follower(_), Route::Read(_)) => Some(Reservation::default()),
+            (Role::Leader, _) => store.admission.try_admit(&group.account, &draft),
+            _ => None,
+        };
+        match (reservation, role) {
+            (Some(reservation), _) => {
+                let work = Work::Direct { draft, route, leads: role == Role::Leader, reservation };
+                Job { work, bytes, gathers, writes }
             }
-            _ => Job { gathers, writes, ..Job::alone(bytes, move |store| run(store, draft, route)) },
+            (None, Role::Follower(leader)) => {
+                Job { work: Work::Moved { slot: draft.slot, leader }, bytes: 0, gathers: false, writes }
+            }
+            // This job waits for the connection's earlier requests, so it also benefits from the memory that they free.
+            (None, _) => Job { gathers, writes, ..Job::alone(bytes, move |store| run(store, draft, route)) },
         }
     }
 
@@ -122,6 +145,7 @@ impl Job {
         match &self.work {
             Work::Direct { draft, route: Route::Read(_), .. } => Access::Read(draft.slot),
             Work::Direct { draft, .. } => Access::Write(draft.slot),
+            Work::Moved { slot, .. } => Access::Write(*slot),
             Work::Alone(_) => Access::Alone,
         }
     }
@@ -129,7 +153,9 @@ impl Job {
     /// Turns a read into a write if it can, so that it need not wait for the writes before it.
     pub(in crate::serve) fn through_log(&mut self) -> bool {
         match &mut self.work {
-            Work::Direct { draft, route: route @ Route::Read(_), leads: true } if draft.operation.is_known_to_all() => {
+            Work::Direct { draft, route: route @ Route::Read(_), leads: true, .. }
+                if draft.operation.is_known_to_all() =>
+            {
                 *route = Route::Logged;
                 true
             }
@@ -139,7 +165,8 @@ impl Job {
 
     pub(in crate::serve) fn start(self, store: &Arc<Store>) -> Running {
         match self.work {
-            Work::Direct { draft, route, .. } => Running::send(store, draft, route),
+            Work::Direct { draft, route, reservation, .. } => Running::send(store, draft, route, reservation),
+            Work::Moved { slot, leader } => Running::failed(Failure::moved(slot, leader)),
             Work::Alone(work) => Running(State::Task(work(Arc::clone(store)))),
         }
     }
@@ -149,13 +176,17 @@ impl Job {
 pub(in crate::serve) struct Running(State);
 
 enum State {
-    Proposed { slot: u16, answer: Propose, failure: fn(u16, ProposeError) -> Failure },
+    Proposed { slot: u16, answer: Propose, failure: fn(u16, ProposeError) -> Failure, reservation: Reservation },
     Read { slot: u16, answer: Read, mode: ReadMode, query: Bytes },
     Task(Task),
 }
 
 impl Running {
-    fn send(store: &Store, draft: Draft, route: Route) -> Running {
+    fn failed(failure: Failure) -> Running {
+        Running(State::Task(Box::pin(std::future::ready(Err(failure)))))
+    }
+
+    fn send(store: &Store, draft: Draft, route: Route, mut reservation: Reservation) -> Running {
         let slot = draft.slot;
         let group = store.group(slot);
         let (role, command) = {
@@ -163,7 +194,6 @@ impl Running {
             let by_wall = clock.role != Role::Leader && clock.follows_wall(store.membership.all_upgraded());
             (clock.role, draft.stamp(if by_wall { wall() } else { clock.now() }, clock.lag()))
         };
-        let failed = |failure| State::Task(Box::pin(std::future::ready(Err(failure))));
         Running(match (route, role) {
             (Route::Read(mode), _) => {
                 let first = if store.leases && role == Role::Leader { ReadMode::Lease } else { mode };
@@ -171,10 +201,11 @@ impl Running {
             }
             (_, Role::Leader) => {
                 let failure = if matches!(route, Route::Write) { Failure::Write } else { Failure::harmless };
-                State::Proposed { slot, answer: group.handle.propose(command), failure }
+                reservation.propose(&group.account);
+                State::Proposed { slot, answer: group.handle.propose(command), failure, reservation }
             }
-            (_, Role::Follower(leader)) => failed(Failure::moved(slot, leader)),
-            _ => failed(Failure::Read(slot, ReadError::LeaderChanged)),
+            (_, Role::Follower(leader)) => return Running::failed(Failure::moved(slot, leader)),
+            _ => return Running::failed(Failure::Read(slot, ReadError::LeaderChanged)),
         })
     }
 
@@ -193,8 +224,12 @@ impl Running {
     pub(in crate::serve) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
         let response = match &mut self.0 {
             State::Task(task) => return task.as_mut().poll(context),
-            State::Proposed { slot, answer, failure } => {
-                ready!(Pin::new(answer).poll(context)).map_err(|error| failure(*slot, error))?.response
+            State::Proposed { slot, answer, failure, reservation } => {
+                let result = ready!(Pin::new(answer).poll(context));
+                if !matches!(result, Err(ProposeError::Unknown(_))) {
+                    reservation.settle();
+                }
+                result.map_err(|error| failure(*slot, error))?.response
             }
             State::Read { slot, answer, mode, query } => match ready!(Pin::new(answer).poll(context)) {
                 Ok(answer) if !is_late(&answer.response) => answer.response,
@@ -205,18 +240,23 @@ impl Running {
                 }
             },
         };
-        Poll::Ready(Ok(reply(response)))
+        Poll::Ready(Ok(packed_reply(response)))
     }
 }
 
-/// Runs a command, after setting the group's clock if this node has just been elected.
-pub(super) async fn run(store: Arc<Store>, draft: Draft, route: Route) -> Outcome {
-    let ready = store.group(draft.slot).take_over(draft.slot, store.membership.all_upgraded()).await;
+/// Runs a command, after setting the group's clock if this node has just been elected, and after waiting for admission.
+pub(super) async fn run(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome {
+    let (group, mut reservation) = (store.group(draft.slot), Reservation::default());
+    let ready = group.take_over(draft.slot, store.membership.all_upgraded()).await;
     // Reads go on at followers, and when the disk is full.
     if !matches!(route, Route::Read(_)) {
         ready?;
+        reservation = match store.admission.admit(group, &mut draft, store.rules() >= Rules::Restricted).await {
+            Ok(reservation) => reservation,
+            Err(refusal) => return Ok(Reply::error(refusal)),
+        };
     }
-    let mut running = Running::send(&store, draft, route);
+    let mut running = Running::send(&store, draft, route, reservation);
     poll_fn(|context| running.poll(&store, context)).await
 }
 

@@ -1,17 +1,18 @@
 //! The groups of a node as its clients use them, and the work that keeps their time going.
 
+use super::admission::{self, Account, Admission};
 use super::job::Failure;
 use super::scripts::Scripts;
 use crate::serve::machine::Clocks;
 use crate::serve::machine::answer::Refusal;
 use crate::serve::machine::clock::{Moment, Role, SharedClock};
-use crate::serve::machine::command::tick;
+use crate::serve::machine::command::{Rules, tick};
 use crate::serve::machine::keys::{NEVER, Time};
 use crate::serve::membership::Membership;
 use crate::serve::slots::Slots;
 use bytes::Bytes;
 use futures_timer::Delay;
-use raftyard::{GroupHandle, Node, ReadError, ReadMode};
+use raftyard::{GroupHandle, Node, NodeConfig, ReadError, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -35,6 +36,8 @@ pub(in crate::serve) struct Store {
     pub(super) groups: Vec<Group>,
     pub(super) membership: Arc<Membership>,
     pub(super) scripts: Scripts,
+    pub(super) admission: Admission,
+    /// Whether leaders answer reads on their lease.
     pub(super) leases: bool,
 }
 
@@ -42,20 +45,23 @@ pub(in crate::serve) struct Store {
 pub(super) struct Group {
     pub(super) handle: GroupHandle,
     pub(super) clock: SharedClock,
+    pub(super) account: Arc<Account>,
 }
 
 impl Store {
-    /// `leases`: whether leaders answer reads on their lease.
     pub(in crate::serve) fn new(
         node: &Node,
         slots: Slots,
         clocks: &Clocks,
         membership: Arc<Membership>,
-        leases: bool,
+        config: &NodeConfig,
     ) -> Store {
         let ids = (0..usize::from(slots.groups())).map(|place| slots.group(place));
-        let groups = ids.map(|id| Group { handle: node.group(id), clock: clocks.of(id) }).collect();
-        Store { slots, groups, membership, leases, scripts: Scripts::default() }
+        membership.memory.update_limit();
+        let admission = Admission::new(Arc::clone(&membership.memory), config);
+        let group = |id| Group { handle: node.group(id), clock: clocks.of(id), account: admission.open_account(id) };
+        let groups = ids.map(group).collect();
+        Store { slots, groups, membership, admission, leases: config.leases, scripts: Scripts::default() }
     }
 
     /// How many keys the groups have that this node leads, or one of its cores; and how many of them expire.
@@ -65,8 +71,13 @@ impl Store {
         counts.fold((0, 0), |sum, (keys, expiring)| (sum.0 + keys as u64, sum.1 + expiring as u64))
     }
 
-    /// Expires keys in the groups that this node leads. It runs on tokio, and never ends.
+    /// Expires keys and maintains the memory limit. This runs on tokio and never returns.
     pub(in crate::serve) async fn expire(self: Arc<Self>) {
+        tokio::join!(self.expire_keys(), admission::maintain(&self));
+    }
+
+    /// Expires keys in the groups that this node leads.
+    async fn expire_keys(&self) {
         let idle_max = IDLE_INTERVAL_MIN.max(IDLE_INTERVAL_PER_GROUP * self.groups.len() as Time);
         let mut tasks: Vec<Option<JoinHandle<_>>> = self.groups.iter().map(|_| None).collect();
         loop {
@@ -102,9 +113,23 @@ impl Store {
         })
     }
 
+    /// The newest rules that all nodes can apply.
+    pub(super) fn rules(&self) -> Rules {
+        match (self.membership.all_extended(), self.membership.all_metered()) {
+            (true, _) => Rules::Restricted,
+            (false, true) => Rules::Metered,
+            (false, false) => Rules::Unmetered,
+        }
+    }
+
     /// Refuses what would stop a node of an earlier version when it reads its log.
     pub(super) fn require_upgrade(&self, name: &str) -> Result<(), Refusal> {
-        if self.membership.all_upgraded() {
+        self.require_rules(name, Rules::Unmetered)
+    }
+
+    /// Rejects a command unless all nodes can apply it under `rules`.
+    pub(super) fn require_rules(&self, name: &str, rules: Rules) -> Result<(), Refusal> {
+        if self.membership.all_upgraded() && rules <= self.rules() {
             return Ok(());
         }
         Err(format!("ERR this '{name}' command needs a newer version on some nodes: upgrade all nodes first").into())

@@ -1,13 +1,14 @@
 //! `MULTI` and `WATCH`. The connection collects the commands, and `EXEC` makes one entry of the log of them.
 
-use super::client::{Plan, can_meter, long_form};
+use super::client::Plan;
 use super::job::{self, Failure, Job, Route};
+use super::long_form::{LongForm, rules_for};
 use super::store::Store;
-use crate::serve::machine::answer::Refusal;
+use crate::serve::machine::answer::{Refusal, items, reply};
 use crate::serve::machine::calls::Words;
 use crate::serve::machine::calls::table::{Action, CROSS_SLOT, Control, Spec};
 use crate::serve::machine::clock::Role;
-use crate::serve::machine::command::{Draft, NO_SLOT, Operation};
+use crate::serve::machine::command::{Draft, NO_SLOT, Operation, Rules};
 use crate::serve::reply::{OK, Reply};
 use bytes::Bytes;
 use raftyard::ReadMode;
@@ -25,6 +26,9 @@ pub(super) struct Transaction {
     slots: BTreeSet<u16>,
     bytes: usize,
     writes: bool,
+    /// The rules that its commands should run under, and the rules without which they cannot run.
+    wanted: Rules,
+    required: Rules,
     aborted: bool,
     /// Its `MULTI` was refused, so the client may not know of it.
     refused: bool,
@@ -82,7 +86,12 @@ impl Transaction {
             self.slots.insert(slot);
         }
         if !self.aborted {
-            let command = long_form(store, spec, Operation::Call, NO_SLOT, words)?.stamp(0, 0);
+            if spec.since > Rules::Unmetered {
+                store.require_rules(spec.name, spec.since)?;
+            }
+            let call = LongForm::new(store, spec, words)?;
+            let command = call.draft(Operation::Call, NO_SLOT).stamp(0, 0);
+            (self.wanted, self.required) = (self.wanted.max(call.rules()), self.required.max(spec.since));
             self.bytes += Some(command.len() + OVERHEAD_BYTES).filter(|bytes| *bytes <= room).ok_or(TOO_LARGE)?;
             self.writes |= spec.writes;
             self.commands.push(command);
@@ -101,13 +110,14 @@ impl Transaction {
         let slot = self.slots.first().copied().unwrap_or(NO_SLOT);
         let logged = slot != NO_SLOT && (self.writes || !watches.keys.is_empty());
         if logged {
-            store.require_upgrade("exec")?;
+            store.require_rules("exec", self.required)?;
         }
         let Some(tokens) = watches.tokens(slot) else { return Ok(Plan::Reply(Reply::MissingList)) };
         let count = (tokens.len() as u64).to_le_bytes();
         let commands = self.commands.iter().map(|command| &command[..]);
         let arguments = [&count[..]].into_iter().chain(tokens.iter().flatten().copied()).chain(commands);
-        let operation = if can_meter(store, logged) { Operation::MeteredTransaction } else { Operation::Transaction };
+        let operation =
+            Operation::transaction(rules_for(store, self.wanted.max(Rules::Metered), logged).max(self.required));
         let draft = Draft::new(operation, slot, arguments, None);
         Ok(Plan::run(store, draft, if logged { Route::Write } else { Route::Read(mode) }, true))
     }
@@ -162,6 +172,7 @@ impl Watches {
         Ok(Job::alone(draft.bytes(), |store| async move {
             let tokens = match job::run(store, draft, Route::Logged).await? {
                 Reply::List(tokens) => tokens,
+                Reply::Packed(tokens) => items(&tokens).map(|token| reply(tokens.slice_ref(token))).collect(),
                 refusal => return Ok(refusal),
             };
             for (cell, token) in cells.iter().zip(tokens) {

@@ -173,7 +173,7 @@ impl Pipeline {
         let may_wait = self.gave_up.is_none_or(|at| now - at > outcome::LEADER_WAIT_MAX);
         let reply = match result {
             Ok(reply) => reply,
-            Err(failure) if may_wait && outcome::is_between_leaders(&failure, membership.own()) => {
+            Err(failure) if may_wait && outcome::is_between_leaders(&failure, membership, groups().store.slots) => {
                 task.stage =
                     Stage::AwaitingLeader(outcome::await_leader(Arc::clone(membership), groups(), failure, task.began));
                 return self.poll_oldest(context, now);

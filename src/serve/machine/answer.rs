@@ -14,9 +14,13 @@ const PAIRS: u8 = b'%';
 const MISSING_LIST: u8 = b'_';
 const REFUSED: u8 = b'-';
 const LATE: u8 = b'?';
+const NAMED: u8 = b'!';
 
 /// Bytes of all values of one answer.
 pub(in crate::serve) const VALUES_BYTES_MAX: usize = 16 << 20;
+
+const PACKED_BYTES_MIN: usize = 16 << 10;
+const SHORT_VALUE_BYTES_MAX: usize = 256;
 
 /// The text of an error, as Redis words it.
 pub(in crate::serve) type Refusal = Cow<'static, str>;
@@ -27,6 +31,8 @@ pub(in crate::serve) const SYNTAX: &str = "ERR syntax error";
 pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(in crate::serve) const TOO_MUCH: &str =
     "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
+pub(in crate::serve) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(super) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// An answer as a client gets it. Values are not copied.
 pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
@@ -45,8 +51,49 @@ pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
         PAIRS => Reply::Pairs(std::iter::from_fn(|| item().zip(item())).collect()),
         MISSING_LIST => Reply::MissingList,
         LATE => reply(bytes),
+        NAMED => {
+            let length = usize::from(bytes.get_u8());
+            let name = bytes.split_to(length);
+            match reply(bytes) {
+                Reply::Error(text) => {
+                    let named = format!("{UNKNOWN_COMMAND}: '{}'", String::from_utf8_lossy(&name));
+                    Reply::error(text.replacen(UNKNOWN_COMMAND, &named, 1))
+                }
+                other => other,
+            }
+        }
         _ => unreachable!("a machine answers nothing else"),
     }
+}
+
+/// As [`reply`], but a large list or map stays in one piece. Decoding it into one [`Reply`] per item would delay the
+/// thread's other connections for longer than the core took to produce it.
+pub(in crate::serve) fn packed_reply(bytes: Bytes) -> Reply {
+    if bytes.len() >= PACKED_BYTES_MIN && matches!(bytes[0], LIST | PAIRS) {
+        Reply::Packed(bytes)
+    } else {
+        reply(bytes)
+    }
+}
+
+pub(in crate::serve) fn is_map(answer: &[u8]) -> bool {
+    answer.first() == Some(&PAIRS)
+}
+
+/// The answers in a list or a map.
+pub(in crate::serve) fn items(answer: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut rest = &answer[1..];
+    std::iter::from_fn(move || {
+        let (length, tail) = rest.split_first_chunk()?;
+        let (item, tail) = tail.split_at(u32::from_le_bytes(*length) as usize);
+        rest = tail;
+        Some(item)
+    })
+}
+
+/// The value in an answer, if copying it is cheaper than sharing it.
+pub(in crate::serve) fn short_value(answer: &[u8]) -> Option<&[u8]> {
+    answer.strip_prefix(&[VALUE]).filter(|value| value.len() <= SHORT_VALUE_BYTES_MAX)
 }
 
 fn tagged(kind: u8, parts: &[&[u8]]) -> Bytes {
@@ -91,23 +138,51 @@ pub(super) fn late(answer: &[u8]) -> Bytes {
     tagged(LATE, &[answer])
 }
 
+/// Attaches the name of an unknown command to a script's answer. Only the client sees the name. Scripts can store the
+/// text of an error, so that text must stay the same as in earlier releases.
+pub(super) fn with_unknown_command(name: &str, answer: &[u8]) -> Bytes {
+    let length = u8::try_from(name.len()).expect("the name was shortened");
+    tagged(NAMED, &[&[length], name.as_bytes(), answer])
+}
+
+/// The bytes that an answer counts towards [`VALUES_BYTES_MAX`]. That limit rolls transactions back, so an attached name
+/// must not count.
+fn counted_bytes(answer: &[u8]) -> usize {
+    match answer {
+        [NAMED, length, rest @ ..] => value(&rest[usize::from(*length)..]).len(),
+        _ => value(answer).len(),
+    }
+}
+
 pub(in crate::serve) fn is_late(answer: &[u8]) -> bool {
     answer.first() == Some(&LATE)
 }
 
-pub(super) fn list(items: impl IntoIterator<Item = Bytes>) -> Outcome {
-    gather(LIST, items)
+/// A list of plain values. Unlike [`list`], this needs no allocation per value.
+pub(super) fn value_list<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
+    gather_values(LIST, values)
 }
 
 /// A map, from names and values in turn.
-pub(super) fn pairs(items: impl IntoIterator<Item = Bytes>) -> Outcome {
-    gather(PAIRS, items)
+pub(super) fn pairs<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
+    gather_values(PAIRS, values)
 }
 
-fn gather(kind: u8, items: impl IntoIterator<Item = Bytes>) -> Outcome {
+fn gather_values<'a>(kind: u8, values: impl Iterator<Item = &'a [u8]>) -> Outcome {
     let (mut bytes, mut room) = (vec![kind], VALUES_BYTES_MAX);
+    for value in values {
+        room = room.checked_sub(value.len()).ok_or(TOO_MUCH)?;
+        bytes.extend_from_slice(&(value.len() as u32 + 1).to_le_bytes());
+        bytes.push(VALUE);
+        bytes.extend_from_slice(value);
+    }
+    Ok(bytes.into())
+}
+
+pub(super) fn list(items: impl IntoIterator<Item = Bytes>) -> Outcome {
+    let (mut bytes, mut room) = (vec![LIST], VALUES_BYTES_MAX);
     for item in items {
-        room = room.checked_sub(value(&item).len()).ok_or(TOO_MUCH)?;
+        room = room.checked_sub(counted_bytes(&item)).ok_or(TOO_MUCH)?;
         bytes.put_u32_le(item.len() as u32);
         bytes.put_slice(&item);
     }

@@ -8,6 +8,7 @@
 
 use super::command::{Operation, encode};
 use super::keys::{CLOCKS_DIFFER_MAX, Keys, NEVER, Time};
+use crate::serve::memory::{Gauge, Usage};
 use bytes::{Buf, Bytes};
 use raftyard::{GroupId, NodeId, Term};
 use rustix::time::{ClockId, clock_gettime};
@@ -77,20 +78,25 @@ pub(in crate::serve) fn wall() -> Time {
 pub(in crate::serve) struct Clocks {
     own: NodeId,
     source: u64,
+    usage: Arc<Usage>,
     clocks: Mutex<HashMap<GroupId, SharedClock>>,
 }
 
 impl Clocks {
-    pub(in crate::serve) fn new(own: NodeId) -> Clocks {
+    /// The groups add their memory to `usage`.
+    pub(in crate::serve) fn new(own: NodeId, usage: Arc<Usage>) -> Clocks {
         // If the boot is not known, each start counts as another one.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();
         (own, boot).hash(&mut hasher);
-        Clocks { own, source: hasher.finish(), clocks: Mutex::default() }
+        Clocks { own, source: hasher.finish(), usage, clocks: Mutex::default() }
     }
 
     pub(in crate::serve) fn of(&self, group: GroupId) -> SharedClock {
-        let new = || SharedClock(Arc::new(Mutex::new(Clock::new(self.own, self.source))));
+        let new = || {
+            let clock = Clock { memory: Gauge::new(Arc::clone(&self.usage)), ..Clock::new(self.own, self.source) };
+            SharedClock(Arc::new(Mutex::new(clock)))
+        };
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_insert_with(new).clone()
     }
 }
@@ -144,6 +150,7 @@ pub(in crate::serve) struct Clock {
     pub(in crate::serve) next_expiry: Time,
     /// How many keys there are, and how many of them expire.
     pub(in crate::serve) count: (usize, usize),
+    pub(in crate::serve) memory: Gauge,
 }
 
 impl Clock {
@@ -160,12 +167,13 @@ impl Clock {
             logged: 0,
             next_expiry: NEVER,
             count: (0, 0),
+            memory: Gauge::default(),
         }
     }
 
     /// The replica is gone.
     pub(super) fn reset(&mut self) {
-        *self = Clock::new(self.own, self.source);
+        *self = Clock { memory: self.memory.emptied(), ..Clock::new(self.own, self.source) };
     }
 
     pub(super) fn handle_leader(&mut self, leader: Option<NodeId>, term: Term) {
@@ -193,6 +201,7 @@ impl Clock {
         self.mark = keys.mark();
         self.unmarked = self.mark.zip(term).is_some_and(|(mark, term)| mark.term != term.0);
         (self.logged, self.next_expiry, self.count) = (keys.now, keys.next_expiry(), keys.count());
+        self.memory.set(keys.size() as u64);
     }
 
     /// The group's time.

@@ -56,6 +56,14 @@ pub(in crate::serve) enum Operation {
     MeteredCall = 16,
     /// As `Transaction`, likewise
     MeteredTransaction = 17,
+    /// As `MeteredCall`, and `RENAME`, `RENAMENX` and `COPY` exist
+    ExtendedCall = 18,
+    /// As `MeteredTransaction`, likewise
+    ExtendedTransaction = 19,
+    /// As `ExtendedCall`, and commands that can add data fail, because the leader had no free memory
+    RestrictedCall = 20,
+    /// As `ExtendedTransaction`, likewise
+    RestrictedTransaction = 21,
     /// (key)
     Get = 64,
     /// (key..)
@@ -72,10 +80,12 @@ pub(in crate::serve) enum Operation {
     Scan = 70,
     /// () or (how many to list), only as a query
     SlotKeys = 71,
+    /// (key..), answered with the memory that each key uses, only as a query
+    Sizes = 72,
 }
 
 impl Operation {
-    const ALL: [Operation; 25] = [
+    const ALL: [Operation; 30] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -98,6 +108,11 @@ impl Operation {
         Operation::Flush,
         Operation::MeteredCall,
         Operation::MeteredTransaction,
+        Operation::ExtendedCall,
+        Operation::ExtendedTransaction,
+        Operation::RestrictedCall,
+        Operation::RestrictedTransaction,
+        Operation::Sizes,
         Operation::Count,
         Operation::Scan,
         Operation::SlotKeys,
@@ -107,6 +122,49 @@ impl Operation {
     pub(in crate::serve) fn is_known_to_all(self) -> bool {
         matches!(self as u8, 1..=11 | 64..=68)
     }
+
+    /// The operation for a command in a client's words.
+    pub(in crate::serve) fn call(rules: Rules) -> Operation {
+        match rules {
+            Rules::Unmetered => Operation::Call,
+            Rules::Metered => Operation::MeteredCall,
+            Rules::Extended => Operation::ExtendedCall,
+            Rules::Restricted => Operation::RestrictedCall,
+        }
+    }
+
+    pub(in crate::serve) fn transaction(rules: Rules) -> Operation {
+        match rules {
+            Rules::Unmetered => Operation::Transaction,
+            Rules::Metered => Operation::MeteredTransaction,
+            Rules::Extended => Operation::ExtendedTransaction,
+            Rules::Restricted => Operation::RestrictedTransaction,
+        }
+    }
+
+    pub(super) fn is_call(self) -> bool {
+        use Operation::{Call, ExtendedCall, MeteredCall, RestrictedCall};
+        matches!(self, Call | MeteredCall | ExtendedCall | RestrictedCall)
+    }
+
+    pub(in crate::serve) fn is_transaction(self) -> bool {
+        use Operation::{ExtendedTransaction, MeteredTransaction, RestrictedTransaction, Transaction};
+        matches!(self, Transaction | MeteredTransaction | ExtendedTransaction | RestrictedTransaction)
+    }
+}
+
+/// The rules under which a call or a transaction runs, in the order in which releases added them. The operation records
+/// the rules, so that an entry has the same effect in every release that can apply it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::serve) enum Rules {
+    #[default]
+    Unmetered,
+    /// Scripts pay for all work that Lua does for them.
+    Metered,
+    /// Scripts can call `RENAME`, `RENAMENX` and `COPY`.
+    Extended,
+    /// Scripts cannot call commands that add data.
+    Restricted,
 }
 
 const HEADER_BYTES: usize = 11;
@@ -182,6 +240,18 @@ impl Draft {
         self.bytes.capacity()
     }
 
+    /// The command without its times and its tail.
+    pub(super) fn command(&self) -> Command<'_> {
+        Command { operation: self.operation, slot: self.slot, now: 0, rest: &self.bytes[HEADER_BYTES..] }
+    }
+
+    /// Changes a call or a transaction so that its scripts cannot add data.
+    pub(in crate::serve) fn restrict(&mut self) {
+        let operation = if self.operation.is_call() { Operation::call } else { Operation::transaction };
+        self.operation = operation(Rules::Restricted);
+        self.bytes[0] = self.operation as u8;
+    }
+
     /// Fills in the times. `lag`: by how much the group's time is behind the wall clock.
     pub(in crate::serve) fn stamp(mut self, now: Time, lag: i64) -> Bytes {
         self.bytes[HEADER_BYTES - NUMBER_BYTES..HEADER_BYTES].copy_from_slice(&now.to_le_bytes());
@@ -213,6 +283,12 @@ impl<'a> Command<'a> {
         let mut arguments = command;
         while arguments.next().is_some() {}
         arguments.rest.is_empty().then_some(command)
+    }
+
+    /// The calls of a transaction.
+    pub(super) fn calls(mut self) -> impl Iterator<Item = Command<'a>> {
+        let watched = self.expect_number() as usize;
+        self.skip(2 * watched).map(|call| Command::decode(call).expect("the front writes whole commands"))
     }
 
     /// An argument that every command of this operation has.

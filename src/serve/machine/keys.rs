@@ -6,6 +6,7 @@
 use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
+use super::size::{self, Fields};
 use bytes::Bytes;
 use redis_protocol::redis_keyslot;
 use std::cell::Cell;
@@ -22,6 +23,11 @@ const EXPIRED_MAX: usize = 16;
 pub(super) const CLOCKS_DIFFER_MAX: Time = 60_000;
 /// How long a key stays watched.
 const WATCH_MAX: Time = 600_000;
+
+/// The bytes that `COPY` counts as written for each field. Scripts pay for written bytes, so this must not change.
+const COPIED_FIELD_BYTES: usize = 128;
+/// From this number of fields on, freeing a hash takes long enough to matter.
+const LARGE_HASH_FIELDS: usize = 1024;
 
 /// Milliseconds by the [clock](super::clock) of a group.
 pub(in crate::serve) type Time = u64;
@@ -40,7 +46,7 @@ pub(super) enum Value {
     /// As it is [answered](keep).
     String(Bytes),
     /// Invariant: not empty between commands.
-    Hash(Arc<Map<Field>>),
+    Hash(Arc<Fields>),
 }
 
 impl Value {
@@ -66,6 +72,8 @@ enum Undo {
     Key(Option<Kept>),
     Expires(Time),
     Field(Box<[u8]>, Option<Field>),
+    /// The key's previous name. The value is not kept here, because a shared hash is copied by its next change.
+    Renamed(Box<[u8]>),
 }
 
 /// A bucket and a key in it.
@@ -86,6 +94,9 @@ pub(super) struct Keys {
     expiring: BTreeSet<(Time, Location)>,
     entries: usize,
     hashes: usize,
+    large_hashes: usize,
+    /// Invariant: the total [`size`] of all entries.
+    size: usize,
     /// Invariant: no field has a higher one.
     rank: u64,
     /// The latest expiry time for which a key was taken as missing.
@@ -106,6 +117,8 @@ impl Keys {
             expiring: BTreeSet::new(),
             entries: 0,
             hashes: 0,
+            large_hashes: 0,
+            size: 0,
             rank: 0,
             missed: Cell::new(0),
             undo: None,
@@ -144,6 +157,7 @@ impl Keys {
                     Undo::Key(kept) => self.replace(bucket, &key, kept),
                     Undo::Expires(expires) => self.replace_expiry(bucket, &key, expires),
                     Undo::Field(name, field) => self.replace_field(bucket, &key, &name, field),
+                    Undo::Renamed(from) => self.relocate(bucket, &key, &from),
                 }
             }
         }
@@ -160,6 +174,26 @@ impl Keys {
         let watches = self.buckets[WATCHES].len();
         let marks = usize::from(self.get(MARK_SLOT, MARK_KEY).is_some());
         (self.entries - watches - marks, self.expiring.len().saturating_sub(watches))
+    }
+
+    /// The estimated memory use in bytes, including expired keys that have not been removed yet.
+    pub(super) fn size(&self) -> usize {
+        self.size
+    }
+
+    pub(super) fn has_large_hashes(&self) -> bool {
+        self.large_hashes > 0
+    }
+
+    /// The values that a command of that time removes because they have expired.
+    pub(super) fn expired_by(&self, now: Time) -> impl Iterator<Item = &Value> {
+        let expired = self.expiring.iter().take(EXPIRED_MAX).take_while(move |(time, _)| *time <= now.max(self.now));
+        expired.filter_map(|(_, (bucket, key))| Some(&self.buckets[*bucket].get(key)?.value))
+    }
+
+    /// The value of a key, even if it has expired. Unlike [`get`](Keys::get), this does not affect a read in progress.
+    pub(super) fn peek(&self, slot: u16, key: &[u8]) -> Option<&Value> {
+        self.buckets[bucket_of(slot)].get(key).map(|kept| &kept.value)
     }
 
     pub(super) fn has_only_strings(&self) -> bool {
@@ -232,6 +266,28 @@ impl Keys {
     fn put(&mut self, slot: u16, key: &[u8], kept: Kept) {
         self.end_watch(key);
         self.replace(bucket_of(slot), key, Some(kept).filter(|kept| kept.expires > self.now));
+    }
+
+    /// Moves an existing key with its expiry time to another name, and overwrites any key of that name.
+    pub(super) fn rename(&mut self, slot: u16, from: &[u8], to: &[u8]) {
+        if from != to {
+            self.end_watch(from);
+            self.end_watch(to);
+            self.replace(bucket_of(slot), to, None);
+            self.relocate(bucket_of(slot), from, to);
+        }
+    }
+
+    /// Copies a key with its expiry time, and overwrites the destination. Returns whether the source exists.
+    pub(super) fn copy(&mut self, slot: u16, from: &[u8], to: &[u8]) -> bool {
+        let Some(kept) = self.get(slot, from).cloned() else { return false };
+        let bytes = match &kept.value {
+            Value::String(string) => string.len(),
+            Value::Hash(fields) => fields.bytes() + COPIED_FIELD_BYTES * fields.len(),
+        };
+        self.written_bytes = self.written_bytes.wrapping_add(bytes);
+        self.put(slot, to, kept);
+        true
     }
 
     /// Sets when a key expires, and says whether there was something to change.
@@ -307,24 +363,51 @@ impl Keys {
             // Not even copied for a snapshot.
             return;
         }
-        let counts = |kept: &Option<Kept>| match kept {
-            Some(Kept { value, expires }) => (1, usize::from(matches!(value, Value::Hash(_))), *expires),
-            None => (0, 0, NEVER),
-        };
-        let (entries, hashes, expires) = counts(&new);
-        let old = Arc::make_mut(&mut self.buckets[bucket]).replace(key, new);
-        let (old_entries, old_hashes, old_expires) = counts(&old);
-        self.entries = self.entries + entries - old_entries;
-        self.hashes = self.hashes + hashes - old_hashes;
-        self.reschedule(bucket, key, old_expires, expires);
+        let old = self.swap(bucket, key, new);
         self.record(bucket, key, || Undo::Key(old));
+    }
+
+    /// Moves an entry to an unused name.
+    fn relocate(&mut self, bucket: usize, from: &[u8], to: &[u8]) {
+        let kept = self.swap(bucket, from, None);
+        self.swap(bucket, to, kept);
+        self.record(bucket, to, || Undo::Renamed(from.into()));
+    }
+
+    /// Exchanges an entry and updates all counts, but records nothing for a rollback.
+    fn swap(&mut self, bucket: usize, key: &[u8], new: Option<Kept>) -> Option<Kept> {
+        let expiry = |kept: &Option<Kept>| kept.as_ref().map_or(NEVER, |kept| kept.expires);
+        let expires = expiry(&new);
+        if let Some(new) = &new {
+            self.tally(key, new, |count, amount| *count += amount);
+        }
+        let old = Arc::make_mut(&mut self.buckets[bucket]).replace(key, new);
+        if let Some(old) = &old {
+            self.tally(key, old, |count, amount| *count -= amount);
+        }
+        self.reschedule(bucket, key, expiry(&old), expires);
+        old
+    }
+
+    fn tally(&mut self, key: &[u8], kept: &Kept, change: impl Fn(&mut usize, usize)) {
+        change(&mut self.entries, 1);
+        change(&mut self.size, kept.size(key));
+        if let Value::Hash(fields) = &kept.value {
+            change(&mut self.hashes, 1);
+            change(&mut self.large_hashes, usize::from(fields.len() >= LARGE_HASH_FIELDS));
+        }
     }
 
     /// Inserts or removes a field of a hash that exists.
     pub(super) fn replace_field(&mut self, bucket: usize, key: &[u8], name: &[u8], new: Option<Field>) {
         self.rank = self.rank.max(new.as_ref().map_or(0, |field| field.rank));
         let Value::Hash(hash) = &mut self.entry(bucket, key).value else { unreachable!("callers have found a hash") };
+        let measure = |hash: &Fields| (hash.size(), usize::from(hash.len() >= LARGE_HASH_FIELDS));
+        let (old_size, was_large) = measure(hash);
         let old = Arc::make_mut(hash).replace(name, new);
+        let (size, is_large) = measure(hash);
+        self.size = self.size + size - old_size;
+        self.large_hashes = self.large_hashes + is_large - was_large;
         self.record(bucket, key, || Undo::Field(name.into(), old));
     }
 
@@ -339,6 +422,7 @@ impl Keys {
     }
 
     fn reschedule(&mut self, bucket: usize, key: &[u8], old: Time, new: Time) {
+        self.size = self.size + size::of_expiry(key, new) - size::of_expiry(key, old);
         if old != new && old != NEVER {
             self.expiring.remove(&(old, (bucket, key.into())));
         }

@@ -4,6 +4,8 @@ pub(super) mod answer;
 pub(super) mod calls;
 pub(super) mod clock;
 pub(super) mod command;
+mod cost;
+pub(super) mod demand;
 pub(super) mod glob;
 pub(super) mod keys;
 mod map;
@@ -11,6 +13,7 @@ pub(super) mod number;
 mod operations;
 pub(super) mod scan;
 pub(super) mod script;
+mod size;
 mod snapshot;
 #[cfg(test)]
 mod tests;
@@ -71,13 +74,17 @@ impl StateMachine for Machine {
     /// If a command is of a later version: this replica can't know what it does, and must not go on without it. The group
     /// stops on this node, and goes on when that is upgraded.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
-        let mut term = None;
+        let (mut term, mut peak_bytes) = (None, 0);
         for command in commands {
             responses.push(self.change(command.data, command.index.0));
             term = Some(command.term);
+            peak_bytes = peak_bytes.max(self.keys.size() as u64);
         }
         if term.is_some() {
-            self.notify(|clock| clock.handle_applied(&self.keys, term));
+            self.notify(|clock| {
+                clock.handle_applied(&self.keys, term);
+                clock.memory.peak_bytes = clock.memory.peak_bytes.max(peak_bytes);
+            });
         }
     }
 
@@ -93,7 +100,11 @@ impl StateMachine for Machine {
     }
 
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
-        Some(operations::cost)
+        Some(cost::fixed)
+    }
+
+    fn estimate_cost(&self, command: &[u8]) -> Duration {
+        cost::total(&self.keys, command)
     }
 
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {

@@ -2,44 +2,19 @@
 
 use super::answer::{Outcome, Refusal, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use super::calls::{self, Context, table};
-use super::command::{Command, KEEP, Operation};
+use super::command::{Command, KEEP, Operation, Rules};
 use super::keys::{Keys, NEVER};
 use super::number::{OVERFLOW, parse_integer};
 use super::script::Budget;
 use super::{glob, scan};
 use bytes::Bytes;
-use std::time::Duration;
 
 /// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
-const VALUE_BYTES_MAX: usize = 8 << 20;
+pub(super) const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Bytes of all strings that a transaction writes. A short `APPEND` writes its whole string again.
-const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
+pub(super) const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
 const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
                                      fields, writes more than 256 MiB or matches patterns for too long";
-
-/// How long a script or a scan may take, and a command that copies large values.
-const SCRIPT_COST: Duration = Duration::from_millis(10);
-const COPY_COST: Duration = Duration::from_micros(300);
-
-/// How long a command may take, if its size does not tell. No result depends on it.
-pub(super) fn cost(bytes: &[u8]) -> Duration {
-    let is_plain = [Operation::Set, Operation::Get].iter().any(|plain| bytes.first() == Some(&(*plain as u8)));
-    let Some(mut command) = Some(bytes).filter(|_| !is_plain).and_then(Command::decode) else { return Duration::ZERO };
-    match command.operation {
-        Operation::Append | Operation::GetMany => COPY_COST,
-        Operation::Scan | Operation::SlotKeys => SCRIPT_COST,
-        Operation::Call | Operation::MeteredCall => match table::find(command.expect()) {
-            Some(spec) if matches!(spec.action, table::Action::Eval { .. }) || spec.name == "hscan" => SCRIPT_COST,
-            Some(spec) if spec.gathers || matches!(spec.name, "append" | "setrange") => COPY_COST,
-            _ => Duration::ZERO,
-        },
-        Operation::Transaction | Operation::MeteredTransaction => {
-            let watched = command.expect_number() as usize;
-            command.skip(2 * watched).map(cost).sum()
-        }
-        _ => Duration::ZERO,
-    }
-}
 
 /// Runs a command. `index` is its place in the log.
 pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {
@@ -67,10 +42,14 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
         Operation::Add => add(keys, command)?,
         Operation::Append => append(keys, command)?,
         Operation::Expire => integer(keys.expire(slot, command.expect(), command.expect_number())),
-        Operation::Call => call(keys, command, &Budget::new(false))?,
-        Operation::MeteredCall => call(keys, command, &Budget::new(true))?,
-        Operation::Transaction => transaction(keys, command, &Budget::new(false))?,
-        Operation::MeteredTransaction => transaction(keys, command, &Budget::new(true))?,
+        Operation::Call => call(keys, command, &Budget::new(Rules::Unmetered))?,
+        Operation::MeteredCall => call(keys, command, &Budget::new(Rules::Metered))?,
+        Operation::Transaction => transaction(keys, command, &Budget::new(Rules::Unmetered))?,
+        Operation::MeteredTransaction => transaction(keys, command, &Budget::new(Rules::Metered))?,
+        Operation::ExtendedCall => call(keys, command, &Budget::new(Rules::Extended))?,
+        Operation::ExtendedTransaction => transaction(keys, command, &Budget::new(Rules::Extended))?,
+        Operation::RestrictedCall => call(keys, command, &Budget::new(Rules::Restricted))?,
+        Operation::RestrictedTransaction => transaction(keys, command, &Budget::new(Rules::Restricted))?,
         Operation::Watch => list(command.map(|key| keys.watch(slot, key, index)))?,
         Operation::Flush => {
             keys.flush();
@@ -86,6 +65,7 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
             expiry(keys, slot, key, -(keys.now as i64), unit)
         }
         Operation::Count => integer(keys.count().0),
+        Operation::Sizes => list(command.map(|key| integer(keys.get(slot, key).map_or(0, |kept| kept.value.size()))))?,
         Operation::Scan => scan::keys(keys, command.expect_number(), &command.collect::<Vec<_>>())?,
         Operation::SlotKeys => scan::slot(keys, slot, command.next_number())?,
     })

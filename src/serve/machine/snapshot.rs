@@ -14,6 +14,7 @@ use super::answer::{keep, value};
 use super::clock::SharedClock;
 use super::keys::{Field, Kept, Keys, Time, Value, WATCHES};
 use super::map::Map;
+use super::size::Fields;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftyard::{Base, Checksum, SnapshotSink, SnapshotSource, StateMachine};
 use std::io::{Error, ErrorKind, Result};
@@ -48,7 +49,7 @@ struct Hash {
     bucket: u16,
     key: Box<[u8]>,
     expires: Time,
-    fields: Arc<Map<Field>>,
+    fields: Arc<Fields>,
     position: u32,
 }
 

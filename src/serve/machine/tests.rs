@@ -1,21 +1,27 @@
 //! A machine by itself, with times that the tests choose.
 
+mod memory;
+mod renames;
 mod slow_scripts;
 
 use super::answer::{is_late, reply};
 use super::calls::{short_form, table};
-use super::command::{Draft, Operation, encode, tick};
+use super::command::{Draft, Operation, Rules, encode, tick};
 use super::keys::Time;
 use super::*;
 use crate::serve::reply::{OK, Reply};
 use redis_protocol::redis_keyslot;
 
 fn command(now: Time, words: &[&str]) -> Bytes {
+    draft(words).stamp(now, 0)
+}
+
+fn draft(words: &[&str]) -> Draft {
     let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
     let spec = table::find(words[0]).unwrap();
     let slot = spec.slot(&words).unwrap();
-    let long = || Draft::new(Operation::MeteredCall, slot, words.iter().copied(), None);
-    short_form(spec, slot, &words).unwrap().unwrap_or_else(long).stamp(now, 0)
+    let long = || Draft::new(Operation::call(spec.since.max(Rules::Metered)), slot, words.iter().copied(), None);
+    short_form(spec, slot, &words).unwrap().unwrap_or_else(long)
 }
 
 fn line(now: Time, line: &str) -> Bytes {
@@ -362,7 +368,7 @@ fn ordinary_work_fits_into_a_script() {
 /// A replica that is behind stamps a read by its wall clock or an earlier leader's time, and answers when it has caught up.
 #[test]
 fn a_read_that_waited_for_the_log_goes_by_the_time_of_the_log() {
-    let clock = Clocks::new(NodeId(1)).of(raftyard::GroupId(1));
+    let clock = Clocks::new(NodeId(1), Default::default()).of(raftyard::GroupId(1));
     let m = &mut Machine::with_clock(clock.clone());
     m.change(&clock.lock().mark(clock::Moment::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");

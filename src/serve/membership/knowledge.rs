@@ -63,6 +63,7 @@ impl Knowledge {
                 silent: BTreeSet::new(),
                 called_by: None,
                 mark: None,
+                memory: None,
                 serial: random(),
                 topology,
                 leads,

@@ -91,7 +91,9 @@ pub(super) struct Membership {
     view: Mutex<Arc<View>>,
     own: AtomicU64,
     all_upgraded: AtomicBool,
-    all_current: AtomicBool,
+    all_metered: AtomicBool,
+    all_extended: AtomicBool,
+    pub(super) memory: Arc<super::memory::Memory>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -158,9 +160,14 @@ impl Membership {
         self.knowledge().is_ready()
     }
 
-    /// Whether all nodes can do what this version can.
-    pub(super) fn all_current(&self) -> bool {
-        self.all_current.load(Ordering::Relaxed)
+    /// Whether all nodes can meter scripts.
+    pub(super) fn all_metered(&self) -> bool {
+        self.all_metered.load(Ordering::Relaxed)
+    }
+
+    /// Whether all nodes can rename and copy keys, and restrict scripts when memory is full.
+    pub(super) fn all_extended(&self) -> bool {
+        self.all_extended.load(Ordering::Relaxed)
     }
 
     /// Whether all nodes know the topology, and the commands that came with it.
@@ -258,7 +265,8 @@ impl Membership {
             self.resolver.set_others(places.collect());
         }
         self.own.store(knowledge.own.node, Ordering::Relaxed);
-        self.all_current.store(knowledge.below(topology::LEVEL).is_empty(), Ordering::Relaxed);
+        self.all_metered.store(knowledge.below(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
+        self.all_extended.store(knowledge.below(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);
         self.all_upgraded.store(knowledge.not_upgraded().is_empty(), Ordering::Relaxed);
         let view = Arc::new(View::new(&knowledge, &self.view(), Instant::now()));
         *lock(&self.view) = view;

@@ -65,7 +65,9 @@ impl Membership {
             view: Mutex::default(),
             own: Default::default(),
             all_upgraded: Default::default(),
-            all_current: Default::default(),
+            all_metered: Default::default(),
+            all_extended: Default::default(),
+            memory: Arc::new(crate::serve::memory::Memory::new(options.maxmemory)),
         });
         membership.publish();
         let gossip = Arc::clone(&membership).gossip();

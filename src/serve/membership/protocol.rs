@@ -242,6 +242,8 @@ pub(super) struct Report {
     pub(super) called_by: Option<Ports>,
     /// The last of the [`marks`](super::marks) on its disk.
     pub(super) mark: Option<u64>,
+    /// Absent in the reports of earlier releases.
+    pub(super) memory: Option<Arc<crate::serve::memory::Report>>,
     /// Changes with the two fields below.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,

@@ -2,7 +2,7 @@
 
 use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
-use super::topology::{Id, LEVEL, NodeRecord, NodeState, Topology};
+use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
 use super::{Phase, View};
 use raftyard::NodeId;
 use std::time::Instant;
@@ -28,7 +28,7 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
             + usize::from(topology_is_down),
         moving: moving.count() + if not_upgraded.is_empty() { unreported.count() } else { 0 },
         not_upgraded,
-        without_script_meter: knowledge.below(LEVEL),
+        without_script_meter: knowledge.below(METER_LEVEL),
     }
 }
 

@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(in crate::serve) type Id = u64;
 
 /// What this version can do. Level 1 knows neither the topology nor the commands that came with it.
-/// Level 2 runs scripts without a meter.
-pub(in crate::serve) const LEVEL: u32 = 3;
+/// Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to deleting.
+pub(in crate::serve) const LEVEL: u32 = 4;
+pub(super) const EXTENDED_LEVEL: u32 = 4;
+pub(super) const METER_LEVEL: u32 = 3;
 pub(super) const TOPOLOGY_LEVEL: u32 = 2;
 /// Most nodes of a cluster: each asks every other for its report.
 pub(super) const NODES_MAX: usize = 256;

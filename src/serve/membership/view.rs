@@ -36,6 +36,7 @@ pub(in crate::serve) struct NodeView {
     /// Empty if it has not said.
     pub(in crate::serve) version: String,
     pub(in crate::serve) zone: String,
+    pub(in crate::serve) memory: Option<std::sync::Arc<crate::serve::memory::Report>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,6 +63,7 @@ impl View {
                 starting: knowledge.is_starting(*id, now),
                 version: identity.map_or(older, |identity| &identity.version).to_owned(),
                 zone: record.zone.clone(),
+                memory: knowledge.report(*id).and_then(|report| report.memory.clone()),
             };
             Some((NodeId(*id), view))
         };

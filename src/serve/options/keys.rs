@@ -48,7 +48,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 46] = [
+pub(super) const KEYS: [Key; 47] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -293,6 +293,16 @@ pub(super) const KEYS: [Key; 46] = [
          [default: false]",
         |o, v| {
             o.node.leases = boolean(v)?;
+            Ok(())
+        },
+    ),
+    key(
+        "maxmemory",
+        "SIZE",
+        "Reject writes that add data when the keys use this much memory, such as 4gb. A percentage refers to the memory \
+         of the host or container, and 0 disables the limit [default: 50%]",
+        |o, v| {
+            o.maxmemory = v.parse()?;
             Ok(())
         },
     ),

@@ -11,6 +11,7 @@ const SHAPES: &str = "get K;set K V;set K V O;set K V O O;getex K O;getset K V;g
     getrange K N N;setrange K N V;expire K T;expireat K D C;expireat K D C C;persist K;incrbyfloat {k}float N;\
     hset K F V;hset K F V F V;hsetnx K F V;hget K F;hmget K F F;hdel K F F;hgetall K;hkeys K;hvals K;hlen K;\
     hexists K F;hstrlen K F;hincrby K F V;hincrbyfloat {k}floats F N;hscan K 0 match GGG;multi;exec;exec;exec;discard;\
+    rename K K;renamenx K K;copy K K;copy K K replace;\
     watch K;unwatch;eval \"return redis.call('hincrby', 'K', 'F', N)\" 1 k;\
     eval \"return {string.find('SSSS', 'PPP', N)}\" 0;eval \"return {string.gsub('SSSS', 'PP', '<%1>')}\" 0;\
     eval \"local t = {} for a in string.gmatch('SSS', 'PP') do t[#t + 1] = a end return t\" 0";

@@ -88,8 +88,8 @@ impl Reads {
                 (Wait::Applied(_), Some(_)) => Err(Unavailable::GroupFailed.into()),
                 (Wait::Applied(_), None) => {
                     let answered = catch_unwind(AssertUnwindSafe(|| {
-                        if let Some(cost) = machine.cost_estimator() {
-                            *budget = budget.saturating_sub(cost(&read.query));
+                        if machine.cost_estimator().is_some() {
+                            *budget = budget.saturating_sub(machine.estimate_cost(&read.query));
                         }
                         machine.read(&read.query)
                     }));

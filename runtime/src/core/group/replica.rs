@@ -314,21 +314,25 @@ impl Replica {
 
     /// Whether a waiting read or one of the next committed entries has a cost.
     fn has_costly_work(&mut self, bytes_max: usize) -> bool {
-        let Some(cost) = self.machine.cost_estimator() else { return false };
+        if self.machine.cost_estimator().is_none() {
+            return false;
+        }
         let mut least = Duration::from_nanos(1);
         self.affordable_bytes(bytes_max, &mut least);
-        least.is_zero() || self.reads.queries().any(|query| !cost(query).is_zero())
+        least.is_zero() || self.reads.queries().any(|query| !self.machine.estimate_cost(query).is_zero())
     }
 
     /// Bytes of the next committed entries, up to the one whose cost uses up the budget.
     fn affordable_bytes(&mut self, bytes_max: usize, budget: &mut Duration) -> usize {
-        let Some(cost) = self.machine.cost_estimator() else { return bytes_max };
+        if self.machine.cost_estimator().is_none() {
+            return bytes_max;
+        }
         let affordable = self.raft.peek_committed(bytes_max, |entries| {
             let mut bytes = 0;
             entries.0.iter().chain(entries.1).find_map(|entry| {
                 bytes += entry.cost();
                 if entry.kind == EntryKind::Command {
-                    *budget = budget.saturating_sub(cost(&entry.data));
+                    *budget = budget.saturating_sub(self.machine.estimate_cost(&entry.data));
                 }
                 budget.is_zero().then_some(bytes)
             })

@@ -1,7 +1,7 @@
 //! Commands on hashes.
 
 use super::{Context, Words, wrong_arity};
-use crate::serve::machine::answer::{Outcome, Refusal, done, integer, keep, list, pairs, value};
+use crate::serve::machine::answer::{Outcome, Refusal, done, integer, keep, list, pairs, value, value_list};
 use crate::serve::machine::keys::Field;
 use crate::serve::machine::map::Map;
 use crate::serve::machine::number::{Float, OVERFLOW, parse_integer};
@@ -13,7 +13,12 @@ const SMALL_FIELDS_MAX: usize = 128;
 /// Most bytes of a key times the fields that one command changes. Each change looks the key up, and may copy it.
 const KEY_BYTES_MAX: usize = 64 << 20;
 
-type Entry<'a> = (&'a [u8], &'a Field);
+/// A field's rank, name and value. Sorting by rank follows no pointers, which matters for a large hash.
+type Entry<'a> = (u64, &'a [u8], &'a [u8]);
+
+fn entry<'a>((name, field): (&'a [u8], &'a Field)) -> Entry<'a> {
+    (field.rank, name, value(&field.value))
+}
 
 fn field(hash: Option<&Map<Field>>, name: &[u8]) -> Bytes {
     hash.and_then(|hash| hash.get(name)).map(|field| field.value.clone()).unwrap_or_default()
@@ -23,17 +28,17 @@ fn field(hash: Option<&Map<Field>>, name: &[u8]) -> Bytes {
 fn entries<'a>(context: &'a Context<'_>, key: &[u8]) -> Result<impl Iterator<Item = Entry<'a>>, Refusal> {
     let hash = context.keys.hash(context.slot, key)?;
     context.budget.visit(hash.map_or(0, Map::len))?;
-    Ok(in_order(context, hash.into_iter().flat_map(Map::iter).collect()))
+    Ok(in_order(context, hash.into_iter().flat_map(Map::iter).map(entry).collect()))
 }
 
 fn in_order<'a>(context: &Context<'_>, mut entries: Vec<Entry<'a>>) -> std::vec::IntoIter<Entry<'a>> {
     context.budget.spend(entries.len());
-    entries.sort_unstable_by_key(|(_, field)| field.rank);
+    entries.sort_unstable_by_key(|(rank, ..)| *rank);
     entries.into_iter()
 }
 
-fn name_and_value((name, field): Entry<'_>) -> [Bytes; 2] {
-    [keep(&[name]), field.value.clone()]
+fn name_and_value((_, name, value): Entry<'_>) -> [&[u8]; 2] {
+    [name, value]
 }
 
 fn charge_key(context: &mut Context<'_>, key: &[u8], fields: usize) -> Result<(), Refusal> {
@@ -61,11 +66,11 @@ pub(super) fn get_all(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
 }
 
 pub(super) fn names(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
-    list(entries(context, words[1])?.map(|(name, _)| keep(&[name])))
+    value_list(entries(context, words[1])?.map(|(_, name, _)| name))
 }
 
 pub(super) fn values(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
-    list(entries(context, words[1])?.map(|(_, field)| field.value.clone()))
+    value_list(entries(context, words[1])?.map(|(.., value)| value))
 }
 
 pub(super) fn count(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
@@ -134,12 +139,15 @@ pub(super) fn scan(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
         let mut visited = 0;
         next = hash.scan(cursor, |name, field| {
             visited += 1;
-            found.extend(step.pattern.matches(name).then_some((name, field)));
+            found.extend(step.pattern.matches(name).then_some(entry((name, field))));
             step.visit(name.len() + field.value.len())
         });
         context.budget.spend_compared(step.pattern.work);
         context.budget.visit(visited)?;
         step.pattern.check()?;
     }
-    list([keep(&[next.unwrap_or(0).to_string().as_bytes()]), list(in_order(context, found).flat_map(name_and_value))?])
+    list([
+        keep(&[next.unwrap_or(0).to_string().as_bytes()]),
+        value_list(in_order(context, found).flat_map(name_and_value))?,
+    ])
 }

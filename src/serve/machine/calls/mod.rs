@@ -5,6 +5,7 @@
 
 mod expiry;
 mod hashes;
+mod keys;
 mod strings;
 pub(in crate::serve) mod table;
 

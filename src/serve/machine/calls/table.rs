@@ -1,9 +1,9 @@
 //! All commands that clients can send.
 
 use super::expiry::{self, Unit};
-use super::{Context, Words, hashes, ping, select, strings, time, type_of};
+use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
 use crate::serve::machine::answer::{Outcome, Refusal};
-use crate::serve::machine::command::{NO_SLOT, Operation};
+use crate::serve::machine::command::{NO_SLOT, Operation, Rules};
 use crate::serve::machine::keys::NEVER;
 use crate::serve::machine::script;
 use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
@@ -23,6 +23,10 @@ pub(in crate::serve) struct Spec {
     pub(in crate::serve) writes: bool,
     /// Whether its reply is put together for it, and may be much larger than the request.
     pub(in crate::serve) gathers: bool,
+    /// Whether it can add data, and is therefore rejected when memory is full.
+    pub(in crate::serve) grows: bool,
+    /// The earliest rules under which it exists.
+    pub(in crate::serve) since: Rules,
     pub(in crate::serve) action: Action,
     pub(in crate::serve) summary: &'static str,
 }
@@ -98,25 +102,25 @@ pub(in crate::serve) const GROUPS: [(&str, &[Spec]); 8] = [
 
 const STRINGS: &[Spec] = &[
     read("get", 2, Plain(Operation::Get), "Reads a string"),
-    write("set", -3, Set, "Writes a string"),
-    write("incr", 2, Add(1), "Adds one"),
-    write("decr", 2, Add(-1), "Subtracts one"),
-    write("incrby", 3, Add(1), "Adds an integer"),
-    write("decrby", 3, Add(-1), "Subtracts an integer"),
-    write("incrbyfloat", 3, Run(strings::add_float), "Adds a floating-point number"),
+    grow("set", -3, Set, "Writes a string"),
+    grow("incr", 2, Add(1), "Adds one"),
+    grow("decr", 2, Add(-1), "Subtracts one"),
+    grow("incrby", 3, Add(1), "Adds an integer"),
+    grow("decrby", 3, Add(-1), "Subtracts an integer"),
+    grow("incrbyfloat", 3, Run(strings::add_float), "Adds a floating-point number"),
     read("mget", -2, Plain(Operation::GetMany), "Reads several strings").keys_every(1).gathering(),
-    write("mset", -3, Plain(Operation::SetMany), "Writes several strings").keys_every(2),
-    write("msetnx", -3, Plain(Operation::SetManyNew), "Writes several strings if all are missing").keys_every(2),
-    write("setnx", 3, Plain(Operation::SetManyNew), "Writes a string if it is missing"),
-    write("setex", 4, SetFor(Unit::Ex), "Writes a string with a TTL in seconds"),
-    write("psetex", 4, SetFor(Unit::Px), "Writes a string with a TTL in milliseconds"),
-    write("getset", 3, Plain(Operation::Exchange), "Reads a string and replaces it"),
+    grow("mset", -3, Plain(Operation::SetMany), "Writes several strings").keys_every(2),
+    grow("msetnx", -3, Plain(Operation::SetManyNew), "Writes several strings if all are missing").keys_every(2),
+    grow("setnx", 3, Plain(Operation::SetManyNew), "Writes a string if it is missing"),
+    grow("setex", 4, SetFor(Unit::Ex), "Writes a string with a TTL in seconds"),
+    grow("psetex", 4, SetFor(Unit::Px), "Writes a string with a TTL in milliseconds"),
+    grow("getset", 3, Plain(Operation::Exchange), "Reads a string and replaces it"),
     write("getdel", 2, Plain(Operation::Take), "Reads a string and removes it"),
     write("getex", -2, Run(strings::get_and_expire), "Reads a string and sets when it expires"),
-    write("append", 3, Plain(Operation::Append), "Adds to the end of a string"),
+    grow("append", 3, Plain(Operation::Append), "Adds to the end of a string"),
     read("strlen", 2, Plain(Operation::Length), "Counts the bytes of a string"),
     read("getrange", 4, Run(strings::get_range), "Reads a part of a string").gathering(),
-    write("setrange", 4, Run(strings::set_range), "Writes a part of a string"),
+    grow("setrange", 4, Run(strings::set_range), "Writes a part of a string"),
 ];
 
 const GENERIC: &[Spec] = &[
@@ -125,6 +129,9 @@ const GENERIC: &[Spec] = &[
     read("exists", -2, Plain(Operation::Exists), "Counts the given keys that exist").keys_every(1),
     read("touch", -2, Plain(Operation::Exists), "Counts the given keys that exist").keys_every(1),
     read("type", 2, Run(type_of), "Returns a key's type"),
+    write("rename", 3, Run(keys::rename), "Renames a key").on_two_keys(),
+    write("renamenx", 3, Run(keys::rename_new), "Renames a key if the new name is unused").on_two_keys(),
+    grow("copy", -3, Run(keys::copy), "Copies a key").on_two_keys(),
     write("expire", -3, Expire(Unit::Ex), "Sets a key's TTL in seconds"),
     write("pexpire", -3, Expire(Unit::Px), "Sets a key's TTL in milliseconds"),
     write("expireat", -3, Expire(Unit::ExAt), "Lets a key expire at a Unix time in seconds"),
@@ -141,12 +148,12 @@ const GENERIC: &[Spec] = &[
 
 const HASHES: &[Spec] = &[
     read("hget", 3, Run(hashes::get), "Reads a field"),
-    write("hset", -4, Run(hashes::set), "Writes fields"),
-    write("hmset", -4, Run(hashes::set_many), "Writes fields"),
-    write("hsetnx", 4, Run(hashes::set_new), "Writes a field if it is missing"),
+    grow("hset", -4, Run(hashes::set), "Writes fields"),
+    grow("hmset", -4, Run(hashes::set_many), "Writes fields"),
+    grow("hsetnx", 4, Run(hashes::set_new), "Writes a field if it is missing"),
     write("hdel", -3, Run(hashes::delete), "Removes fields"),
-    write("hincrby", 4, Run(hashes::add), "Adds an integer to a field"),
-    write("hincrbyfloat", 4, Run(hashes::add_float), "Adds a floating-point number to a field"),
+    grow("hincrby", 4, Run(hashes::add), "Adds an integer to a field"),
+    grow("hincrbyfloat", 4, Run(hashes::add_float), "Adds a floating-point number to a field"),
     read("hmget", -3, Run(hashes::get_many), "Reads several fields").gathering(),
     read("hgetall", 2, Run(hashes::get_all), "Reads all fields").gathering(),
     read("hkeys", 2, Run(hashes::names), "Lists the names of the fields").gathering(),
@@ -203,7 +210,17 @@ const SERVER: &[Spec] = &[
 ];
 
 const fn keyless(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
-    Spec { name, arity, keys: [0; 3], writes: false, gathers: false, action, summary }
+    Spec {
+        name,
+        arity,
+        keys: [0; 3],
+        writes: false,
+        gathers: false,
+        grows: false,
+        since: Rules::Unmetered,
+        action,
+        summary,
+    }
 }
 
 const fn read(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
@@ -214,6 +231,10 @@ const fn write(name: &'static str, arity: i8, action: Action, summary: &'static 
     read(name, arity, action, summary).writing()
 }
 
+const fn grow(name: &'static str, arity: i8, action: Action, summary: &'static str) -> Spec {
+    Spec { grows: true, ..write(name, arity, action, summary) }
+}
+
 pub(in crate::serve) fn find(name: &[u8]) -> Option<&'static Spec> {
     GROUPS.iter().flat_map(|(_, specs)| *specs).find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
@@ -221,6 +242,11 @@ pub(in crate::serve) fn find(name: &[u8]) -> Option<&'static Spec> {
 impl Spec {
     const fn keys_every(self, step: i8) -> Spec {
         Spec { keys: [1, -1, step], ..self }
+    }
+
+    /// Takes a source and a destination. All such commands came with the extended rules.
+    const fn on_two_keys(self) -> Spec {
+        Spec { keys: [1, 2, 1], since: Rules::Extended, ..self }
     }
 
     const fn writing(self) -> Spec {
@@ -237,11 +263,21 @@ impl Spec {
         words == arity || (words > arity && self.arity < 0)
     }
 
+    /// Whether these words can add data. Restricted entries of the log depend on the result, so it must not change.
+    pub(in crate::serve) fn adds_data(&self, words: Words<'_>) -> bool {
+        self.grows || (self.is_rename() && words[2].len() > words[1].len())
+    }
+
+    pub(in crate::serve) fn is_rename(&self) -> bool {
+        matches!(self.name, "rename" | "renamenx")
+    }
+
     pub(in crate::serve) fn keys_in<'a>(&self, words: Words<'a>) -> impl Iterator<Item = &'a [u8]> {
         let keys = match (self.action, self.keys) {
             (Eval { .. }, _) => script::split(words).unwrap_or_default().0,
             (_, [0, ..]) => &[],
             (_, [_, 1, _]) => &words[1..2],
+            (_, [_, 2, _]) => &words[1..3],
             _ => &words[1..],
         };
         keys.iter().copied().step_by(self.keys[2].max(1) as usize)

@@ -3,6 +3,7 @@
 
 use super::meter::{Meter, Seen};
 use crate::serve::machine::answer::{Refusal, TOO_MUCH};
+use crate::serve::machine::command::Rules;
 use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -15,6 +16,8 @@ const MEMORY_BYTES_MAX: usize = 32 << 20;
 const FIELDS_MAX: usize = 500_000;
 /// Bytes that are copied for one step.
 const STEP_BYTES: usize = 16;
+/// Maximum number of bytes that the scripts of one entry can write.
+pub(in crate::serve::machine) const WRITTEN_BYTES_MAX: usize = STEPS_MAX * STEP_BYTES;
 /// Instructions that are counted together.
 const ROUND: usize = 100;
 const METERED_ROUND: usize = 10;
@@ -32,6 +35,7 @@ pub(in crate::serve) struct Budget(Rc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
+    rules: Rules,
     steps: Cell<usize>,
     /// Bytes that patterns of `HSCAN` have compared.
     compared: Cell<usize>,
@@ -46,10 +50,14 @@ struct Counts {
 }
 
 impl Budget {
-    /// `metered`: whether it has a [`Meter`]. Entries that earlier versions wrote or have to apply have none.
-    pub(in crate::serve) fn new(metered: bool) -> Budget {
-        let meter = metered.then(RefCell::default);
-        Budget(Rc::new(Counts { steps: Cell::new(STEPS_MAX), meter, ..Counts::default() }))
+    /// The budget has a [`Meter`], except for entries that earlier versions wrote or have to apply.
+    pub(in crate::serve) fn new(rules: Rules) -> Budget {
+        let meter = (rules >= Rules::Metered).then(RefCell::default);
+        Budget(Rc::new(Counts { rules, steps: Cell::new(STEPS_MAX), meter, ..Counts::default() }))
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        self.0.rules
     }
 
     pub(in crate::serve) fn is_metered(&self) -> bool {

@@ -14,10 +14,11 @@ mod redis;
 mod source;
 mod strings;
 
-pub(super) use budget::Budget;
+pub(super) use budget::{Budget, WRITTEN_BYTES_MAX};
 
-use super::answer::{Outcome, Refusal};
+use super::answer::{Outcome, Refusal, refused, with_unknown_command};
 use super::calls::{Context, Words};
+use super::command::Rules;
 use super::number::parse_integer;
 use mlua::chunk::ChunkMode;
 use mlua::debug::Debug;
@@ -52,7 +53,7 @@ pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
     }
-    let (lua, budget) = (interpreter(), Budget::new(true));
+    let (lua, budget) = (interpreter(), Budget::new(Rules::Metered));
     if budget.metered(&lua, |meter| meter.compile(text)).is_err() {
         return Err("ERR the script takes too long to compile: split it, or pass data as arguments".into());
     }
@@ -68,8 +69,10 @@ pub(super) fn split(words: Words<'_>) -> Result<(Words<'_>, Words<'_>), Refusal>
 
 pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) -> Outcome {
     let (text, arguments, slot, budget) = (words[1], split(words)?, context.slot, context.budget);
+    let mut unknown = None;
     let attempt = context.keys.atomically(|keys| {
-        let caller = RefCell::new(redis::Caller { context: Context { keys, slot, budget }, writes });
+        let caller =
+            RefCell::new(redis::Caller { context: Context { keys, slot, budget }, writes, unknown: &mut unknown });
         // mlua panics at limits of its own, which must not stop the group on all its replicas.
         let ended = catch_unwind(AssertUnwindSafe(|| run(&caller, budget, text, arguments)));
         ended.ok().and_then(Result::ok).ok_or(OVER_LIMIT)
@@ -78,7 +81,10 @@ pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) ->
         // It has not paid for what it did last.
         budget.spend(usize::MAX);
     }
-    attempt?
+    match unknown {
+        Some(name) => Ok(with_unknown_command(&name, &attempt?.unwrap_or_else(refused))),
+        None => attempt?,
+    }
 }
 
 fn interpreter() -> Lua {

@@ -1,10 +1,12 @@
 //! `redis.call`, and how replies and Lua's values turn into each other.
 
 use super::{Budget, digest};
-use crate::serve::machine::answer::{Outcome, Refusal, TOO_MUCH, integer, keep, list, refused, reply, status};
+use crate::serve::machine::answer::{
+    OUT_OF_MEMORY, Outcome, Refusal, TOO_MUCH, UNKNOWN_COMMAND, integer, keep, list, refused, reply, status,
+};
 use crate::serve::machine::calls::table::{Action, find};
-use crate::serve::machine::calls::{self, Context};
-use crate::serve::machine::command::NO_SLOT;
+use crate::serve::machine::calls::{self, Context, shown};
+use crate::serve::machine::command::{NO_SLOT, Rules};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
@@ -32,6 +34,8 @@ pub(super) fn is_refusal(error: &Error) -> bool {
 pub(super) struct Caller<'a> {
     pub(super) context: Context<'a>,
     pub(super) writes: bool,
+    /// The name of the last unknown command that the script called.
+    pub(super) unknown: &'a mut Option<String>,
 }
 
 impl Caller<'_> {
@@ -55,13 +59,19 @@ impl Caller<'_> {
         let words = words.ok_or("ERR Lua redis lib command arguments must be strings or integers")?;
         let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
         let name = words.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
-        let spec = find(name).ok_or("ERR Unknown Redis command called from script")?;
+        let rules = self.context.budget.rules();
+        let Some(spec) = find(name).filter(|spec| spec.since <= rules) else {
+            *self.unknown = Some(shown(name));
+            return Err(UNKNOWN_COMMAND.into());
+        };
         let refusal = if !spec.takes(words.len()) {
             "ERR Wrong number of args calling Redis command from script"
         } else if matches!(spec.action, Action::Eval { .. } | Action::Client(_) | Action::Node(_)) {
             "ERR This Redis command is not allowed from script"
         } else if spec.writes && !self.writes {
             "ERR Write commands are not allowed from read-only scripts."
+        } else if rules == Rules::Restricted && spec.adds_data(&words) {
+            OUT_OF_MEMORY
         } else if spec.slot(&words).is_ok_and(|slot| slot == NO_SLOT || slot == self.context.slot) {
             return calls::run(&mut self.context, spec, &words);
         } else if self.context.slot == NO_SLOT {

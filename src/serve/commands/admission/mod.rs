@@ -1,0 +1,315 @@
+//! Decides whether a leader may propose a command, given the memory and the time that the command needs.
+//!
+//! A command reserves its [`Demand`] from before it is proposed until it has been applied. It waits if the reservations
+//! of other commands are in its way, and it is rejected only if the stored data leaves no room for it.
+
+mod gate;
+mod upkeep;
+
+pub(super) use upkeep::maintain;
+
+use super::store::Group;
+use crate::serve::machine::answer::{OUT_OF_MEMORY, Refusal, reply};
+use crate::serve::machine::command::{Draft, Operation, encode};
+use crate::serve::machine::demand::Demand;
+use crate::serve::memory::{Memory, UNLIMITED};
+use crate::serve::reply::Reply;
+use futures_lite::future::or;
+use futures_timer::Delay;
+use gate::{Gate, Permit};
+use raftyard::{GroupId, NodeConfig, ReadMode};
+use raftyard_runtime::core::core_of;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The maximum estimated time of the commands that a node has in flight for one core.
+const BACKLOG_MAX: Duration = Duration::from_secs(1);
+/// The maximum time that one command counts. The scripts of a transaction share one limit on their steps.
+const COMMAND_TIME_MAX: Duration = Duration::from_millis(250);
+/// A write needs no reservation if this many writes of its size fit into the free memory. With the default settings, a
+/// node never has more requests in flight. This keeps small writes away from state that all cores share.
+const UNRESERVED_WRITES: u64 = 1 << 20;
+/// Watches and renames may exceed the limit by the limit divided by this number.
+const BOOKKEEPING_DIVISOR: u64 = 16;
+const BUSY: &str = "TRYAGAIN overloaded: too many scripts or large writes are in flight";
+
+/// The reservations of a node.
+#[derive(Debug)]
+pub(super) struct Admission {
+    memory: Arc<Memory>,
+    /// The number of nodes that lead groups of which this node has a replica. They cannot see each other's reservations,
+    /// so each of them reserves only its share of the free memory.
+    leaders: AtomicU64,
+    data: Arc<Gate>,
+    /// Scripts reserve far more than they usually need. With a separate gate, they do not delay other writes.
+    scripts: Arc<Gate>,
+    /// The time in microseconds, for each core.
+    backlogs: Vec<Arc<Gate>>,
+    /// How long a command waits for its reservation.
+    wait_max: Duration,
+}
+
+/// The part of the admission state that belongs to one group.
+#[derive(Debug)]
+pub(super) struct Account {
+    /// The memory use of this node at which another replica of the group reaches its limit.
+    ceiling: AtomicU64,
+    backlog: Arc<Gate>,
+    /// The permits of commands that may still be applied, but whose results no client is waiting for. The gates limit
+    /// their number.
+    abandoned: Mutex<Vec<Permit>>,
+}
+
+/// The reservation of one command. It is empty for most commands.
+#[derive(Debug, Default)]
+pub(super) struct Reservation(Option<Box<Permits>>);
+
+#[derive(Debug)]
+struct Permits {
+    permits: [Option<Permit>; 3],
+    /// Set while the command may be in the log without having been applied.
+    proposed_to: Option<Arc<Account>>,
+}
+
+impl Admission {
+    pub(super) fn new(memory: Arc<Memory>, config: &NodeConfig) -> Admission {
+        let backlogs = (0..config.cores).map(|_| Arc::default()).collect();
+        Admission {
+            memory,
+            leaders: 1.into(),
+            data: Arc::default(),
+            scripts: Arc::default(),
+            backlogs,
+            wait_max: config.proposal_timeout,
+        }
+    }
+
+    pub(super) fn open_account(&self, group: GroupId) -> Arc<Account> {
+        let core = core_of(group, self.backlogs.len() as u16).0;
+        let backlog = Arc::clone(&self.backlogs[usize::from(core)]);
+        Arc::new(Account { ceiling: UNLIMITED.into(), backlog, abandoned: Mutex::default() })
+    }
+
+    /// Admits a command if it needs no waiting. Otherwise, [`admit`](Admission::admit) must decide.
+    pub(super) fn try_admit(&self, account: &Account, draft: &Draft) -> Option<Reservation> {
+        let demand = Demand::of(draft);
+        if !demand.copied_keys().is_empty() {
+            return None;
+        }
+        let [time, scripts, data] = self.claims(account, &demand);
+        let mut reservation = Reservation::default();
+        if time + scripts + data > 0 {
+            let pass = |gate: &Arc<Gate>, amount, capacity: &dyn Fn() -> u64| match amount {
+                0 => Some(None),
+                _ => gate.try_pass(amount, capacity).map(Some),
+            };
+            reservation = Reservation::new([
+                pass(&account.backlog, time, &backlog_capacity)?,
+                pass(&self.scripts, scripts, &|| self.script_capacity(account))?,
+                pass(&self.data, data, &|| self.data_capacity(account))?,
+            ]);
+        }
+        (self.has_room(account, &demand) && (scripts == 0 || !self.is_full(account))).then_some(reservation)
+    }
+
+    /// Waits until a command can be admitted. If memory is full and `may_restrict` is set, the command's scripts are
+    /// restricted to reading and deleting instead of being rejected.
+    pub(super) async fn admit(
+        &self,
+        group: &Group,
+        draft: &mut Draft,
+        may_restrict: bool,
+    ) -> Result<Reservation, Refusal> {
+        let (account, mut demand) = (&*group.account, Demand::of(draft));
+        if !demand.copied_keys().is_empty() {
+            demand.add_copies(largest_size(group, draft.slot, demand.copied_keys()).await?);
+        }
+        if !self.has_room(account, &demand) {
+            return Err(self.reject(draft));
+        }
+        let timeout = async {
+            Delay::new(self.wait_max).await;
+            None
+        };
+        let mut reservation = or(async { Some(self.reserve(account, &demand).await) }, timeout).await.ok_or(BUSY)?;
+        let restricts = demand.script_bytes > 0 && self.is_full(account);
+        if !self.has_room(account, &demand) || (restricts && !may_restrict) {
+            return Err(self.reject(draft));
+        }
+        if restricts {
+            draft.restrict();
+            // A restricted script adds no data, so the next script does not have to wait for it.
+            reservation.0.iter_mut().for_each(|held| held.permits[1] = None);
+        }
+        Ok(reservation)
+    }
+
+    fn reject(&self, draft: &Draft) -> Refusal {
+        self.memory.count_rejection();
+        match draft.operation.is_transaction() {
+            true => format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}").into(),
+            false => OUT_OF_MEMORY.into(),
+        }
+    }
+
+    async fn reserve(&self, account: &Account, demand: &Demand) -> Reservation {
+        let [time, scripts, data] = self.claims(account, demand);
+        let mut permits = [None, None, None];
+        if time > 0 {
+            permits[0] = Some(account.backlog.pass(time, backlog_capacity).await);
+        }
+        if scripts > 0 {
+            permits[1] = Some(self.scripts.pass(scripts, || self.script_capacity(account)).await);
+        }
+        if data > 0 {
+            permits[2] = Some(self.data.pass(data, || self.data_capacity(account)).await);
+        }
+        Reservation::new(permits)
+    }
+
+    /// The amounts that a command must reserve at the gates for time, scripts and data.
+    fn claims(&self, account: &Account, demand: &Demand) -> [u64; 3] {
+        let data = (demand.data_bytes + demand.bookkeeping_bytes) as u64;
+        let is_negligible = data <= self.free_bytes(account) / UNRESERVED_WRITES;
+        let time = demand.time.min(COMMAND_TIME_MAX).as_micros() as u64;
+        [time, demand.script_bytes as u64, if is_negligible { 0 } else { data }]
+    }
+
+    fn has_room(&self, account: &Account, demand: &Demand) -> bool {
+        let (used, limit) = (self.memory.usage.bytes(), self.limit(account));
+        let fits = |bytes: usize, limit: u64| bytes == 0 || used + bytes as u64 <= limit;
+        fits(demand.data_bytes, limit)
+            && fits(demand.bookkeeping_bytes, limit.saturating_add(limit / BOOKKEEPING_DIVISOR))
+    }
+
+    fn is_full(&self, account: &Account) -> bool {
+        self.free_bytes(account) == 0
+    }
+
+    /// Scripts may reserve three quarters of this leader's share of the free memory.
+    fn script_capacity(&self, account: &Account) -> u64 {
+        3 * self.data_capacity(account)
+    }
+
+    /// Other commands may reserve the remaining quarter.
+    fn data_capacity(&self, account: &Account) -> u64 {
+        self.free_bytes(account) / self.leaders.load(Relaxed) / 4
+    }
+
+    /// The free memory of the group's fullest replica.
+    fn free_bytes(&self, account: &Account) -> u64 {
+        self.limit(account).saturating_sub(self.memory.usage.bytes())
+    }
+
+    fn limit(&self, account: &Account) -> u64 {
+        self.memory.limit().min(account.ceiling.load(Relaxed))
+    }
+}
+
+fn backlog_capacity() -> u64 {
+    BACKLOG_MAX.as_micros() as u64
+}
+
+/// Reads the size of the largest of these keys from the leader's replica.
+async fn largest_size(group: &Group, slot: u16, keys: &[Box<[u8]>]) -> Result<usize, Refusal> {
+    let query = encode(Operation::Sizes, slot, 0, keys.iter().map(|key| &**key));
+    let answer = group.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
+    let Reply::List(sizes) = reply(answer) else { unreachable!("the sizes are a list") };
+    Ok(sizes.iter().map(|size| if let Reply::Integer(size) = size { *size as usize } else { 0 }).max().unwrap_or(0))
+}
+
+impl Account {
+    fn abandoned(&self) -> MutexGuard<'_, Vec<Permit>> {
+        self.abandoned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Reservation {
+    fn new(permits: [Option<Permit>; 3]) -> Reservation {
+        Reservation(Some(Box::new(Permits { permits, proposed_to: None })))
+    }
+
+    /// Notes that the command is being proposed. From now on, dropping the reservation does not release it immediately,
+    /// because a command stays in the log when its client disconnects or its proposal times out.
+    pub(super) fn propose(&mut self, account: &Arc<Account>) {
+        if let Some(held) = &mut self.0 {
+            held.proposed_to = Some(Arc::clone(account));
+        }
+    }
+
+    /// Releases the reservation of a command that has been applied or will never be applied.
+    pub(super) fn settle(&mut self) {
+        if let Some(mut held) = self.0.take() {
+            held.proposed_to = None;
+        }
+    }
+}
+
+impl Drop for Permits {
+    fn drop(&mut self) {
+        if let Some(account) = &self.proposed_to {
+            account.abandoned().extend(self.permits.iter_mut().filter_map(Option::take));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::serve::memory::{Gauge, Setting};
+
+    fn call(words: &[&str]) -> Draft {
+        Draft::new(Operation::MeteredCall, 0, words.iter().map(|word| word.as_bytes()), None)
+    }
+
+    fn node(setting: Setting) -> (Admission, Arc<Account>) {
+        let admission =
+            Admission::new(Arc::new(Memory::new(setting)), &NodeConfig { cores: 1, ..NodeConfig::default() });
+        let account = admission.open_account(GroupId(1));
+        (admission, account)
+    }
+
+    fn admit_all(admission: &Admission, account: &Account, draft: &Draft) -> Vec<Reservation> {
+        std::iter::from_fn(|| admission.try_admit(account, draft)).take(1000).collect()
+    }
+
+    #[test]
+    fn the_backlog_of_scripts_is_bounded_and_does_not_delay_plain_writes() {
+        let (admission, account) = node(Setting::Unlimited);
+        let backlog = admit_all(&admission, &account, &call(&["eval", "return 1", "1", "k"]));
+        assert_eq!(backlog.len(), 100);
+        let plain = admission.try_admit(&account, &call(&["hset", "k", "a", "1"]));
+        assert!(plain.is_some_and(|reservation| reservation.0.is_none()));
+    }
+
+    #[test]
+    fn a_proposed_command_keeps_its_reservation_until_it_is_settled() {
+        let (admission, account) = node(Setting::Bytes(10 << 20));
+        let large = call(&["setrange", "k", "8000000", "x"]);
+        for settles in [true, false] {
+            let mut reservation = admission.try_admit(&account, &large).unwrap();
+            reservation.propose(&account);
+            if settles {
+                reservation.settle();
+            }
+            drop(reservation);
+            assert_eq!(admission.try_admit(&account, &large).is_some(), settles);
+        }
+        account.abandoned().clear();
+        assert!(admission.try_admit(&account, &large).is_some());
+    }
+
+    #[test]
+    fn the_reservations_of_all_leaders_fit_into_the_free_memory() {
+        let (admission, account) = node(Setting::Bytes(2 << 30));
+        let mut replica = Gauge::new(Arc::clone(&admission.memory.usage));
+        replica.set(1 << 30);
+        admission.leaders.store(3, Relaxed);
+        let strings = admit_all(&admission, &account, &call(&["setrange", "k", "8000000", "x"]));
+        let scripts = admit_all(&admission, &account, &call(&["eval", "return 1", "1", "k"]));
+        let reserved = 3 * (strings.len() * 8_000_000 + scripts.len() * 32_000_000);
+        assert!((900 << 20..=1 << 30).contains(&reserved), "{reserved}");
+    }
+}

@@ -1,0 +1,57 @@
+//! Commands that are logged word for word, and the choice of the rules under which they run.
+//!
+//! An earlier release cannot replay an entry with newer rules. An entry therefore gets the extended rules only if it
+//! needs them, so that a cluster that does not use the newer commands can still be downgraded.
+
+use super::store::Store;
+use crate::serve::machine::answer::Refusal;
+use crate::serve::machine::calls::Words;
+use crate::serve::machine::calls::table::{Action, GROUPS, Spec};
+use crate::serve::machine::command::{Draft, Operation, Rules};
+use bytes::Bytes;
+use std::sync::LazyLock;
+
+/// The names of the commands that need the extended rules.
+static EXTENDED: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let specs = GROUPS.iter().flat_map(|(_, specs)| *specs);
+    specs.filter(|spec| spec.since == Rules::Extended).map(|spec| spec.name).collect()
+});
+
+/// A command word for word, but with the text of a script instead of its digest.
+pub(super) struct LongForm<'a> {
+    words: Words<'a>,
+    script: Option<Bytes>,
+    since: Rules,
+}
+
+impl<'a> LongForm<'a> {
+    pub(super) fn new(store: &Store, spec: &Spec, words: Words<'a>) -> Result<LongForm<'a>, Refusal> {
+        let script = match spec.action {
+            Action::Eval { by_digest } => Some(store.scripts.text(words[1], by_digest)?),
+            _ => None,
+        };
+        Ok(LongForm { words, script, since: spec.since })
+    }
+
+    /// The rules that the command should run under. A script needs the extended rules if the name of one of their
+    /// commands is a word in its text or is one of its arguments.
+    pub(super) fn rules(&self) -> Rules {
+        let Some(text) = &self.script else { return self.since };
+        let mut words = text.split(|byte| !byte.is_ascii_alphabetic()).chain(self.words[3..].iter().copied());
+        let is_extended = |word: &[u8]| EXTENDED.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+        if words.any(is_extended) { Rules::Extended } else { Rules::Metered }
+    }
+
+    pub(super) fn draft(&self, operation: Operation, slot: u16) -> Draft {
+        let words = self.words.iter().enumerate().map(|(index, word)| match &self.script {
+            Some(text) if index == 1 => text,
+            _ => *word,
+        });
+        Draft::new(operation, slot, words, None)
+    }
+}
+
+/// Lowers the wanted rules to those that all nodes can apply. A command that is not logged runs only on this node.
+pub(super) fn rules_for(store: &Store, wanted: Rules, logged: bool) -> Rules {
+    if logged { wanted.min(store.rules()) } else { wanted }
+}
