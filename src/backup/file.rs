@@ -2,7 +2,7 @@
 //! the CRC32C of all preceding bytes. Integers are little-endian.
 
 use super::BackupError;
-use crate::durable::sync_name;
+use crate::durable::{private_file, sync_name};
 use crate::{Bytes, LogIndex, LogPosition, Term};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -47,7 +47,7 @@ fn begin_file(path: &Path) -> io::Result<(PathBuf, File)> {
     let mut number = 1;
     loop {
         let unfinished = path.with_added_extension(format!("{number}.part"));
-        match File::create_new(&unfinished) {
+        match private_file().create_new(true).open(&unfinished) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
             created => return Ok((unfinished, created?)),
         }

@@ -1,7 +1,7 @@
 //! Changes of files and directories that outlive a power cut.
 
-use crate::durable::sync_name;
-use std::fs::{self, File};
+use crate::durable::{private_file, sync_name};
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
@@ -13,7 +13,7 @@ pub(super) fn is_empty(path: &Path) -> bool {
 /// Writes a file whole, or leaves it as it was.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("part");
-    let mut file = File::create(&unfinished)?;
+    let mut file = private_file().create(true).truncate(true).open(&unfinished)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(unfinished, path)?;

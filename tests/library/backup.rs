@@ -8,6 +8,7 @@ use raftyard::{
     SnapshotSource, StateMachine,
 };
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
@@ -26,6 +27,7 @@ fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) 
     (0..10).for_each(|round| write(&node, OLD, &round.to_string().repeat(50_000)));
     let position = node[0].group(OLD).export(path).wait().expect("written");
     assert_eq!(position.index, LogIndex(11));
+    assert_eq!(path.metadata().expect("it exists").mode() & 0o077, 0, "only the owner can access an export");
     let text = read(&node[0], OLD);
     assert_eq!(text.len(), 500_000);
     let [node] = node;

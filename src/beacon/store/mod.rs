@@ -15,6 +15,7 @@ mod format;
 use super::configuration::Configuration;
 use super::member::MemberId;
 use super::protocol::{Durable, Store, StoreId};
+use crate::durable::private_file;
 use crate::preflight::{self, DataDirLock, PreflightError};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -118,7 +119,7 @@ impl Disk {
     fn write(&self, name: &Path, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.directory.join(name);
         let write = || {
-            let mut file = File::create(&path)?;
+            let mut file = private_file().create(true).truncate(true).open(&path)?;
             file.write_all(bytes)?;
             file.sync_all()
         };

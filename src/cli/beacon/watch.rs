@@ -10,6 +10,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -215,7 +216,8 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     name.push(format!(".{}", std::process::id()));
     let new = path.with_file_name(name);
     let write = || {
-        let mut file = File::create(&new)?;
+        // Only the owner can read a new file. A file that exists keeps its permissions.
+        let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
         if let Some(old) = &old {
             file.set_permissions(old.permissions())?;
         }

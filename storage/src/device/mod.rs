@@ -33,10 +33,11 @@ use io_uring::{IoUring, cqueue};
 use queue::Queue;
 use request::{Request, RequestStep};
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::io::Write as _;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -418,7 +419,7 @@ impl Directories {
     }
 
     fn make(&self, directory: Directory) -> io::Result<()> {
-        match std::fs::create_dir(self.path(directory)) {
+        match DirBuilder::new().mode(0o700).create(self.path(directory)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             result => result,
         }

@@ -190,7 +190,7 @@ impl Request {
             RequestStep::Open { directory, name, create } => {
                 let create = if *create { libc::O_CREAT | libc::O_EXCL } else { 0 };
                 let flags = libc::O_RDWR | libc::O_DIRECT | libc::O_CLOEXEC | create;
-                opcode::OpenAt::new(types::Fd(*directory), name.as_ptr()).flags(flags).mode(0o644).build()
+                opcode::OpenAt::new(types::Fd(*directory), name.as_ptr()).flags(flags).mode(0o600).build()
             }
             RequestStep::Close { fd } => opcode::Close::new(types::Fd(*fd)).build(),
             RequestStep::Write { .. } => unreachable!("taken above"),
