@@ -11,6 +11,7 @@ tests:
       - { series: 'raftyard_groups{core="0",state="leaderless"}', values: 0x60 4x60 }
       - { series: 'raftyard_groups{core="0",state="failed"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="core_stuck"}', values: 0x60 1x60 }
+      - { series: 'raftyard_problems{kind="certificate_expiring"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="disk_full"}', values: 0x60 1x60 }
       - { series: 'raftyard_problems{kind="under_replicated"}', values: 0x30 1 1 0x27 1x60 }
       - { series: 'raftyard_problems{kind="memory_full"}', values: 0x60 1x60 }
@@ -57,3 +58,4 @@ tests:
           - { labels: '{alertname="RaftyardFrequentElections"}', value: 1 }
           - { labels: '{alertname="RaftyardRestarting"}', value: 1 }
           - { labels: '{alertname="RaftyardConnectionsRejected"}', value: 1 }
+          - { labels: '{alertname="RaftyardCertificateExpiring"}', value: 1 }

@@ -1,5 +1,4 @@
 # Alert rules for Prometheus. RaftyardNodeDown expects the scrape job to be named "raftyard".
-# No rule covers certificate expiry or missing copies. See docs/monitoring.md for those conditions.
 groups:
   - name: raftyard
     rules:
@@ -156,3 +155,11 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting client connections."
           description: "Raise connections_max, or find the client that leaks connections."
+
+      - alert: RaftyardCertificateExpiring
+        expr: raftyard_problems{kind="certificate_expiring"} > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires soon, or has expired."
+          description: "Renew the certificate and send SIGHUP to the node. See docs/runbooks/rotate-credentials.md."

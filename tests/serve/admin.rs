@@ -2,6 +2,7 @@
 
 mod node;
 mod passwords;
+mod permissions;
 mod process;
 mod terminal;
 
@@ -83,9 +84,41 @@ fn alerts_dashboard_and_manual_name_the_metrics_that_exist() {
         }
     }
     for (name, kind) in metrics.lines().filter_map(|line| line.strip_prefix("# TYPE raftyard_")?.split_once(' ')) {
-        let suffix = if kind == "counter" { "_total" } else { "" };
-        assert!(MANUAL.contains(&format!("`{name}{suffix}`")), "the manual lacks {name}");
+        assert_eq!(kind == "counter", name.ends_with("_total"), "promtool requires this of {name}");
+        assert!(MANUAL.contains(&format!("`{name}`")), "the manual lacks {name}");
     }
+}
+
+#[test]
+fn a_scraper_that_accepts_open_metrics_gets_them() {
+    let node = Single::start("groups = 2");
+    let request = b"GET /metrics HTTP/1.1\r\nAccept: application/openmetrics-text;version=1.0.0,*/*;q=0.1\r\n\r\n";
+    let reply = ask(TcpStream::connect(node.admin).expect("it listens"), request);
+    assert!(reply.contains("# TYPE raftyard_requests counter\n") && reply.ends_with("# EOF\n"), "{reply}");
+    assert!(!get(node.admin, "/metrics").1.contains("# EOF"));
+}
+
+#[test]
+fn an_expiring_certificate_is_reported_until_it_is_renewed() {
+    let mut node = Single::new();
+    let (certs, own) = (node.home.path().join("certs"), node.home.path().join("own"));
+    let issue = |days| {
+        assert_eq!(node::run(&["certs", "--nodes=1", "--days", days, "--dir", &certs.to_string_lossy()]).0, Some(0));
+        drop(std::fs::remove_dir_all(&own));
+        std::fs::rename(certs.join("node-1"), &own).expect("a new certificate");
+    };
+    issue("1");
+    node.spawn(node.command(&node.with_admin("groups = 2\ntls_dir = 'own'")));
+    node.wait_for_line("WARN the node certificate expires in");
+    let expiry = || metric(node.admin, r#"raftyard_certificate_expiry_timestamp_seconds{certificate="node"}"#);
+    let problems = || metric(node.admin, r#"raftyard_problems{kind="certificate_expiring"}"#);
+    let before = expiry().expect("the metric exists");
+    assert_eq!(problems(), Some(1.0));
+
+    issue("31");
+    node.signal(rustix::process::Signal::HUP);
+    eventually("the problem is resolved", || problems() == Some(0.0));
+    assert!(expiry() >= Some(before + 30.0 * 86_400.0));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::serve::tls::Tls;
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{Method, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,6 +25,7 @@ const REQUEST_BYTES_MAX: usize = 32 << 10;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Never returns.
@@ -57,9 +58,7 @@ async fn serve_connection(socket: TcpStream, tls: Option<Tls>, monitor: Arc<Moni
 }
 
 async fn serve_request(stream: impl AsyncRead + AsyncWrite + Unpin, monitor: &Monitor) {
-    let service = service_fn(|request| {
-        std::future::ready(Ok::<_, Infallible>(route(request.method(), request.uri().path(), monitor)))
-    });
+    let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(route(&request, monitor))));
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).half_close(true).max_buf_size(REQUEST_BYTES_MAX);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
@@ -67,7 +66,8 @@ async fn serve_request(stream: impl AsyncRead + AsyncWrite + Unpin, monitor: &Mo
     }
 }
 
-fn route(method: &Method, path: &str, monitor: &Monitor) -> Response<String> {
+fn route<B>(request: &Request<B>, monitor: &Monitor) -> Response<String> {
+    let (method, path) = (request.method(), request.uri().path());
     let ok = |content_type, body: String| response(StatusCode::OK, content_type, body);
     let line = |code, text: &str| response(code, TEXT, format!("{text}\n"));
     if method != Method::GET && method != Method::HEAD {
@@ -77,7 +77,15 @@ fn route(method: &Method, path: &str, monitor: &Monitor) -> Response<String> {
         "/" => ok("text/html; charset=utf-8", page::Page(&monitor.status()).to_string()),
         "/page.css" => ok("text/css", page::STYLE.to_owned()),
         "/page.js" => ok("text/javascript", page::SCRIPT.to_owned()),
-        "/metrics" => ok(OPENMETRICS, metrics::encode(monitor.status(), monitor.sample())),
+        "/metrics" => {
+            let encoded = metrics::encode(monitor.status(), monitor.sample());
+            let mut accepted = request.headers().get_all(header::ACCEPT).iter().filter_map(|types| types.to_str().ok());
+            if accepted.any(|types| types.contains("application/openmetrics-text")) {
+                ok(OPENMETRICS, encoded)
+            } else {
+                ok(PROMETHEUS_TEXT, metrics::to_prometheus_text(&encoded))
+            }
+        }
         "/status.json" => {
             ok("application/json", serde_json::to_string(&monitor.status()).expect("it has no maps") + "\n")
         }

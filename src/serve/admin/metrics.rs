@@ -15,6 +15,19 @@ use raftyard::health::{CoreHealth, GroupCounts, WriteLatency};
 use std::fmt;
 use std::time::Duration;
 
+/// Converts the output of [`encode`] to the Prometheus text format. In that format, the `HELP` and `TYPE` lines of a
+/// counter include the suffix `_total`, and there is no end marker. The samples are the same.
+pub(super) fn to_prometheus_text(open_metrics: &str) -> String {
+    let counters: Vec<_> =
+        open_metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter")).collect();
+    let convert = |line: &str| match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+        ["#", "EOF"] => String::new(),
+        ["#", keyword, name, rest] if counters.contains(&name) => format!("# {keyword} {name}_total {rest}\n"),
+        _ => format!("{line}\n"),
+    };
+    open_metrics.lines().map(convert).collect()
+}
+
 /// The metrics in the text format of OpenMetrics.
 pub(super) fn encode(status: Status, sample: Sample) -> String {
     let mut registry = Registry::with_prefix("raftyard");
@@ -65,6 +78,12 @@ impl Metrics {
             "problems",
             "Number of current problems by kind, as shown in the log and on the status page.",
             problems,
+        )?;
+        let expiries = status.certificates.iter();
+        out.family(
+            "certificate_expiry_timestamp_seconds",
+            "Time at which a certificate that the node uses expires, in seconds since the Unix epoch.",
+            expiries.map(|row| (vec![label("certificate", &row.certificate)], Gauge(row.expires_at))),
         )?;
         if let bytes @ 1.. = resident_bytes() {
             out.single("resident_memory_bytes", "Resident memory of the process.", Gauge(bytes))?;

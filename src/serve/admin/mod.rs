@@ -3,6 +3,7 @@
 //! It has a thread of its own, so it answers while the node loads, waits or is overloaded. It only looks: nothing here
 //! changes the node.
 
+mod certificates;
 pub(crate) mod command;
 mod exposure;
 mod http;
@@ -10,6 +11,7 @@ mod journal;
 pub(crate) mod log;
 mod metrics;
 mod monitor;
+mod notify_socket;
 mod page;
 mod problems;
 mod sample;
@@ -22,6 +24,7 @@ use super::membership::Membership;
 use super::nodes::Ports;
 use super::options::{AdminPort, Options};
 use super::tls::Tls;
+use certificates::Certificates;
 use monitor::Monitor;
 use raftyard::Node;
 use std::io;
@@ -62,6 +65,7 @@ impl Admin {
         counters: Arc<Counters>,
         tls: Option<Tls>,
     ) -> Result<Admin, AdminError> {
+        let certificates = Certificates { node: tls.clone(), beacon: membership.nodes().beacon_tls.clone() };
         let tls = tls.filter(|_| options.tls_admin);
         let listener = match options.admin {
             AdminPort::At(address) => {
@@ -85,7 +89,7 @@ impl Admin {
             listener.set_nonblocking(true)?;
             runtime.spawn(http::serve(listener.try_into()?, tls, Arc::clone(&monitor)));
         }
-        runtime.spawn(Arc::clone(&monitor).watch());
+        runtime.spawn(Arc::clone(&monitor).watch(certificates));
         let (_running, dropped) = oneshot::channel();
         let admin = Admin { monitor, runtime: runtime.handle().clone(), _running };
         std::thread::Builder::new().name("admin".to_owned()).spawn(move || runtime.block_on(dropped))?;

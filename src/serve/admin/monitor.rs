@@ -1,9 +1,10 @@
 //! Looks at the node once a second, and keeps what it saw. Requests to the admin port are answered from that, so no
 //! number of them costs the cores anything.
 
+use super::certificates::Certificates;
 use super::journal::Journal;
 use super::sample::{Sample, Samples};
-use super::status::{Phase, Space, Status};
+use super::status::{CertificateRow, Phase, Space, Status};
 use super::systemd::Systemd;
 use super::tables::duration;
 use super::{VERSION, log, problems};
@@ -49,6 +50,7 @@ struct State {
     asked: Option<Instant>,
     leader_changes: u64,
     samples: Samples,
+    certificates: Vec<CertificateRow>,
 }
 
 impl Monitor {
@@ -79,13 +81,15 @@ impl Monitor {
     }
 
     /// Never returns.
-    pub(super) async fn watch(self: Arc<Self>) {
+    pub(super) async fn watch(self: Arc<Self>, certificates: Certificates) {
         let (mut journal, mut systemd, mut query) = (Journal::default(), Systemd::default(), None);
         loop {
             let _ = timeout(INTERVAL, self.changed.notified()).await;
             self.ask_cores(&mut query).await;
             let sample = self.sample();
             self.state().samples.push(sample);
+            let rows = certificates.rows();
+            self.state().certificates = rows;
             let status = self.status();
             if status.phase == Phase::Waiting || self.started.elapsed() >= QUIET_START {
                 self.log_start();
@@ -144,6 +148,7 @@ impl Monitor {
             membership::Phase::Leaving => (Phase::Leaving, None),
         };
         status.ready = self.is_ready();
+        status.certificates.clone_from(&self.state().certificates);
         status.filesystem = rustix::fs::statvfs(&self.data_dir).ok().map(|filesystem| Space {
             size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
             available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),

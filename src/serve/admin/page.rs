@@ -1,7 +1,7 @@
 //! The status page. It is complete without its script, which only fetches it again, and loads nothing from elsewhere.
 
 use super::sample::HISTORY_MAX;
-use super::status::{Moment, Status, Traffic};
+use super::status::{Moment, Status};
 use super::tables::{Section, facts, sections};
 use crate::cli::html::escape;
 use crate::numbers::figure;
@@ -19,10 +19,21 @@ const HEAD: &str = r#"<!doctype html>
 <script src="page.js" defer></script>"#;
 
 const FOOT: &str = r#"<footer>Rates and latencies cover the last ten seconds on this node.
+Reads and writes count only successful requests, but latencies include errors and redirects.
 Lagging and down replicas are counted only in the groups that this node leads.
 The group counts include one group that stores the cluster topology and has no slots.
 <a href="status.json">status.json</a> <a href="metrics">metrics</a></footer>
 </html>"#;
+
+/// A line in a chart: its name, which is also its CSS class, and its value at each moment.
+type Series = (&'static str, fn(&Moment) -> Option<f64>);
+
+const RATES: [Series; 3] = [
+    ("reads", |at| Some(at.reads.per_second)),
+    ("writes", |at| Some(at.writes.per_second)),
+    ("errors", |at| Some(at.reads.errors_per_second + at.writes.errors_per_second).filter(|rate| *rate > 0.0)),
+];
+const LATENCIES: [Series; 2] = [("reads", |at| at.reads.p99_ms), ("writes", |at| at.writes.p99_ms)];
 
 /// A status as HTML.
 pub(super) struct Page<'a>(pub(super) &'a Status);
@@ -45,8 +56,8 @@ impl fmt::Display for Page<'_> {
             writeln!(f, r#"<p class="note {mood}">{}</p>"#, escape(&problem.message))?;
         }
         writeln!(f, r#"</div><div class="cards">"#)?;
-        chart(f, "Requests per second", &status.history, |traffic| Some(traffic.per_second))?;
-        chart(f, "Latency, p99 in ms", &status.history, |traffic| traffic.p99_ms)?;
+        chart(f, "Requests per second", &status.history, &RATES)?;
+        chart(f, "Latency, p99 in ms", &status.history, &LATENCIES)?;
         sections(status).try_for_each(|section| table(f, &section))?;
         writeln!(f, "</div></main>\n{FOOT}")
     }
@@ -56,23 +67,23 @@ fn table(f: &mut Formatter<'_>, section: &Section) -> fmt::Result {
     writeln!(f, r#"<section><h2>{}</h2><div class="table"><table>"#, section.title)?;
     for (place, cells) in section.lines.iter().enumerate() {
         let tag = if place == 0 { "th" } else { "td" };
-        write!(f, "<tr>")?;
+        let is_failure = place > 0 && section.failures.get(place - 1) == Some(&true);
+        f.write_str(if is_failure { r#"<tr class="bad">"# } else { "<tr>" })?;
         cells.iter().try_for_each(|cell| write!(f, "<{tag}>{}</{tag}>", escape(cell)))?;
         writeln!(f, "</tr>")?;
     }
     writeln!(f, "</table></div></section>")
 }
 
-fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], value: fn(&Traffic) -> Option<f64>) -> fmt::Result {
-    let (reads, writes): (Vec<_>, Vec<_>) = history.iter().map(|at| (value(&at.reads), value(&at.writes))).unzip();
-    let top = reads.iter().chain(&writes).flatten().copied().fold(1.0, f64::max);
+fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], series: &[Series]) -> fmt::Result {
+    let top = series.iter().flat_map(|(_, value)| history.iter().filter_map(value)).fold(1.0, f64::max);
     writeln!(f, "<section><h2>{title}</h2><small>{}</small>", figure(top))?;
     writeln!(f, r#"<svg viewBox="0 0 {HISTORY_MAX} 100" preserveAspectRatio="none" role="img" aria-label="{title}">"#)?;
-    for (class, values) in [("reads", reads), ("writes", writes)] {
+    for (class, value) in series {
         write!(f, r#"<path class="{class}" d=""#)?;
         // From now into the past. A moment without a value leaves a gap, and `h0` makes a dot of one that stands alone.
         let mut pen = 'M';
-        for (x, value) in (0..=HISTORY_MAX).rev().zip(values.iter().rev()) {
+        for (x, value) in (0..=HISTORY_MAX).rev().zip(history.iter().rev().map(value)) {
             if let Some(value) = value {
                 write!(f, "{pen}{x} {:.1}h0", 100.0 - value / top * 100.0)?;
             }
@@ -80,8 +91,11 @@ fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], value: fn(&Traf
         }
         writeln!(f, r#""/>"#)?;
     }
-    let legend = r#"<span><b class="reads">reads</b> <b class="writes">writes</b></span>"#;
-    writeln!(f, r#"</svg><small class="axis"><span>2 min ago</span>{legend}<span>now</span></small></section>"#)
+    let legend: String = series.iter().map(|(name, _)| format!(r#"<b class="{name}">{name}</b>"#)).collect();
+    writeln!(
+        f,
+        r#"</svg><small class="axis"><span>2 min ago</span><span>{legend}</span><span>now</span></small></section>"#
+    )
 }
 
 #[cfg(test)]

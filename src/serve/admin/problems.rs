@@ -2,7 +2,7 @@
 
 use super::sample::SLOW_WRITE;
 use super::status::{Phase, Problem, Status};
-use super::tables::count;
+use super::tables::{count, duration};
 use std::time::Duration;
 
 /// How long the cores may take to report their health.
@@ -41,9 +41,10 @@ const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
     let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
     format!("node {node} {}", if is_up { "has caught up" } else { "went down before it caught up" })
 });
+const CERTIFICATE_EXPIRING: Kind = kind("certificate_expiring", 0, |_, _| "the certificates were renewed".to_owned());
 
 /// Worst first.
-pub(super) static KINDS: [Kind; 13] = [
+pub(super) static KINDS: [Kind; 14] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -57,6 +58,7 @@ pub(super) static KINDS: [Kind; 13] = [
     UNDER_REPLICATED,
     DISK_SLOW,
     REPLICAS_BEHIND,
+    CERTIFICATE_EXPIRING,
 ];
 
 /// The problems that a status shows, worst first. `silence` is for how long the cores have owed an answer.
@@ -74,6 +76,17 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
             MEMORY_FULL,
             None,
             "this node or a peer has reached maxmemory: writes that add data are rejected".to_owned(),
+        );
+    }
+    if let Some(row) = status.certificates.iter().filter(|row| row.expiring).min_by_key(|row| row.expires_at) {
+        let when = match row.remaining_seconds {
+            0 => "has expired".to_owned(),
+            seconds => format!("expires in {}", duration(seconds)),
+        };
+        add(
+            CERTIFICATE_EXPIRING,
+            None,
+            format!("the {} certificate {when}: renew it and send SIGHUP", row.certificate),
         );
     }
     find_on_disks(status, &mut add);

@@ -1,8 +1,8 @@
 //! Turns counters that only rise into rates and quantiles, by comparing them with those of a few seconds ago.
 
 use super::VERSION;
-use super::status::{BusyGroup, CoreRow, Groups, Moment, NodeRow, Status, Traffic, UnhealthyGroup};
-use crate::serve::front::counters::{LATENCY_BOUNDS_US, Totals};
+use super::status::{BusyGroup, CoreRow, Groups, Moment, NodeRow, Requests, Status, Traffic, UnhealthyGroup};
+use crate::serve::front::counters::{self, LATENCY_BOUNDS_US, Totals};
 use crate::serve::membership::View;
 use crate::serve::slots::Slots;
 use raftyard::health::{CoreHealth, DiskHealth, GroupCounts, Health, WriteLatency};
@@ -159,10 +159,17 @@ fn slots_of(group: GroupId) -> Option<(u16, u16)> {
 
 fn requests_between(before: &Sample, now: &Sample) -> Moment {
     let elapsed = now.uptime.saturating_sub(before.uptime);
-    let between = |before, now| traffic(&increase(before, now), &LATENCY_BOUNDS_US, elapsed);
+    let between = |before: &counters::Requests, now: &counters::Requests| {
+        let Traffic { p50_ms, p99_ms, .. } =
+            traffic(&increase(&before.latency, &now.latency), &LATENCY_BOUNDS_US, elapsed);
+        let [succeeded, redirected, failed @ ..] = increase(&before.outcomes, &now.outcomes);
+        let [per_second, redirects_per_second, errors_per_second] =
+            [succeeded, redirected, failed.iter().sum()].map(|count| rate(count, elapsed));
+        Requests { per_second, errors_per_second, redirects_per_second, p50_ms, p99_ms }
+    };
     Moment {
-        reads: between(&before.clients.reads.latency, &now.clients.reads.latency),
-        writes: between(&before.clients.writes.latency, &now.clients.writes.latency),
+        reads: between(&before.clients.reads, &now.clients.reads),
+        writes: between(&before.clients.writes, &now.clients.writes),
     }
 }
 
@@ -205,11 +212,20 @@ mod tests {
     }
 
     #[test]
+    fn failed_and_redirected_writes_do_not_count_as_writes() {
+        let mut now = Sample { uptime: Duration::from_secs(2), ..Sample::default() };
+        now.clients.writes.outcomes[..5].copy_from_slice(&[2, 4, 10, 20, 30]);
+        now.clients.writes.latency[0] = 66;
+        let writes = requests_between(&Sample::default(), &now).writes;
+        assert_eq!((writes.per_second, writes.redirects_per_second, writes.errors_per_second), (1.0, 2.0, 30.0));
+    }
+
+    #[test]
     fn rates_forget_what_is_older_than_the_window() {
         let (mut samples, mut sample) = (Samples::default(), Sample::default());
         for second in 0..200 {
             sample.uptime = Duration::from_secs(second);
-            sample.clients.writes.latency[0] += if second < 180 { 1000 } else { 7 };
+            sample.clients.writes.outcomes[0] += if second < 180 { 1000 } else { 7 };
             samples.push(sample.clone());
         }
         let status = samples.status(&sample, NodeId(1), &View::default());

@@ -22,12 +22,13 @@ pub(super) struct Status {
     /// Of the same groups, the number that have fewer copies than they should have.
     pub(super) groups_under_replicated: u64,
     pub(super) connections: u64,
-    pub(super) reads: Traffic,
-    pub(super) writes: Traffic,
+    pub(super) reads: Requests,
+    pub(super) writes: Requests,
     pub(super) cores: Vec<CoreRow>,
     /// That of the data directory.
     pub(super) filesystem: Option<Space>,
     pub(super) memory: Option<crate::serve::memory::Summary>,
+    pub(super) certificates: Vec<CertificateRow>,
     pub(super) busiest: Vec<BusyGroup>,
     pub(super) unhealthy: Vec<UnhealthyGroup>,
     /// The last two minutes, oldest first.
@@ -82,6 +83,30 @@ pub(super) struct Groups {
     pub(super) followed: u64,
     pub(super) leaderless: u64,
     pub(super) failed: u64,
+}
+
+/// The reads or the writes of clients. The quantiles cover requests with any outcome.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Requests {
+    /// Only the requests that succeeded.
+    pub(super) per_second: f64,
+    pub(super) errors_per_second: f64,
+    pub(super) redirects_per_second: f64,
+    pub(super) p50_ms: Option<f64>,
+    pub(super) p99_ms: Option<f64>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct CertificateRow {
+    /// `node`, `ca`, `beacon` or `beacon_ca`.
+    pub(super) certificate: String,
+    /// In seconds since the Unix epoch.
+    pub(super) expires_at: u64,
+    pub(super) remaining_seconds: u64,
+    /// Whether it is time to renew the certificate.
+    pub(super) expiring: bool,
 }
 
 /// The quantiles are estimated from buckets, and absent if nothing happened.
@@ -141,8 +166,8 @@ pub(super) struct UnhealthyGroup {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Moment {
-    pub(super) reads: Traffic,
-    pub(super) writes: Traffic,
+    pub(super) reads: Requests,
+    pub(super) writes: Requests,
 }
 
 impl Status {

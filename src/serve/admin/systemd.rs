@@ -1,5 +1,6 @@
 //! Tells systemd when the node is ready, how it is, and that it lives. Without `NOTIFY_SOCKET` nothing is sent.
 
+use super::notify_socket::NotifySocket;
 use super::status::{Phase, Status};
 use sd_notify::NotifyState;
 
@@ -11,6 +12,7 @@ pub(super) struct Systemd {
 
 impl Systemd {
     pub(super) fn update(&mut self, status: &Status, live: bool) {
+        let Some(address) = std::env::var_os("NOTIFY_SOCKET").filter(|address| !address.is_empty()) else { return };
         let summary = status.summary();
         let changed = summary != self.summary;
         let news = [
@@ -19,11 +21,11 @@ impl Systemd {
             (changed && status.phase == Phase::Leaving, NotifyState::Stopping),
             (live && sd_notify::watchdog_enabled().is_some(), NotifyState::Watchdog),
         ];
-        let news: Vec<_> = news.into_iter().filter_map(|(holds, state)| holds.then_some(state)).collect();
+        let news: String = news.iter().filter(|(holds, _)| *holds).map(|(_, state)| format!("{state}\n")).collect();
         if news.is_empty() {
             return;
         }
-        match sd_notify::notify(&news) {
+        match NotifySocket::parse(&address).and_then(|socket| socket.send(&news)) {
             Ok(()) => self.summary = summary,
             Err(error) => tracing::warn!("cannot notify systemd (NOTIFY_SOCKET): {error}"),
         }

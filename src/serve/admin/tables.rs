@@ -3,6 +3,8 @@
 use super::status::{CoreRow, Groups, Status, Traffic, printable};
 use crate::cli::table::write_columns;
 use crate::numbers::{figure, thousands};
+use crate::serve::slots::Slots;
+use raftyard::GroupId;
 use std::fmt;
 
 /// A table with a title.
@@ -10,6 +12,8 @@ pub(super) struct Section {
     pub(super) title: &'static str,
     /// The head, then the rows.
     pub(super) lines: Vec<Vec<String>>,
+    /// For each row, whether it shows a failure. Missing entries are false.
+    pub(super) failures: Vec<bool>,
 }
 
 impl Section {
@@ -20,7 +24,30 @@ impl Section {
     ) -> Section {
         let cell = |text: String| if text.is_empty() { "-".to_owned() } else { printable(&text) };
         let lines = std::iter::once(head.map(str::to_owned)).chain(rows);
-        Section { title, lines: lines.map(|cells| cells.map(cell).into()).collect() }
+        Section { title, lines: lines.map(|cells| cells.map(cell).into()).collect(), failures: Vec::new() }
+    }
+
+    /// Marks the rows that show a failure.
+    fn failing(self, failures: impl IntoIterator<Item = bool>) -> Section {
+        Section { failures: failures.into_iter().collect(), ..self }
+    }
+
+    /// Merges the rows that differ only in their first `keys` cells. Those cells then list the merged values.
+    fn collapsed(self, keys: usize) -> Section {
+        let mut sets: Vec<Vec<usize>> = Vec::new();
+        for row in 1..self.lines.len() {
+            match sets.iter_mut().find(|set| self.lines[set[0]][keys..] == self.lines[row][keys..]) {
+                Some(set) => set.push(row),
+                None => sets.push(vec![row]),
+            }
+        }
+        let merge = |set: &Vec<usize>| {
+            let merged = (0..keys).map(|column| ranges(set.iter().map(|row| self.lines[*row][column].as_str())));
+            merged.chain(self.lines[set[0]][keys..].iter().cloned()).collect()
+        };
+        let lines = std::iter::once(self.lines[0].clone()).chain(sets.iter().map(merge)).collect();
+        let failures = sets.iter().map(|set| self.failures.get(set[0] - 1) == Some(&true)).collect();
+        Section { lines, failures, ..self }
     }
 }
 
@@ -62,7 +89,15 @@ pub(super) fn facts(status: &Status) -> Vec<String> {
 
 /// The tables that have rows.
 pub(super) fn sections(status: &Status) -> impl Iterator<Item = Section> {
-    let all = [nodes(status), requests(status), cores(status), disks(status), unhealthy(status), busiest(status)];
+    let all = [
+        nodes(status),
+        requests(status),
+        cores(status),
+        disks(status),
+        unhealthy(status),
+        busiest(status),
+        certificates(status),
+    ];
     all.into_iter().filter(|section| section.lines.len() > 1)
 }
 
@@ -85,14 +120,18 @@ fn nodes(status: &Status) -> Section {
         ["node", "state", "address", "zone", "version", "replicas", "leading", "lagging", "down"],
         rows,
     )
+    .failing(status.nodes.iter().map(|row| !row.up))
 }
 
 fn requests(status: &Status) -> Section {
     let rows = [("reads", &status.reads), ("writes", &status.writes)].map(|(kind, requests)| {
-        let [rate, p50, p99] = traffic(requests);
-        [kind.to_owned(), rate, p50, p99]
+        let rates = [requests.per_second, requests.errors_per_second, requests.redirects_per_second];
+        let [succeeded, failed, redirected] = rates.map(figure);
+        let [p50, p99] = [requests.p50_ms, requests.p99_ms].map(|value| value.map(figure).unwrap_or_default());
+        [kind.to_owned(), succeeded, failed, redirected, p50, p99]
     });
-    Section::new("Requests", ["kind", "per second", "p50 ms", "p99 ms"], rows)
+    Section::new("Requests", ["kind", "succeeded/s", "errors/s", "redirects/s", "p50 ms", "p99 ms"], rows)
+        .failing([&status.reads, &status.writes].map(|requests| requests.errors_per_second > 0.0))
 }
 
 fn cores(status: &Status) -> Section {
@@ -102,6 +141,7 @@ fn cores(status: &Status) -> Section {
         [row.core.into(), led, followed, leaderless, failed, row.proposals_pending, entries].map(thousands)
     });
     Section::new("Cores", ["core", "leads", "follows", "no leader", "failed", "pending", "entries/s"], rows)
+        .collapsed(1)
 }
 
 fn disks(status: &Status) -> Section {
@@ -124,19 +164,62 @@ fn disks(status: &Status) -> Section {
         ]
     });
     Section::new("Disk", ["core", "state", "log size", "appended/s", "writes/s", "p50 ms", "p99 ms"], rows)
+        .failing(status.cores.iter().map(|row| row.log_failure.is_some() || row.disk_full))
+        .collapsed(1)
 }
 
 fn unhealthy(status: &Status) -> Section {
-    let rows = status.unhealthy.iter().map(|row| [row.group.to_string(), slots(row.slots), row.problem.clone()]);
-    Section::new("Groups that most need attention", ["group", "slots", "problem"], rows)
+    let rows = status.unhealthy.iter().map(|row| [group(row.group), slots(row.slots), row.problem.clone()]);
+    Section::new("Groups that most need attention", ["group", "slots", "problem"], rows).collapsed(2)
 }
 
 fn busiest(status: &Status) -> Section {
     let rows = status.busiest.iter();
-    let rows = rows.map(|row| {
-        [row.group.to_string(), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)]
-    });
+    let rows = rows
+        .map(|row| [group(row.group), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)]);
     Section::new("Busiest groups in the last 10 seconds", ["group", "slots", "core", "appended", "apply ms"], rows)
+        .collapsed(2)
+}
+
+fn certificates(status: &Status) -> Section {
+    let rows = status.certificates.iter().map(|row| {
+        let remaining = if row.remaining_seconds == 0 { "EXPIRED".to_owned() } else { duration(row.remaining_seconds) };
+        [row.certificate.clone(), remaining]
+    });
+    Section::new("Certificates", ["certificate", "expires in"], rows)
+        .failing(status.certificates.iter().map(|row| row.expiring))
+}
+
+/// The short number of a group, counted from 1. A group's id also encodes the number of groups, and has up to 14 digits.
+fn group(id: u64) -> String {
+    match Slots::found(GroupId(id)).and_then(|slots| Some((slots.place_of(GroupId(id))?, slots.groups()))) {
+        Some((place, groups)) if place == usize::from(groups) => "topology".to_owned(),
+        Some((place, _)) => (place + 1).to_string(),
+        None => id.to_string(),
+    }
+}
+
+/// Joins numbers and ranges, so that `3`, `1-2` and `7` become `1-3, 7`. Words follow at the end.
+fn ranges<'a>(cells: impl Iterator<Item = &'a str>) -> String {
+    let (mut numbers, mut words) = (Vec::<(u64, u64)>::new(), Vec::new());
+    for cell in cells.filter(|cell| *cell != "-") {
+        let (first, last) = cell.split_once('-').unwrap_or((cell, cell));
+        match first.parse().ok().zip(last.parse().ok()) {
+            Some(range) => numbers.push(range),
+            None => words.push(cell.to_owned()),
+        }
+    }
+    numbers.sort_unstable();
+    numbers.dedup_by(|next, kept| {
+        let adjoins = kept.1.checked_add(1) == Some(next.0);
+        if adjoins {
+            kept.1 = next.1;
+        }
+        adjoins
+    });
+    let text = |(first, last): (u64, u64)| if first == last { first.to_string() } else { format!("{first}-{last}") };
+    let parts: Vec<_> = numbers.into_iter().map(text).chain(words).collect();
+    if parts.is_empty() { "-".to_owned() } else { parts.join(", ") }
 }
 
 fn traffic(traffic: &Traffic) -> [String; 3] {

@@ -1,7 +1,9 @@
 //! The certificates of a node, as files in one directory. They are named as in a Kubernetes secret.
 
 pub(crate) mod certs;
+pub(super) mod expiry;
 
+use expiry::Expiry;
 use raftyard::beacon::TlsFiles;
 use raftyard::{CertificateError, NodeId, NodeTls, TlsMode};
 use rustls::crypto::{CryptoProvider, ring};
@@ -47,6 +49,7 @@ pub(crate) struct Tls {
 struct Configs {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
+    expiry: Expiry,
 }
 
 /// A file in PEM.
@@ -76,6 +79,11 @@ impl Tls {
         Ok(())
     }
 
+    /// The expiry dates of the certificates in use, which may differ from the files until the next reload.
+    pub(super) fn expiry(&self) -> Expiry {
+        self.configs.read().unwrap_or_else(PoisonError::into_inner).expiry
+    }
+
     /// For the client and admin ports, whose users need no certificate. Ask again for each connection.
     pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.configs.read().unwrap_or_else(PoisonError::into_inner).server)
@@ -102,7 +110,8 @@ fn read<T>(
         .map_err(|error| TlsError::Invalid { path: key.path, error })?;
     let peers = for_peers(&authorities.bytes, &certificate.bytes, &key.bytes)
         .map_err(|error| TlsError::Unusable { directory: directory.to_owned(), error })?;
-    Ok((Configs { server: Arc::new(server), client }, peers))
+    let expiry = Expiry::parse(&certificate.bytes, &authorities.bytes);
+    Ok((Configs { server: Arc::new(server), client, expiry }, peers))
 }
 
 /// The files in a certificate directory, as the beacon's settings name them.

@@ -2,9 +2,10 @@
 
 use super::super::problems;
 use super::super::sample::{Sample, Samples};
-use super::super::status::{NodeRow, Phase, Problem};
+use super::super::status::{NodeRow, Phase, Problem, UnhealthyGroup};
 use super::*;
 use crate::serve::membership::View;
+use crate::serve::slots::Slots;
 use raftyard::{
     Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
 };
@@ -22,6 +23,31 @@ fn text_from_elsewhere_stays_text() {
     let page = Page(&status).to_string();
     assert_eq!((page.matches("<u>").count(), page.matches("&lt;u&gt;").count()), (0, 5));
     assert!(!status.to_string().contains('\x1b') && !status.summary().contains('\x1b'));
+}
+
+#[test]
+fn dead_nodes_and_failing_requests_are_coloured() {
+    let nodes = [(1, true), (2, false)].map(|(node, up)| NodeRow { node, up, ..NodeRow::default() });
+    let mut status = Status { nodes: nodes.into(), ..Status::default() };
+    status.writes.errors_per_second = 24.0;
+    let page = Page(&status).to_string();
+    let coloured: Vec<_> = page.lines().filter_map(|line| line.strip_prefix(r#"<tr class="bad">"#)).collect();
+    assert!(coloured.len() == 2 && coloured[0].starts_with("<td>2</td><td>DOWN"), "{page}");
+    assert!(coloured[1].starts_with("<td>writes</td><td>0") && coloured[1].contains("<td>24"), "{page}");
+}
+
+#[test]
+fn groups_with_the_same_problem_share_a_row_and_have_short_numbers() {
+    let slots = Slots::new(4);
+    let row = |(place, problem): (usize, &str)| UnhealthyGroup {
+        group: slots.group(place).0,
+        slots: (place < 4).then(|| slots.range(place).into_inner()),
+        problem: problem.to_owned(),
+    };
+    let unhealthy = [(1, "a"), (2, "b"), (4, "a"), (0, "a"), (3, "a")].map(row).into();
+    let status = Status { unhealthy, ..Status::default() };
+    let section = sections(&status).find(|section| section.title.contains("attention")).expect("it has rows");
+    assert_eq!(section.lines[1..], [["1-2, 4, topology", "0-8191, 12288-16383", "a"], ["3", "8192-12287", "b"]]);
 }
 
 struct Idle;
