@@ -103,6 +103,15 @@ fn an_application_cannot_pose_as_a_node_once_there_is_an_admin_password() {
     }
 }
 
+#[test]
+fn a_new_node_with_an_admin_password_needs_a_proof_even_from_the_peers_in_its_settings() {
+    let mut cluster = Cluster::new();
+    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
+    cluster.flags[0] = vec![format!("--admin-password={PASSWORD}")];
+    cluster.spawn(0);
+    assert_distrusted(&listener, 1, |_| "+OK\r\n".to_owned());
+}
+
 /// Starts three nodes that discover each other. Returns the cluster and the first beacon's address.
 fn start_with_beacons(tls_beacon: bool) -> (Cluster, SocketAddr) {
     let (mut cluster, beacons) = (Cluster::new(), free_ports(3));

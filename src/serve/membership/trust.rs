@@ -47,16 +47,19 @@ impl Membership {
     /// `is_operators_choice` means that the operator has named the address for this purpose.
     pub(super) fn access_to(&self, address: &Address, is_operators_choice: bool) -> Access {
         let is_found = |id: &u64| self.nodes.found(*id).is_some_and(|ports| ports.clients == *address);
-        let trust = if lock(&self.older_peers).contains(address, Instant::now()) {
+        let access = lock(&self.access).clone();
+        // Earlier releases have no admin password, so a node that has one makes no exceptions for them.
+        let admits_older = !access.credentials.admin.is_set();
+        let trust = if admits_older && lock(&self.older_peers).contains(address, Instant::now()) {
             Trust::Vouched
         } else if self.nodes.beacon_tls.is_none() && self.nodes.founders.iter().any(is_found) {
             Trust::Hearsay
-        } else if is_operators_choice {
+        } else if admits_older && is_operators_choice {
             Trust::Vouched
         } else {
             Trust::Known
         };
-        Access { trust, ..lock(&self.access).clone() }
+        Access { trust, ..access }
     }
 }
 
