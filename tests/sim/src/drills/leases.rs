@@ -56,8 +56,9 @@ fn deposed_leader(drill: &mut Drill) -> Result<(), String> {
     let deadline = drill.world.now.after(Duration::from_secs(20));
     while commit(drill, rival).max(commit(drill, voter)) <= commit(drill, leader) {
         ensure(drill.world.now < deadline, || "no replica replaces the leader".to_owned())?;
+        // A pre-vote is lost while the restarted node has no connections, so the drill repeats it.
         let node = if drill.rng.chance(50) { rival } else { voter };
-        if drill.replica(node, GROUP).is_some_and(|raft| raft.role() == Role::Follower) {
+        if drill.replica(node, GROUP).is_some_and(|raft| matches!(raft.role(), Role::Follower | Role::PreCandidate)) {
             drop(drill.send(node, |reply| Mail::Campaign { group: GROUP, reply }));
         }
         drill.pass(STEP)?;
