@@ -55,3 +55,21 @@ impl<'a> LongForm<'a> {
 pub(super) fn rules_for(store: &Store, wanted: Rules, logged: bool) -> Rules {
     if logged { wanted.min(store.rules()) } else { wanted }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_scripts_that_name_a_newer_command_get_the_extended_rules() {
+        for (text, argument, rules) in [
+            ("-- Copyright\nreturn redis.call('get', KEYS[1])", "renamed", Rules::Metered),
+            ("return redis.call('RenameNX', KEYS[1], ARGV[1])", "k", Rules::Extended),
+            ("return redis.call(ARGV[1], KEYS[1], KEYS[1])", "COPY", Rules::Extended),
+        ] {
+            let words = ["evalsha", "digest", "1", "k", argument].map(str::as_bytes);
+            let call = LongForm { words: &words, script: Some(text.into()), since: Rules::Unmetered };
+            assert_eq!(call.rules(), rules, "{text}");
+        }
+    }
+}

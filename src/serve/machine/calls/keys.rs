@@ -22,18 +22,19 @@ pub(super) fn rename_new(Context { keys, slot, .. }: &mut Context<'_>, words: Wo
 }
 
 pub(super) fn copy(Context { keys, slot, .. }: &mut Context<'_>, words: Words<'_>) -> Outcome {
-    let mut replaces = false;
+    let (mut replaces, mut other_database) = (false, false);
     let mut options = words[3..].iter();
     while let Some(option) = options.next() {
         if option.eq_ignore_ascii_case(b"replace") {
             replaces = true;
         } else if option.eq_ignore_ascii_case(b"db") {
-            if parse_integer(options.next().ok_or(SYNTAX)?)? != 0 {
-                return Err("ERR DB index is out of range".into());
-            }
+            other_database = parse_integer(options.next().ok_or(SYNTAX)?)? != 0;
         } else {
             return Err(SYNTAX.into());
         }
+    }
+    if other_database {
+        return Err("ERR Copying to another database is not allowed in cluster mode".into());
     }
     if words[1] == words[2] {
         return Err("ERR source and destination objects are the same".into());
