@@ -2,13 +2,13 @@
 
 use super::files;
 use super::slots::{SLOTS, Slots};
-use crate::durable::make_durably;
 use serde::{Deserialize, Serialize};
 use sha1_smol::Sha1;
-use std::fs::{self, Permissions};
+use std::fmt;
 use std::io::{self, Read, Write};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 pub(super) const MANIFEST: &str = "backup.json";
 const FORMAT: u32 = 1;
@@ -17,8 +17,43 @@ const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Manifest {
     format: u32,
+    /// Backups of earlier versions have no origin.
+    #[serde(flatten)]
+    pub(super) origin: Option<Origin>,
     /// By the index of the group.
     pub(super) groups: Vec<Sum>,
+}
+
+/// When and where a backup was taken. A restore only shows these values.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Origin {
+    /// The start of the backup, in UTC and in the format of RFC 3339.
+    pub(super) time: String,
+    /// The `cluster_id` setting of the nodes.
+    pub(super) cluster_id: u64,
+    /// The random id that the cluster drew when it was bootstrapped, in hexadecimal.
+    pub(super) cluster_uid: String,
+    /// The version of the program that wrote the backup.
+    pub(super) version: String,
+    /// Whether the groups were read from data directories instead of their leaders, so that they may lack writes.
+    pub(super) without_majority: bool,
+}
+
+impl Origin {
+    pub(super) fn now(cluster_id: u64, uid: u64) -> Origin {
+        let mut time = String::new();
+        SystemTime.format_time(&mut Writer::new(&mut time)).expect("writing to a string cannot fail");
+        let (cluster_uid, version) = (format!("{uid:016x}"), env!("CARGO_PKG_VERSION").to_owned());
+        Origin { time, cluster_id, cluster_uid, version, without_majority: false }
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [time, uid, version] = [&self.time, &self.cluster_uid, &self.version].map(|text| text.escape_debug());
+        let source = if self.without_majority { "survivors of cluster" } else { "cluster" };
+        write!(f, "taken at {time} from {source} {} (uid {uid}) by version {version}", self.cluster_id)
+    }
 }
 
 /// Notices damage and mix-ups. It is no signature.
@@ -42,13 +77,6 @@ pub(super) fn staged(data_dir: &Path) -> PathBuf {
     data_dir.join("restore.tmp")
 }
 
-/// Creates a directory for user data, which only its owner may read. An existing directory keeps its permissions.
-pub(super) fn make_private(path: &Path) -> io::Result<()> {
-    let existed = path.is_dir();
-    make_durably(path)?;
-    if existed { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(0o700)) }
-}
-
 /// Copies everything to each of `to`.
 pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<Sum> {
     let (mut buffer, mut sha1, mut bytes) = (vec![0; 256 << 10], Sha1::new(), 0);
@@ -64,8 +92,8 @@ pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<Sum
 }
 
 impl Manifest {
-    pub(super) fn new(groups: Vec<Sum>) -> Manifest {
-        Manifest { format: FORMAT, groups }
+    pub(super) fn new(groups: Vec<Sum>, origin: Origin) -> Manifest {
+        Manifest { format: FORMAT, origin: Some(origin), groups }
     }
 
     pub(super) fn read(from: impl Read) -> io::Result<Manifest> {
@@ -92,8 +120,26 @@ impl Manifest {
         self.groups.iter().map(|group| group.bytes).sum()
     }
 
-    /// Tells this backup from all others.
+    /// Identifies the data of this backup. It leaves out the origin, because a node of an earlier version must compute
+    /// the same value.
     pub(super) fn checksum(&self) -> String {
-        Sha1::from(self.json()).digest().to_string()
+        Sha1::from(Manifest { origin: None, ..self.clone() }.json()).digest().to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_origin_is_optional_and_does_not_change_the_checksum() {
+        let released =
+            "{\n  \"format\": 1,\n  \"groups\": [\n    {\n      \"bytes\": 1,\n      \"sha1\": \"a\"\n    }\n  ]\n}";
+        let old = Manifest::read(released.as_bytes()).expect("a valid manifest");
+        let origin = Origin::now(u64::MAX, 1);
+        let new = Manifest::read(&Manifest::new(old.groups.clone(), origin.clone()).json()[..]).expect("valid");
+        assert_eq!((&old.origin, &new.origin), (&None, &Some(origin)));
+        let checksum = Sha1::from(released).digest().to_string();
+        assert_eq!([old.checksum(), new.checksum()], [checksum.clone(), checksum]);
     }
 }

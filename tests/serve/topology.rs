@@ -1,5 +1,6 @@
 //! Nodes that come and go, lost disks and majorities, backups.
 
+mod backups;
 mod founding;
 mod repairs;
 

@@ -3,7 +3,8 @@
 
 use super::random;
 use super::topology::{Id, Topology};
-use crate::serve::archive::make_private;
+use crate::durable::make_durably;
+use crate::serve::slots::Slots;
 use crate::serve::{ServeError, files};
 use raftyard::{OpenError, PreflightError};
 use serde::{Deserialize, Serialize};
@@ -52,7 +53,7 @@ impl DataDir {
     }
 
     pub(in crate::serve) fn open(path: &Path) -> Result<DataDir, ServeError> {
-        let lock = make_private(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+        let lock = make_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {
@@ -64,11 +65,7 @@ impl DataDir {
 
     /// The record, and whether the logs were made without one. An empty directory is given a new one.
     pub(super) fn load(&self) -> Result<(Record, bool), ServeError> {
-        let (path, has_logs) = (self.path.join(FILE), DataDir::has_logs(&self.path));
-        let found = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            read => Some(read.and_then(|bytes| decode(&bytes)).map_err(failed(&path))?),
-        };
+        let (found, has_logs) = (self.read()?, DataDir::has_logs(&self.path));
         // A member that has lost its logs has lost its votes. A lone one that never got so far is bound to nothing.
         let is_lone = |record: &Record| record.topology.as_ref().is_some_and(|topology| topology.nodes.len() == 1);
         let earlier_disks = match found.filter(|record| has_logs || !(record.created || is_lone(record))) {
@@ -81,6 +78,19 @@ impl DataDir {
             self.save(&record)?;
         }
         Ok((record, has_logs))
+    }
+
+    /// Returns the uid and the slots of the cluster, if the directory belongs to a member.
+    pub(in crate::serve) fn cluster(&self) -> Result<Option<(u64, Slots)>, ServeError> {
+        Ok(self.read()?.and_then(|record| record.topology).map(|topology| (topology.uid, topology.slots())))
+    }
+
+    fn read(&self) -> Result<Option<Record>, ServeError> {
+        let path = self.path.join(FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.and_then(|bytes| decode(&bytes)).map(Some).map_err(failed(&path)),
+        }
     }
 
     pub(super) fn save(&self, record: &Record) -> Result<(), ServeError> {

@@ -2,6 +2,7 @@
 
 use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
+use crate::durable::make_durably;
 use crate::serve::archive;
 use raftyard::BackupError;
 use std::collections::BTreeMap;
@@ -71,7 +72,7 @@ impl Membership {
         coordinator::get(&group, "").await?;
         let export = random();
         let path = self.exports.directory.join(export.to_string());
-        fs::create_dir_all(&self.exports.directory).map_err(Failure::refused)?;
+        make_durably(&self.exports.directory).map_err(Failure::refused)?;
         group.export(&path).await.map_err(|error| match error {
             BackupError::File { .. } => Failure::refused(error),
             _ => Failure::later(error),

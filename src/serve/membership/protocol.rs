@@ -229,7 +229,7 @@ pub(super) struct Founding {
 
 /// What a node says of itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(in crate::serve) struct Report {
     pub(super) identity: Identity,
     pub(super) node: Id,
     pub(super) phase: Phase,
@@ -252,6 +252,11 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// Returns the `cluster_id` setting, and the uid of the cluster. The uid is zero until there is an epoch 1.
+    pub(in crate::serve) fn cluster(&self) -> (u64, u64) {
+        (self.identity.cluster_id, self.topology.as_ref().map_or(0, |topology| topology.uid))
+    }
+
     pub(super) fn epoch(&self) -> u64 {
         self.topology.as_ref().map_or(0, |topology| topology.epoch)
     }

@@ -2,6 +2,7 @@
 
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
+use raftyard::{GroupStatus, RoleName};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups without a majority, each with the node of its best replica, if there is one.
@@ -14,6 +15,11 @@ pub(in crate::serve) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Fai
     }
     let is_lost = |node: &&NodeStatus| node.epoch.is_none() && !node.up;
     Ok(status.nodes.iter().filter(is_lost).map(|node| node.id).collect())
+}
+
+/// Returns whether a replica has data from which its group could continue.
+pub(in crate::serve) fn has_state(status: &GroupStatus) -> bool {
+    status.role != RoleName::Lost && status.configuration.node_of(status.replica).is_some()
 }
 
 /// Plans the recovery from the survivors' replicas. `groups` does not count the group of the topology.

@@ -1,21 +1,17 @@
 //! Answers the command `RAFTYARD`.
 
 use super::protocol::{Failure, Replica, Request, Verified};
+use super::recovery::has_state;
 use super::{Membership, status};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
-use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus, Member, ReplicaId, RoleName};
+use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 fn json(answer: impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&answer).expect("plain data")
-}
-
-/// Whether a replica has something that its group could go on from.
-fn has_state(status: &GroupStatus) -> bool {
-    status.role != RoleName::Lost && status.configuration.node_of(status.replica).is_some()
 }
 
 impl Membership {

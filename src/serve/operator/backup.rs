@@ -1,22 +1,20 @@
 //! `raftyard backup`: reads each group from its leader.
 
-use super::OperatorError;
 use super::target::{Target, TargetArgs};
+use super::{OperatorError, recover, salvage};
 use crate::cli::progress::Progress;
-use crate::durable::make_durably;
+use crate::durable::{make_durably, private_file};
 use crate::numbers::thousands;
-use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
+use crate::serve::archive::{self, MANIFEST, Manifest, Origin, Sum};
 use crate::serve::files;
-use crate::serve::membership::protocol::{Exported, Request};
-use std::fs::File;
+use crate::serve::membership::protocol::{Exported, Report, Request};
 use std::io::{self, BufWriter, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
 /// How often a group is begun anew when its leader goes away.
 const ATTEMPTS_MAX: usize = 5;
-/// The files hold all keys, so only their owner may read them.
+/// The files hold all keys, so only their owner may read them when the archive is unpacked.
 const MODE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
@@ -24,34 +22,66 @@ pub(crate) struct BackupArgs {
     /// A new or empty directory, or - to write a tar archive to standard output.
     #[arg(value_name = "DIR")]
     to: PathBuf,
+    /// Read the data directory of a stopped node instead of a running cluster. Use this if the groups have lost their
+    /// majority. Repeat the flag for each surviving node. DIR needs room for a temporary copy of the data directory.
+    #[arg(long, value_name = "DATA_DIR", conflicts_with = "target")]
+    data_dir: Vec<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
 }
 
 pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
+    let directory = Some(args.to.as_path()).filter(|to| *to != Path::new("-"));
+    if let Some(used) = directory.filter(|directory| !files::is_empty(directory)) {
+        let error = io::Error::other("the directory is not empty: use a new directory for each backup");
+        return Err(OperatorError::file(used)(error));
+    }
+    if !args.data_dir.is_empty() {
+        let usage = || OperatorError::Usage("--data-dir cannot write to standard output: specify a directory".into());
+        return from_survivors(&args.data_dir, directory.ok_or_else(usage)?);
+    }
     let target = &mut Target::new(&args.target)?;
     let groups = target.status()?.groups;
-    let manifest =
-        if args.to == Path::new("-") { to_stdout(target, groups)? } else { to_directory(target, groups, &args.to)? };
-    Ok(writeln!(io::stderr(), "{groups} groups, {} bytes", thousands(manifest.bytes()))?)
+    let (cluster_id, uid) = target.ask::<Report>(&Request::Report { from: None, known: None })?.cluster();
+    let origin = Origin::now(cluster_id, uid);
+    summarize(&match directory {
+        Some(directory) => to_directory(target, groups, origin, directory)?,
+        None => to_stdout(target, groups, origin)?,
+    })
 }
 
-fn to_directory(target: &mut Target, groups: u16, directory: &Path) -> Result<Manifest, OperatorError> {
-    let failed = OperatorError::file(directory);
-    if !files::is_empty(directory) {
-        return Err(failed(io::Error::other("the directory is not empty: use a new directory for each backup")));
+fn summarize(manifest: &Manifest) -> Result<(), OperatorError> {
+    Ok(writeln!(io::stderr(), "{} groups, {} bytes", manifest.groups.len(), thousands(manifest.bytes()))?)
+}
+
+fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), OperatorError> {
+    let (manifest, missing) = salvage::run(data_dirs, directory)?;
+    manifest.write(directory).map_err(OperatorError::file(directory))?;
+    summarize(&manifest)?;
+    if missing.is_empty() {
+        return Ok(());
     }
+    Err(OperatorError::Unsettled(format!(
+        "the backup is incomplete: {} groups have no replica in these data directories, and are empty in the backup. \
+         Slots: {}",
+        missing.len(),
+        recover::slot_ranges(&missing, manifest.slots())
+    )))
+}
+
+fn to_directory(target: &mut Target, groups: u16, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
+    let failed = OperatorError::file(directory);
     make_durably(directory).map_err(&failed)?;
-    let manifest = each_group(target, groups, |name, bytes| {
-        let mut file =
-            File::options().write(true).create_new(true).mode(MODE).open(directory.join(name)).map_err(&failed)?;
+    let sums = each_group(target, groups, |name, bytes| {
+        let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
     })?;
+    let manifest = Manifest::new(sums, origin);
     manifest.write(directory).map_err(&failed)?;
     Ok(manifest)
 }
 
-fn to_stdout(target: &mut Target, groups: u16) -> Result<Manifest, OperatorError> {
+fn to_stdout(target: &mut Target, groups: u16, origin: Origin) -> Result<Manifest, OperatorError> {
     if io::stdout().is_terminal() {
         return Err(OperatorError::Usage(
             "standard output is a terminal: redirect it, or specify a directory".to_owned(),
@@ -65,7 +95,7 @@ fn to_stdout(target: &mut Target, groups: u16) -> Result<Manifest, OperatorError
         header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
         Ok(tar.append_data(&mut header, name, bytes)?)
     };
-    let manifest = each_group(target, groups, &mut append)?;
+    let manifest = Manifest::new(each_group(target, groups, &mut append)?, origin);
     append(MANIFEST, &manifest.json())?;
     tar.into_inner()?.flush()?;
     Ok(manifest)
@@ -76,7 +106,7 @@ fn each_group(
     target: &mut Target,
     groups: u16,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), OperatorError>,
-) -> Result<Manifest, OperatorError> {
+) -> Result<Vec<Sum>, OperatorError> {
     let (mut progress, mut sums) = (Progress::new(), Vec::new());
     progress.phase("copying groups", groups.into());
     for place in 0..usize::from(groups) {
@@ -86,7 +116,7 @@ fn each_group(
         progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
     }
     progress.clear();
-    Ok(Manifest::new(sums))
+    Ok(sums)
 }
 
 fn fetch(target: &mut Target, place: usize) -> Result<(Vec<u8>, Sum), OperatorError> {

@@ -5,6 +5,7 @@ mod cluster;
 mod preview;
 mod recover;
 mod restore;
+mod salvage;
 mod status;
 mod target;
 mod verify;
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub(crate) enum OperatorCommand {
     /// Show the nodes of a running cluster, or add, remove and replace nodes.
     Cluster(cluster::ClusterArgs),
-    /// Back up a running cluster to a directory or to standard output.
+    /// Back up a running cluster, or the stopped survivors of a cluster that has lost its majority.
     Backup(backup::BackupArgs),
     /// Restore a backup into empty data directories, from which a new cluster can be started.
     Restore(restore::RestoreArgs),

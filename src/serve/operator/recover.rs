@@ -155,14 +155,18 @@ fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
     ] {
         let places = plan.range(..usize::from(slots.groups())).filter(|(_, best)| best.is_some() == has_copy);
         let places: Vec<_> = places.map(|(place, _)| *place).collect();
-        let range =
-            |run: &[usize]| format!("{}-{}", slots.range(run[0]).start(), slots.range(run[run.len() - 1]).end());
-        let ranges = list(places.chunk_by(|one, next| one + 1 == *next).map(range));
+        let ranges = slot_ranges(&places, slots);
         if !places.is_empty() {
             text += &format!("{} of {} groups {fate}. Slots: {ranges}\n", places.len(), slots.groups());
         }
     }
     text
+}
+
+/// Lists the slots of groups, which must be in ascending order.
+pub(super) fn slot_ranges(places: &[usize], slots: Slots) -> String {
+    let range = |run: &[usize]| format!("{}-{}", slots.range(run[0]).start(), slots.range(run[run.len() - 1]).end());
+    list(places.chunk_by(|one, next| one + 1 == *next).map(range))
 }
 
 fn confirm() -> Result<(), OperatorError> {

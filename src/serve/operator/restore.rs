@@ -4,19 +4,23 @@
 use super::OperatorError;
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
-use crate::durable::make_durably;
+use crate::durable::{make_durably, private_file};
 use crate::numbers::thousands;
 use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
 use crate::serve::files;
+use flate2::read::MultiGzDecoder;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup directory or tar archive, or - to read a tar archive from standard input.
+    /// A backup directory or tar archive, or - to read a tar archive from standard input. The archive may be compressed
+    /// with gzip.
     #[arg(value_name = "BACKUP")]
     from: PathBuf,
     /// A node's new or empty data directory. Repeat the flag for each node on this host.
@@ -35,6 +39,23 @@ struct Staging {
     progress: Progress,
 }
 
+/// Remembers whether reading failed, so that a corrupt archive is distinguished from a full disk.
+struct Watched<R> {
+    reader: R,
+    failed: bool,
+}
+
+impl<R: Read> Read for Watched<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.reader.read(buffer).inspect_err(|_| self.failed = true)
+    }
+}
+
+/// The cause is left out, because the `tar` crate quotes arbitrary bytes of the file in it.
+fn damaged_archive(_: io::Error) -> OperatorError {
+    OperatorError::Damaged("the tar archive (unpack it first if its compression is not gzip)".to_owned())
+}
+
 pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
     if let Some(used) = args.data_dir.iter().find(|directory| !files::is_empty(directory)) {
         return Err(OperatorError::file(used)(io::Error::other(
@@ -49,8 +70,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
         staged.inspect_err(|_| staging.directories.iter().for_each(|staged| drop(fs::remove_dir_all(staged))))?;
     let next =
         if args.check { "" } else { "; restore the same backup on the remaining new nodes, then start all nodes" };
+    let origin = manifest.origin.as_ref().map(|origin| format!("{origin}\n")).unwrap_or_default();
     Ok(say(&format!(
-        "{} groups, {} bytes, checksums verified{next}\n",
+        "{origin}{} groups, {} bytes, checksums verified{next}\n",
         manifest.groups.len(),
         thousands(manifest.bytes())
     ))?)
@@ -59,13 +81,15 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
 impl Staging {
     fn read(&mut self, from: &Path) -> Result<(), OperatorError> {
         let failed = OperatorError::file(from);
-        self.directories.iter().try_for_each(|path| make_durably(path).map_err(OperatorError::file(path)))?;
+        for path in self.directories.iter().flat_map(|staged| staged.parent().into_iter().chain([staged.as_path()])) {
+            make_durably(path).map_err(OperatorError::file(path))?;
+        }
         self.progress.phase("reading groups", from.read_dir().map_or(0, Iterator::count) as u64);
         if from == Path::new("-") {
-            return self.read_tar(io::stdin().lock());
+            return self.read_archive(io::stdin().lock());
         }
         if !from.is_dir() {
-            return self.read_tar(File::open(from).map_err(failed)?);
+            return self.read_archive(File::open(from).map_err(failed)?);
         }
         for entry in from.read_dir().map_err(&failed)? {
             let path = entry.map_err(&failed)?.path();
@@ -76,12 +100,28 @@ impl Staging {
         Ok(())
     }
 
+    fn read_archive(&mut self, mut from: impl Read) -> Result<(), OperatorError> {
+        let mut magic = Vec::new();
+        from.by_ref().take(GZIP_MAGIC.len() as u64).read_to_end(&mut magic)?;
+        let from = magic.chain(from);
+        if magic != GZIP_MAGIC {
+            return self.read_tar(from);
+        }
+        let mut decoder = MultiGzDecoder::new(from);
+        self.read_tar(&mut decoder)?;
+        // The checksum of a gzip stream is at its end, after the last entry of the archive.
+        io::copy(&mut decoder, &mut io::sink()).map(drop).map_err(damaged_archive)
+    }
+
     fn read_tar(&mut self, from: impl Read) -> Result<(), OperatorError> {
-        let damaged = |_| OperatorError::Damaged("the tar archive (unpack it first if it is compressed)".to_owned());
-        for entry in tar::Archive::new(from).entries().map_err(damaged)? {
-            let mut entry = entry.map_err(damaged)?;
-            let path = entry.path().map_err(damaged)?.into_owned();
-            self.take(&path, &mut entry)?;
+        for entry in tar::Archive::new(from).entries().map_err(damaged_archive)? {
+            let mut entry = entry.map_err(damaged_archive)?;
+            let path = entry.path().map_err(damaged_archive)?.into_owned();
+            let mut content = Watched { reader: &mut entry, failed: false };
+            match self.take(&path, &mut content) {
+                Err(OperatorError::System(error)) if content.failed => return Err(damaged_archive(error)),
+                taken => taken?,
+            }
         }
         Ok(())
     }
@@ -94,7 +134,9 @@ impl Staging {
             self.manifest = Some(Manifest::read(&mut *content).map_err(damaged)?);
         }
         let Some(place) = archive::place_of(&name) else { return Ok(()) };
-        let create = |directory: &PathBuf| File::create(directory.join(archive::file_name(place)));
+        let create = |directory: &PathBuf| {
+            private_file().create(true).truncate(true).open(directory.join(archive::file_name(place)))
+        };
         let mut copies = self.directories.iter().map(create).collect::<io::Result<Vec<_>>>()?;
         self.sums.insert(place, archive::copy(content, &mut copies)?);
         self.progress.draw(Instant::now(), self.sums.len() as u64, self.sums.len().to_string());

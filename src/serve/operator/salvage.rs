@@ -1,0 +1,177 @@
+//! `raftyard backup --data-dir`: backs up stopped nodes whose groups have lost their majority.
+//!
+//! A replica without a leader cannot tell which of its entries are committed. It does not apply the end of its log, and
+//! after a restart it applies nothing, so its state machine lacks acknowledged writes. This module therefore performs
+//! a recovery on a temporary copy of the data directory, and exports the result. It never writes to the original, and
+//! the node that it opens has no peers.
+
+use super::OperatorError;
+use crate::cli::progress::Progress;
+use crate::durable::make_durably;
+use crate::serve::admin::log;
+use crate::serve::archive::{self, Manifest, Origin};
+use crate::serve::machine::Machine;
+use crate::serve::membership::DataDir;
+use crate::serve::membership::recovery::has_state;
+use crate::serve::options::Options;
+use crate::serve::slots::Slots;
+use raftyard::{GroupHandle, LogIndex, Node, NodeConfig, NodeId, RoleName, StateMachine};
+use raftyard_storage::device::ReadOnlyDisk;
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use tracing::level_filters::LevelFilter;
+
+/// How long a group may apply no entry. A replica first waits until the leases that it granted have expired.
+const STALL_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The data directory of a stopped member. It is locked, so that the node cannot start during the backup.
+struct Survivor {
+    path: PathBuf,
+    _locked: DataDir,
+    node: NodeId,
+    cluster_id: u64,
+    uid: u64,
+    slots: Slots,
+}
+
+struct Salvage<'a> {
+    directory: &'a Path,
+    /// Holds the copy of a data directory.
+    scratch: PathBuf,
+    /// The term and the index of the last entry of each group that has been exported.
+    exported: BTreeMap<usize, (u64, u64)>,
+    progress: Progress,
+}
+
+/// Writes the newest replica of each group to `directory`. Also returns the groups without any replica, which are empty
+/// in the backup.
+pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<(Manifest, Vec<usize>), OperatorError> {
+    let survivors = data_dirs.iter().map(|path| Survivor::open(path)).collect::<Result<Vec<_>, _>>()?;
+    let first = &survivors[0];
+    if let Some(other) = survivors.iter().find(|other| (other.uid, other.slots) != (first.uid, first.slots)) {
+        let (first, other) = (first.path.display(), other.path.display());
+        return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
+    }
+    // The library warns that the excluded replicas must never start again, which is not true of a copy.
+    let mut quiet = Options::default();
+    quiet.log_level = crate::cli::log_level().or(Some(LevelFilter::ERROR));
+    log::configure(&quiet);
+    let origin = Origin { without_majority: true, ..Origin::now(first.cluster_id, first.uid) };
+    let scratch = directory.join("scratch.tmp");
+    let mut salvage = Salvage { directory, scratch, exported: BTreeMap::new(), progress: Progress::new() };
+    make_durably(directory).and_then(|()| make_durably(&salvage.scratch)).map_err(OperatorError::file(directory))?;
+    let missing = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
+    let missing = missing.and_then(|()| salvage.write_missing(first.slots));
+    salvage.progress.clear();
+    let cleaned = fs::remove_dir_all(&salvage.scratch).map_err(OperatorError::file(&salvage.scratch));
+    let missing = missing.and_then(|missing| cleaned.map(|()| missing))?;
+    let sum = |place| archive::copy(&mut File::open(directory.join(archive::file_name(place)))?, &mut [io::sink()]);
+    let sums = (0..usize::from(first.slots.groups())).map(sum).collect::<io::Result<_>>();
+    Ok((Manifest::new(sums.map_err(OperatorError::file(directory))?, origin), missing))
+}
+
+impl Survivor {
+    fn open(path: &Path) -> Result<Survivor, OperatorError> {
+        let no_member = || failed_in(path, "this is not the data directory of a cluster member");
+        if !DataDir::has_logs(path) {
+            return Err(no_member());
+        }
+        let locked = DataDir::open(path).map_err(|error| OperatorError::Refused(error.to_string()))?;
+        let (uid, slots) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
+        let manifest = raftyard_storage::manifest::Manifest::read(&mut ReadOnlyDisk::new(path.to_owned()));
+        let manifest = manifest.map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
+        let (node, cluster_id) = (manifest.node, manifest.cluster.0);
+        Ok(Survivor { path: path.to_owned(), _locked: locked, node, cluster_id, uid, slots })
+    }
+}
+
+impl Salvage<'_> {
+    fn read(&mut self, survivor: &Survivor) -> Result<(), OperatorError> {
+        let copy = self.scratch.join("data");
+        copy_logs(&survivor.path, &copy).map_err(|error| {
+            failed_in(&survivor.path, format!("cannot copy the logs to {}: {error}", self.scratch.display()))
+        })?;
+        let (cluster, node, data_dir) = (survivor.cluster_id, survivor.node, copy.clone());
+        let config = NodeConfig { cluster, node, data_dir, cores: 1, pin: false, ..NodeConfig::default() };
+        let node = Node::open(config, |_| Machine::new()).map_err(|error| failed_in(&survivor.path, error))?;
+        let exported = self.export_newer(&node, survivor.slots);
+        let closed = node.shutdown();
+        exported.and_then(|()| Ok(closed?)).map_err(|error| failed_in(&survivor.path, error))?;
+        fs::remove_dir_all(&copy).map_err(OperatorError::file(&copy))
+    }
+
+    /// Exports the node's replicas, except those of which an earlier survivor had a copy that is at least as new.
+    fn export_newer(&mut self, node: &Node, slots: Slots) -> Result<(), Box<dyn std::error::Error>> {
+        let statuses = node.statuses().wait()?;
+        self.progress.phase("recovering groups", statuses.len() as u64);
+        for (done, status) in (1..).zip(&statuses).filter(|(_, status)| has_state(status)) {
+            let place = slots.place_of(status.group).filter(|place| *place < usize::from(slots.groups()));
+            let (Some(place), group) = (place, node.group(status.group)) else { continue };
+            let position = group.last_position().wait()?;
+            let last = (position.term.0, position.index.0);
+            if self.exported.get(&place).is_none_or(|best| *best < last) {
+                apply_log(&group, position.index).map_err(|error| format!("group {place}: {error}"))?;
+                group.export(self.directory.join(archive::file_name(place))).wait()?;
+                self.exported.insert(place, last);
+            }
+            self.progress.draw(Instant::now(), done, done.to_string());
+        }
+        Ok(())
+    }
+
+    fn write_missing(&self, slots: Slots) -> Result<Vec<usize>, OperatorError> {
+        let places = 0..usize::from(slots.groups());
+        let missing: Vec<usize> = places.filter(|place| !self.exported.contains_key(place)).collect();
+        for place in &missing {
+            let mut empty = Machine::new().snapshot().expect("the state machine supports snapshots");
+            let path = self.directory.join(archive::file_name(*place));
+            raftyard::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
+        }
+        Ok(missing)
+    }
+}
+
+/// Makes a replica the only voter of its group, and waits until it has applied its log up to `last`.
+fn apply_log(group: &GroupHandle, last: LogIndex) -> Result<(), Box<dyn std::error::Error>> {
+    let (mut applied, mut advanced, mut refusal) = (LogIndex(0), Instant::now(), None);
+    loop {
+        let status = group.status().wait()?;
+        if let Some(failure) = status.failure.filter(|_| status.role == RoleName::Failed) {
+            return Err(failure.reason.to_string().into());
+        }
+        if status.role == RoleName::Leader && status.applied_index >= last {
+            return Ok(());
+        }
+        if status.leader.is_none() {
+            refusal = group.force_membership(Vec::new()).wait().err();
+        }
+        if std::mem::replace(&mut applied, status.applied_index) != applied {
+            advanced = Instant::now();
+        } else if advanced.elapsed() > STALL_MAX {
+            return Err(refusal.map_or("the replica stopped applying its log".into(), Into::into));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Copies the files of a directory, and the log directories in it.
+fn copy_logs(from: &Path, to: &Path) -> io::Result<()> {
+    make_durably(to)?;
+    for entry in fs::read_dir(from)? {
+        let (name, path) = entry.map(|entry| (entry.file_name(), entry.path()))?;
+        if path.is_file() {
+            fs::copy(&path, to.join(name))?;
+        } else if name.as_encoded_bytes().starts_with(b"wal-") {
+            copy_logs(&path, &to.join(name))?;
+        }
+    }
+    Ok(())
+}
+
+fn failed_in(path: &Path, error: impl ToString) -> OperatorError {
+    OperatorError::file(path)(io::Error::other(error.to_string()))
+}
