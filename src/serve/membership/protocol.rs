@@ -26,7 +26,7 @@ pub(in crate::serve) enum Request {
     Preview(Change),
     /// Answered with the [`Replica`]s of this node.
     Replicas,
-    /// Makes this node's replica the only member of its group.
+    /// Makes this node's replica the only voter of its group.
     Force { place: usize },
     /// Creates a group anew and empty, with this node as its only member. Answered with false by a node that can't
     /// create groups, because it once lost records.

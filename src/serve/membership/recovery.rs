@@ -1,8 +1,9 @@
 //! Decides which nodes a recovery gives up, and from which replicas the groups continue. Pure.
 
+use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
-use raftyard::{GroupStatus, RoleName};
+use raftyard::{Configuration, GroupStatus, Member, NodeId, RoleName};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups without a majority, each with the node of its best replica, if there is one.
@@ -20,6 +21,13 @@ pub(in crate::serve) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Fai
 /// Returns whether a replica has data from which its group could continue.
 pub(in crate::serve) fn has_state(status: &GroupStatus) -> bool {
     status.role != RoleName::Lost && status.configuration.node_of(status.replica).is_some()
+}
+
+/// Returns the other surviving members of a group that this node forces. They stay as learners, because a replica that
+/// is no member would be deleted, and the forced replica would be the only copy until the others were filled again.
+pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> Vec<Member> {
+    let others = knowledge.serving().filter(|report| report.node != knowledge.own.node);
+    others.filter_map(|report| configuration.member_on(NodeId(report.node))).collect()
 }
 
 /// Plans the recovery from the survivors' replicas. `groups` does not count the group of the topology.

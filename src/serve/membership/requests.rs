@@ -1,7 +1,7 @@
 //! Answers the command `RAFTYARD`.
 
 use super::protocol::{Failure, Replica, Request, Verified};
-use super::recovery::has_state;
+use super::recovery::{self, has_state};
 use super::{Membership, status};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
@@ -93,8 +93,10 @@ impl Membership {
         let group = self.group(place)?;
         self.check_none_starting()?;
         // An earlier attempt may have succeeded.
-        if group.status().await.map_err(Failure::later)?.leader.is_none() {
-            group.force_membership(Vec::new()).await.map_err(Failure::later)?;
+        let status = group.status().await.map_err(Failure::later)?;
+        if status.leader.is_none() {
+            let learners = recovery::learners(&self.knowledge(), &status.configuration);
+            group.force_membership(learners).await.map_err(Failure::later)?;
         }
         Ok(())
     }

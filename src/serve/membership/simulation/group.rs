@@ -90,12 +90,12 @@ impl Group {
     }
 
     /// Makes a node's replica the only voter, and creates the replica if the node has no data.
-    pub(super) fn force(&mut self, node: Id, unused_id: ReplicaId) {
+    pub(super) fn force(&mut self, node: Id, unused_id: ReplicaId, learners: Vec<Member>) {
         let id = self.replicas.get(&node).filter(|replica| replica.last > 0).map_or(unused_id, |replica| replica.id);
-        let configuration = Configuration::new(vec![Member { replica: id, node: NodeId(node) }]).expect("one voter");
+        let configuration = Configuration::with_learners(vec![Member { replica: id, node: NodeId(node) }], learners);
         self.replicas.insert(node, Replica { id, last: 0, configuration: Arc::clone(&self.configuration) });
         self.elect(node);
-        self.append(configuration);
+        self.append(configuration.expect("distinct"));
     }
 
     /// Returns whether the nodes in `up` whose replicas have reached `index` are a majority of a configuration.
@@ -103,6 +103,11 @@ impl Group {
         configuration.has_quorum(|replica| {
             configuration.node_of(replica).is_some_and(|node| self.holds(&Member { replica, node }, up, index))
         })
+    }
+
+    /// Returns whether a node has a replica that holds the data and is a member.
+    pub(super) fn is_complete_member(&self, node: Id) -> bool {
+        self.configuration.member_on(NodeId(node)).is_some_and(|member| self.holds(&member, &[node].into(), 1))
     }
 
     /// Returns what the library would report on a node, if it believes that the nodes in `reachable` are up.

@@ -187,6 +187,7 @@ fn changing_the_number_of_replicas_keeps_the_lower_tolerance() {
 #[test]
 fn a_recovery_never_gives_up_a_running_node() {
     scenario(3, 2, &[2, 3], &[Command::Recover, add(4), add(5)]).explore();
+    Scenario { replicas: 4, ..scenario(4, 2, &[3, 4], &[Command::Recover, add(5), add(6)]) }.explore();
 }
 
 #[test]

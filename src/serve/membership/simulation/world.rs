@@ -135,7 +135,13 @@ impl World {
         let mut next = Topology::clone(&self.topology);
         next.abandon(&Vec::from_iter(lost.iter().copied())).map_err(Failure::Refused)?;
         for (place, best) in plan {
-            self.groups[place].force(best.unwrap_or(survivors[0]), ReplicaId(next.first_replica() + 999));
+            let known = |node| &self.groups[place].replicas[&node].configuration;
+            let learners = best.map(|node| recovery::learners(self.knowledge(node), known(node))).unwrap_or_default();
+            let group = &mut self.groups[place];
+            let copies = |group: &Group| survivors.iter().filter(|id| group.is_complete_member(**id)).count();
+            let before = copies(group);
+            group.force(best.unwrap_or(survivors[0]), ReplicaId(next.first_replica() + 999), learners);
+            assert!(copies(group) >= before, "the recovery discards a surviving replica of group {place}");
         }
         self.history.push(format!("recovered without {lost:?}"));
         self.commit(survivors[0], next);
