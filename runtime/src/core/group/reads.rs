@@ -250,10 +250,30 @@ mod tests {
                 Some(|_| Duration::from_millis(5))
             }
         }
+        assert_spread_over_turns(Box::new(Slow));
+    }
+
+    #[test]
+    fn a_cost_that_depends_on_the_state_replaces_the_fixed_estimate() {
+        struct Large(Duration);
+        impl StateMachine for Large {
+            fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+            fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
+                Some(|_| Duration::ZERO)
+            }
+            fn estimate_cost(&self, _: &[u8]) -> Duration {
+                self.0
+            }
+        }
+        assert_spread_over_turns(Box::new(Large(Duration::from_millis(5))));
+    }
+
+    /// Each command and each read of `machine` must cost 5 ms.
+    fn assert_spread_over_turns(machine: Box<dyn StateMachine>) {
         let (mut host, mut answers) = (TestHost::new(), Vec::new());
         let slot = host.lead_group(1, &[1], &[]);
         let group = &mut host.groups[slot];
-        group.machine = Contained::new(Box::new(Slow));
+        group.machine = Contained::new(machine);
         for _ in 0..5 {
             group.raft.propose(Bytes::from_static(b"slow")).expect("it leads");
             wait(&mut group.reads, Wait::Applied(LogIndex(0)), 100);
