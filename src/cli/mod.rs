@@ -184,12 +184,18 @@ fn one_line(error: &clap::Error) -> String {
 fn start_log(command: &Command) -> Voice {
     let voice = Voice::new(std::io::stderr());
     let log = voice.clone();
+    let level = match command {
+        // A backup may recover a copy of a node. The library's warnings about that would be false for the node itself.
+        #[cfg(feature = "serve")]
+        Command::Operator(OperatorCommand::Backup(_)) => LevelFilter::ERROR,
+        _ => LevelFilter::WARN,
+    };
     match command {
         #[cfg(feature = "serve")]
         Command::Serve(_) => admin::log::start(log),
         _ => tracing_subscriber::fmt()
             .with_writer(move || log.clone())
-            .with_max_level(log_level().unwrap_or(LevelFilter::WARN))
+            .with_max_level(log_level().unwrap_or(level))
             .init(),
     }
     voice

@@ -8,12 +8,10 @@
 use super::OperatorError;
 use crate::cli::progress::Progress;
 use crate::durable::make_durably;
-use crate::serve::admin::log;
 use crate::serve::archive::{self, Manifest, Origin};
 use crate::serve::machine::Machine;
 use crate::serve::membership::DataDir;
 use crate::serve::membership::recovery::has_state;
-use crate::serve::options::Options;
 use crate::serve::slots::Slots;
 use raftyard::{GroupHandle, LogIndex, Node, NodeConfig, NodeId, RoleName, StateMachine};
 use raftyard_storage::device::ReadOnlyDisk;
@@ -22,7 +20,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use tracing::level_filters::LevelFilter;
 
 /// How long a group may apply no entry. A replica first waits until the leases that it granted have expired.
 const STALL_MAX: Duration = Duration::from_secs(120);
@@ -56,10 +53,6 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<(Manifest, 
         let (first, other) = (first.path.display(), other.path.display());
         return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
     }
-    // The library warns that the excluded replicas must never start again, which is not true of a copy.
-    let mut quiet = Options::default();
-    quiet.log_level = crate::cli::log_level().or(Some(LevelFilter::ERROR));
-    log::configure(&quiet);
     let origin = Origin { without_majority: true, ..Origin::now(first.cluster_id, first.uid) };
     let scratch = directory.join("scratch.tmp");
     let mut salvage = Salvage { directory, scratch, exported: BTreeMap::new(), progress: Progress::new() };

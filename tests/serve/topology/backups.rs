@@ -29,7 +29,7 @@ fn a_stopped_survivor_is_backed_up_with_its_whole_log_and_restored_from_a_compre
     assert!(run(&old, "backup early --data-dir raftyard-1", 1).contains("raftyard-1"));
     (0..2).for_each(|place| old.kill(place));
     let record = std::fs::read(home.join("raftyard-1/cluster.json")).expect("it exists");
-    run(&old, "backup saved --data-dir raftyard-3 --data-dir raftyard-1", 0);
+    assert!(!run(&old, "backup saved --data-dir raftyard-3 --data-dir raftyard-1", 0).contains("FORCED"));
     assert_eq!(std::fs::read(home.join("raftyard-1/cluster.json")).expect("it exists"), record);
     assert_private(&home.join("saved"));
 
