@@ -149,7 +149,7 @@ async fn log_in(
         Ok(proof) if credentials.iter().any(|(_, password)| challenge.verify(Side::Node, password, &proof)) => Ok(()),
         Ok(_) => Err(Failure::refused(UNPROVEN)),
         Err(_) if credentials.admin.is_set() => {
-            Err(Failure::refused("the admin password is wrong (RAFTYARD_ADMIN_PASSWORD, --admin-password-file)"))
+            Err(Failure::refused("the admin password is wrong, or the node has none (--admin-password-file)"))
         }
         Err(_) => Err(Failure::parse("NOAUTH")),
     })
