@@ -12,19 +12,27 @@ pub(super) const STARTING_MEMORY: Duration = Duration::from_secs(10);
 /// The same for a node of an earlier version, whose calls do not say whether it is starting.
 const UNKNOWN_MEMORY: Duration = Duration::from_secs(3);
 
-/// For each member, the time until which it counts as starting unless it replies.
+/// The last call of each member that has not replied since.
 #[derive(Debug, Default)]
-pub(super) struct Calls(BTreeMap<Id, Instant>);
+pub(super) struct Calls(BTreeMap<Id, Call>);
+
+#[derive(Debug)]
+struct Call {
+    expires: Instant,
+    starting: bool,
+}
 
 impl Calls {
-    /// Records a call from a member. `starting` is what the member says of itself.
-    pub(super) fn handle_call(&mut self, node: Id, starting: Option<bool>, now: Instant) {
-        self.0.retain(|id, until| *id != node && now < *until);
-        match starting {
-            Some(true) => drop(self.0.insert(node, now + STARTING_MEMORY)),
-            None => drop(self.0.insert(node, now + UNKNOWN_MEMORY)),
-            Some(false) => {}
-        }
+    /// Records a call from a member. `starting` is what the member says of itself, and `replies` is whether this
+    /// node's last request to the member succeeded.
+    pub(super) fn handle_call(&mut self, node: Id, starting: Option<bool>, replies: bool, now: Instant) {
+        self.0.retain(|id, call| *id != node && now < call.expires);
+        let call = match starting {
+            Some(false) if replies => return,
+            Some(starting) => Call { expires: now + STARTING_MEMORY, starting },
+            None => Call { expires: now + UNKNOWN_MEMORY, starting: true },
+        };
+        self.0.insert(node, call);
     }
 
     /// Records that a member was seen serving, so its earlier calls no longer matter.
@@ -33,6 +41,28 @@ impl Calls {
     }
 
     pub(super) fn is_starting(&self, node: Id, now: Instant) -> bool {
-        self.0.get(&node).is_some_and(|until| now < *until)
+        self.0.get(&node).is_some_and(|call| call.starting && now < call.expires)
+    }
+
+    /// Returns whether a member has called recently. It may be starting, or serving but too slow to reply.
+    pub(super) fn is_running(&self, node: Id, now: Instant) -> bool {
+        self.0.get(&node).is_some_and(|call| now < call.expires)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_that_calls_but_does_not_reply_is_running() {
+        let (mut calls, now) = (Calls::default(), Instant::now());
+        let state = |calls: &Calls, now| (calls.is_starting(1, now), calls.is_running(1, now));
+        calls.handle_call(1, Some(true), false, now);
+        assert_eq!(state(&calls, now), (true, true));
+        calls.handle_call(1, Some(false), false, now);
+        assert_eq!([state(&calls, now), state(&calls, now + STARTING_MEMORY)], [(false, true), (false, false)]);
+        calls.handle_call(1, Some(false), true, now);
+        assert_eq!(state(&calls, now), (false, false));
     }
 }

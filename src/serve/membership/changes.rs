@@ -23,10 +23,12 @@ pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Res
     }
     knowledge.check_not_starting(going.iter().copied(), now)?;
     match change {
-        Change::Abandon { .. } => match going.iter().find(|id| knowledge.is_up(**id)) {
-            Some(id) => Err(Failure::Later(format!("node {id} is not lost: it is still serving"))),
-            None => Ok(()),
-        },
+        Change::Abandon { .. } => {
+            match going.iter().find(|id| knowledge.is_up(**id) || knowledge.only_calls(**id, now)) {
+                Some(id) => Err(Failure::Later(format!("node {id} is not lost: it is still serving"))),
+                None => Ok(()),
+            }
+        }
         Change::CancelRemoval { node, .. } if knowledge.is_superseded(*node) => {
             Err(Failure::Refused(format!("node {node} cannot stay, because its replacement has taken its address")))
         }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 /// A node that takes longer for its report has none.
 const REPORT_MAX: Duration = Duration::from_secs(2);
-const ANNOUNCE_MAX: Duration = Duration::from_millis(500);
+const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
 /// The pause between two reports grows by this with each node.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 

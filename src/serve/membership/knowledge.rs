@@ -143,7 +143,8 @@ impl Knowledge {
             own.nodes.contains_key(&sender.node) && (own.uid == sender.uid || (own.upgraded && sender.uid == 0))
         };
         if self.own.topology.as_ref().is_some_and(is_member) {
-            self.calls.handle_call(sender.node, sender.starting, now);
+            let replies = self.report(sender.node).is_some();
+            self.calls.handle_call(sender.node, sender.starting, replies, now);
         }
         if self.own.topology.is_none() {
             self.own.called_by = Some(sender.address.clone());
@@ -214,6 +215,11 @@ impl Knowledge {
             Some(Ok(_)) => false,
             _ => self.calls.is_starting(id, now),
         }
+    }
+
+    /// Returns whether a member does not reply although it has recently called this node. Such a member is not lost.
+    pub(super) fn only_calls(&self, id: Id, now: Instant) -> bool {
+        !matches!(self.answer(id), Some(Ok(_))) && self.calls.is_running(id, now)
     }
 
     /// Fails if one of these members is starting, because a command is about to treat them as lost.

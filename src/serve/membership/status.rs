@@ -62,8 +62,8 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord, now:
         starting,
         trouble,
         version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
-        // The `recover` command of an earlier version removes every node that has no epoch.
-        epoch: report.map(Report::epoch).or(starting.then(|| knowledge.own.epoch())),
+        // The `recover` command, also of an earlier version, removes every node that has no epoch.
+        epoch: report.map(Report::epoch).or(knowledge.only_calls(id, now).then(|| knowledge.own.epoch())),
         groups: view.groups.iter().filter(|group| group.members.iter().any(|(node, _)| node.0 == id)).count(),
         leads: view.groups.iter().filter(|group| group.leader == Some(NodeId(id))).count(),
     }
