@@ -38,7 +38,7 @@ fn concurrent_pipelines_stop_at_the_limit() {
         clients.into_iter().map(|client| client.join().unwrap()).collect()
     });
     assert_eq!((replies.matches(":1000000\r\n").count(), replies.matches(OOM).count()), (20, 180), "{replies}");
-    assert!((20_000_000..=20 * MIB).contains(&info(address, "used_memory")));
+    assert!((20_000_000..=20 * MIB).contains(&info(address, "used_memory_dataset")));
     assert_eq!(["maxmemory", "oom_rejected_writes"].map(|field| info(address, field)), [20 * MIB, 180]);
     eventually("the keys are counted", || info(address, "stored_keys") == 21);
 }
@@ -86,7 +86,7 @@ fn clients_that_disconnect_neither_exceed_the_limit_nor_keep_their_reservations(
         socket.peek(&mut [0]).unwrap();
     }
     eventually("the remaining memory can be used", || single.try_ask(&fill("k", 200..221)).ends_with(OOM));
-    assert!((20_000_000..=20 * MIB).contains(&info(single.address, "used_memory")));
+    assert!((20_000_000..=20 * MIB).contains(&info(single.address, "used_memory_dataset")));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_leader_respects_the_limit_of_its_smallest_replica_even_while_that_replica_i
     eventually("five strings fill the smallest replica", || {
         cluster.addresses[..2].iter().any(|address| send(*address, &fill("k", 0..9)).ends_with(OOM))
     });
-    assert!(info(leader, "used_memory") <= 5 * MIB && info(leader, "maxmemory") > 5 * MIB);
+    assert!(info(leader, "used_memory_dataset") <= 5 * MIB && info(leader, "maxmemory") > 5 * MIB);
 }
 
 #[test]
@@ -150,4 +150,12 @@ fn a_transaction_can_watch_more_than_a_thousand_keys() {
     let keys: String = (0..1400).map(|key| format!(" {{k}}{key}")).collect();
     let replies = single.try_ask(&format!("WATCH{keys}\r\nMULTI\r\nINCR k\r\nEXEC\r\n"));
     assert_eq!(replies, "+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n");
+}
+
+#[test]
+fn used_memory_is_the_resident_size_of_the_process() {
+    let text = start("0").try_ask("INFO memory\r\n");
+    let [used, resident] = ["used_memory:", "used_memory_rss:"]
+        .map(|field| text.lines().find_map(|line| line.strip_prefix(field)).unwrap());
+    assert_eq!(used, resident);
 }

@@ -76,13 +76,15 @@ fn clients(Facts { front, totals, .. }: &Facts) -> String {
 }
 
 fn memory(Facts { front, .. }: &Facts) -> String {
-    let memory = front.membership.memory.summary();
+    let (memory, resident) = (front.membership.memory.summary(), resident_bytes());
     let human = |bytes: u64| format!("{:.2}M", bytes as f64 / f64::from(1 << 20));
     lines(&[
-        // Tools compare this field with `maxmemory`, so it is the figure that the limit applies to.
-        ("used_memory", &memory.used_bytes),
-        ("used_memory_human", &human(memory.used_bytes)),
-        ("used_memory_rss", &resident_bytes()),
+        ("used_memory", &resident),
+        ("used_memory_human", &human(resident)),
+        ("used_memory_rss", &resident),
+        ("used_memory_dataset", &memory.used_bytes),
+        // Redis subtracts this field from `used_memory` before it compares the result with `maxmemory`.
+        ("mem_not_counted_for_evict", &resident.saturating_sub(memory.used_bytes)),
         ("used_memory_replay", &memory.replay_bytes),
         ("maxmemory", &memory.limit_bytes),
         ("maxmemory_human", &human(memory.limit_bytes)),
