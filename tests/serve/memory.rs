@@ -159,3 +159,27 @@ fn used_memory_is_the_resident_size_of_the_process() {
         .map(|field| text.lines().find_map(|line| line.strip_prefix(field)).unwrap());
     assert_eq!(used, resident);
 }
+
+#[test]
+fn a_transaction_needs_room_to_copy_the_values_that_its_script_writes() {
+    let single = start("20mb");
+    let script = "EVAL \"return redis.call('setrange', KEYS[1], 999999, 'x')\" 1 k\r\n";
+    let copies: String = (0..30).map(|key| format!("COPY k {{k}}{key}\r\n")).collect();
+    let replies = single.try_ask(&format!("MULTI\r\n{script}{copies}EXEC\r\n"));
+    assert!(replies.ends_with(&OOM[1..]), "{replies}");
+}
+
+#[test]
+fn copies_of_a_source_that_grows_concurrently_exceed_the_limit_by_one_copy_at_most() {
+    let single = start("4mb");
+    let mut requests: Vec<_> = (0..40).map(|key| format!("COPY k {{k}}{key}\r\n")).collect();
+    requests.insert(20, "SETRANGE k 999999 x\r\n".to_owned());
+    let mut sockets: Vec<_> = requests.iter().map(|_| single.connect()).collect();
+    for (socket, request) in sockets.iter_mut().zip(&requests) {
+        socket.write_all(request.as_bytes()).unwrap();
+    }
+    for socket in &sockets {
+        socket.peek(&mut [0]).unwrap();
+    }
+    assert!(info(single.address, "used_memory_dataset") <= 5 * MIB);
+}

@@ -65,14 +65,10 @@ impl Demand {
     }
 
     pub(in crate::serve) fn add_copies(&mut self, largest_source_bytes: usize) {
-        // In a transaction, earlier commands can enlarge a source.
-        let each = largest_source_bytes + self.value_bytes;
+        // In a transaction, earlier commands and scripts can enlarge a source.
+        let each = largest_source_bytes + self.value_bytes + self.script_bytes;
         let copies = std::mem::take(&mut self.copies);
         self.data_bytes += (copies * each).min(each.max(TRANSACTION_WRITTEN_BYTES_MAX + copies * HASH_BYTES));
-        if self.script_bytes > 0 {
-            // A script can give any key of the slot the name of a source.
-            self.script_bytes += TRANSACTION_WRITTEN_BYTES_MAX;
-        }
     }
 
     fn add_call(&mut self, call: Command<'_>) {

@@ -57,6 +57,9 @@ pub(super) struct Account {
     /// The memory use of this node at which another replica of the group reaches its limit.
     ceiling: AtomicU64,
     backlog: Arc<Gate>,
+    /// Admits one command with a `COPY` at a time. A source can grow after its size was read, and otherwise every copy
+    /// in flight would add that growth again.
+    copies: Arc<Gate>,
     /// The permits of commands that may still be applied, but whose results no client is waiting for. The gates limit
     /// their number.
     abandoned: Mutex<Vec<Permit>>,
@@ -68,7 +71,7 @@ pub(super) struct Reservation(Option<Box<Permits>>);
 
 #[derive(Debug)]
 struct Permits {
-    permits: [Option<Permit>; 3],
+    permits: [Option<Permit>; 4],
     /// Set while the command may be in the log without having been applied.
     proposed_to: Option<Arc<Account>>,
 }
@@ -89,7 +92,7 @@ impl Admission {
     pub(super) fn open_account(&self, group: GroupId) -> Arc<Account> {
         let core = core_of(group, self.backlogs.len() as u16).0;
         let backlog = Arc::clone(&self.backlogs[usize::from(core)]);
-        Arc::new(Account { ceiling: UNLIMITED.into(), backlog, abandoned: Mutex::default() })
+        Arc::new(Account { ceiling: UNLIMITED.into(), backlog, copies: Arc::default(), abandoned: Mutex::default() })
     }
 
     /// Admits a command if it needs no waiting. Otherwise, [`admit`](Admission::admit) must decide.
@@ -109,6 +112,7 @@ impl Admission {
                 pass(&account.backlog, time, &backlog_capacity)?,
                 pass(&self.scripts, scripts, &|| self.script_capacity(account))?,
                 pass(&self.data, data, &|| self.data_capacity(account))?,
+                None,
             ]);
         }
         (self.has_room(account, &demand) && (scripts == 0 || !self.is_full(account))).then_some(reservation)
@@ -123,17 +127,18 @@ impl Admission {
         may_restrict: bool,
     ) -> Result<Reservation, Refusal> {
         let (account, mut demand) = (&*group.account, Demand::of(draft));
-        if !demand.copied_keys().is_empty() {
-            demand.add_copies(largest_size(group, draft.slot, demand.copied_keys()).await?);
-        }
-        if !self.has_room(account, &demand) {
-            return Err(self.reject(draft));
-        }
+        let reserve = async {
+            let copy_permit = measure_copies(group, draft.slot, &mut demand).await?;
+            if !self.has_room(account, &demand) {
+                return Err(self.reject(draft));
+            }
+            Ok(self.reserve(account, &demand, copy_permit).await)
+        };
         let timeout = async {
             Delay::new(self.wait_max).await;
-            None
+            Err(BUSY.into())
         };
-        let mut reservation = or(async { Some(self.reserve(account, &demand).await) }, timeout).await.ok_or(BUSY)?;
+        let mut reservation = or(reserve, timeout).await?;
         let restricts = demand.script_bytes > 0 && self.is_full(account);
         if !self.has_room(account, &demand) || (restricts && !may_restrict) {
             return Err(self.reject(draft));
@@ -154,9 +159,9 @@ impl Admission {
         }
     }
 
-    async fn reserve(&self, account: &Account, demand: &Demand) -> Reservation {
+    async fn reserve(&self, account: &Account, demand: &Demand, copy_permit: Option<Permit>) -> Reservation {
         let [time, scripts, data] = self.claims(account, demand);
-        let mut permits = [None, None, None];
+        let mut permits = [None, None, None, copy_permit];
         if time > 0 {
             permits[0] = Some(account.backlog.pass(time, backlog_capacity).await);
         }
@@ -212,6 +217,22 @@ fn backlog_capacity() -> u64 {
     BACKLOG_MAX.as_micros() as u64
 }
 
+/// Adds the values that a command copies to its demand. If it copies any, returns the group's permit for copying.
+async fn measure_copies(group: &Group, slot: u16, demand: &mut Demand) -> Result<Option<Permit>, Refusal> {
+    if demand.copied_keys().is_empty() {
+        return Ok(None);
+    }
+    let permit = group.account.copies.pass(1, || 1).await;
+    let source_bytes = if demand.script_bytes > 0 {
+        // A script in the same transaction can rename any key of the slot to a source.
+        group.clock.lock().memory.bytes() as usize
+    } else {
+        largest_size(group, slot, demand.copied_keys()).await?
+    };
+    demand.add_copies(source_bytes);
+    Ok(Some(permit))
+}
+
 /// Reads the size of the largest of these keys from the leader's replica.
 async fn largest_size(group: &Group, slot: u16, keys: &[Box<[u8]>]) -> Result<usize, Refusal> {
     let query = encode(Operation::Sizes, slot, 0, keys.iter().map(|key| &**key));
@@ -227,7 +248,7 @@ impl Account {
 }
 
 impl Reservation {
-    fn new(permits: [Option<Permit>; 3]) -> Reservation {
+    fn new(permits: [Option<Permit>; 4]) -> Reservation {
         Reservation(Some(Box::new(Permits { permits, proposed_to: None })))
     }
 
