@@ -1,6 +1,6 @@
 //! The memory limit.
 
-use crate::cluster::{Cluster, ask, eventually, free_ports};
+use crate::cluster::{Cluster, ask, eventually, free_ports, raftyard};
 use crate::limits::Single;
 use std::io::Write;
 use std::net::{SocketAddr, TcpStream};
@@ -182,4 +182,26 @@ fn copies_of_a_source_that_grows_concurrently_exceed_the_limit_by_one_copy_at_mo
         socket.peek(&mut [0]).unwrap();
     }
     assert!(info(single.address, "used_memory_dataset") <= 5 * MIB);
+}
+
+#[test]
+fn a_full_node_does_not_fill_up_again_while_it_replays_its_logs() {
+    let (home, ports) = (tempfile::tempdir().unwrap(), free_ports(2));
+    let mut command = raftyard(&home);
+    command.args(["--address", &format!("{}@{}", ports[0], ports[1].port()), "--groups", "2", "--admin", "off"]);
+    command.args(["--maxmemory", "4mb", "--proposal-timeout-ms", "60000"]);
+    command.env("RAFTYARD_LOG", "error").stdout(Stdio::null());
+    let mut single = Single { child: command.spawn().unwrap(), _home: home, address: ports[0] };
+    eventually("it serves", || single.try_ask("SET a 1\r\n") == "+OK\r\n");
+    // The scripts delay the replay of the group of `a`. The key `b` is in the other group.
+    let scripts = "EVAL \"while true do end\" 1 a\r\n".repeat(20);
+    eventually("it is full", || single.try_ask(&(scripts.clone() + &fill("a", 0..5))).ends_with(OOM));
+    single.child.kill().unwrap();
+    single.child.wait().unwrap();
+    single.child = command.spawn().unwrap();
+    eventually("the write is rejected", || {
+        let reply = single.try_ask(&fill("b", 0..1));
+        assert!(!reply.starts_with(':'), "the write was accepted");
+        reply == OOM
+    });
 }

@@ -27,6 +27,12 @@ impl Replay {
 }
 
 impl Membership {
+    /// The number of entries that this node has yet to apply from the logs that it started with.
+    pub(in crate::serve) fn entries_to_replay(&self) -> u64 {
+        let knowledge = self.knowledge();
+        knowledge.local.iter().map(|(place, status)| knowledge.unapplied(*place, status)).sum()
+    }
+
     /// Blocks while the node applies its logs and other nodes lead its groups. It takes no leaderships from then until
     /// [`maintain`](Self::maintain) runs. Returns false as soon as `goes_on` does.
     pub(in crate::serve) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {

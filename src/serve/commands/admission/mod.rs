@@ -4,6 +4,7 @@
 //! of other commands are in its way, and it is rejected only if the stored data leaves no room for it.
 
 mod gate;
+mod startup;
 mod upkeep;
 
 pub(super) use upkeep::maintain;
@@ -19,6 +20,7 @@ use futures_timer::Delay;
 use gate::{Gate, Permit};
 use raftyard::{GroupId, NodeConfig, ReadMode};
 use raftyard_runtime::core::core_of;
+use startup::Startup;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,6 +36,9 @@ const UNRESERVED_WRITES: u64 = 1 << 20;
 /// Watches and renames may exceed the limit by the limit divided by this number.
 const BOOKKEEPING_DIVISOR: u64 = 16;
 const BUSY: &str = "TRYAGAIN overloaded: too many scripts or large writes are in flight";
+const REPLAYING: &str = "TRYAGAIN this node is replaying its logs and does not know its free memory yet";
+/// How often a waiting command checks whether the node has replayed its logs.
+const REPLAY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reservations of a node.
 #[derive(Debug)]
@@ -47,6 +52,7 @@ pub(super) struct Admission {
     scripts: Arc<Gate>,
     /// The time in microseconds, for each core.
     backlogs: Vec<Arc<Gate>>,
+    startup: Startup,
     /// How long a command waits for its reservation.
     wait_max: Duration,
 }
@@ -85,6 +91,7 @@ impl Admission {
             data: Arc::default(),
             scripts: Arc::default(),
             backlogs,
+            startup: Startup::default(),
             wait_max: config.proposal_timeout,
         }
     }
@@ -115,7 +122,8 @@ impl Admission {
                 None,
             ]);
         }
-        (self.has_room(account, &demand) && (scripts == 0 || !self.is_full(account))).then_some(reservation)
+        let fits = self.has_room(account, &demand) && (scripts == 0 || !self.is_full(account));
+        (fits && self.passes_startup(account, &demand)).then_some(reservation)
     }
 
     /// Waits until a command can be admitted. If memory is full and `may_restrict` is set, the command's scripts are
@@ -132,11 +140,14 @@ impl Admission {
             if !self.has_room(account, &demand) {
                 return Err(self.reject(draft));
             }
+            while !self.passes_startup(account, &demand) {
+                Delay::new(REPLAY_POLL_INTERVAL).await;
+            }
             Ok(self.reserve(account, &demand, copy_permit).await)
         };
         let timeout = async {
             Delay::new(self.wait_max).await;
-            Err(BUSY.into())
+            Err(Refusal::from(if self.startup.is_over() { BUSY } else { REPLAYING }))
         };
         let mut reservation = or(reserve, timeout).await?;
         let restricts = demand.script_bytes > 0 && self.is_full(account);
@@ -187,6 +198,11 @@ impl Admission {
         let fits = |bytes: usize, limit: u64| bytes == 0 || used + bytes as u64 <= limit;
         fits(demand.data_bytes, limit)
             && fits(demand.bookkeeping_bytes, limit.saturating_add(limit / BOOKKEEPING_DIVISOR))
+    }
+
+    fn passes_startup(&self, account: &Account, demand: &Demand) -> bool {
+        let bytes = demand.data_bytes + demand.bookkeeping_bytes + demand.script_bytes;
+        self.startup.try_grant(bytes, || self.limit(account))
     }
 
     fn is_full(&self, account: &Account) -> bool {
@@ -288,6 +304,7 @@ mod tests {
     fn node(setting: Setting) -> (Admission, Arc<Account>) {
         let admission =
             Admission::new(Arc::new(Memory::new(setting)), &NodeConfig { cores: 1, ..NodeConfig::default() });
+        admission.startup.finish();
         let account = admission.open_account(GroupId(1));
         (admission, account)
     }

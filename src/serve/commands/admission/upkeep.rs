@@ -8,12 +8,15 @@ use raftyard::{NodeId, Unavailable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The time between attempts to compact a log after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The replay counts as finished if no entry is applied for this long. A group without a majority cannot replay its log,
+/// and must not block the writes of the other groups.
+const REPLAY_STALL_MAX: Duration = Duration::from_secs(10);
 /// Replaying the logs may exceed the limit by the limit divided by this number.
 const REPLAY_EXCESS_DIVISOR: u64 = 8;
 
@@ -33,7 +36,19 @@ pub(in crate::serve::commands) async fn maintain(store: &Store) {
             groups.cloned().map(release_abandoned).collect::<tokio::task::JoinSet<_>>().join_all().await;
         }
     };
-    tokio::join!(track, release, bound_replay(store));
+    tokio::join!(track, release, bound_replay(store), await_replay(store));
+}
+
+/// Lifts the restriction on writes once the node has applied the logs that it started with.
+async fn await_replay(store: &Store) {
+    let (mut left, mut changed) = (store.membership.entries_to_replay(), Instant::now());
+    while left > 0 && changed.elapsed() < REPLAY_STALL_MAX {
+        sleep(INTERVAL).await;
+        if std::mem::replace(&mut left, store.membership.entries_to_replay()) != left {
+            changed = Instant::now();
+        }
+    }
+    store.admission.startup.finish();
 }
 
 /// Updates the ceiling of each group and the figures that this node reports. `reports` keeps the last report of a peer
