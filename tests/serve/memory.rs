@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, ask, eventually, free_ports, raftyard};
 use crate::limits::Single;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Stdio};
 
@@ -204,4 +204,23 @@ fn a_full_node_does_not_fill_up_again_while_it_replays_its_logs() {
         assert!(!reply.starts_with(':'), "the write was accepted");
         reply == OOM
     });
+}
+
+#[test]
+fn large_replies_are_discarded_while_many_clients_do_not_read() {
+    let single = Single::start(&["--in-flight-bytes-max", "8388608", "--proposal-timeout-ms", "60000"]);
+    assert_eq!(single.try_ask("SETRANGE k 7999999 x\r\n"), ":8000000\r\n");
+    for (request, error) in
+        [("MGET k k\r\n", b"-TRYAGAIN"), ("MULTI\r\nDEL {k}x\r\nMGET k k\r\nEXEC\r\n", b"-UNKNOWN ")]
+    {
+        eventually("a large reply is discarded", || {
+            let mut sockets: Vec<_> = (0..8).map(|_| single.connect()).collect();
+            sockets.iter_mut().for_each(|socket| socket.write_all(request.as_bytes()).unwrap());
+            sockets.iter_mut().any(|socket| {
+                let mut start = [0; 40];
+                socket.read_exact(&mut start).is_ok() && start.windows(error.len()).any(|text| text == error)
+            })
+        });
+    }
+    eventually("large replies are sent again", || single.try_ask("MGET k\r\n").len() > 8_000_000);
 }

@@ -3,6 +3,7 @@
 use super::order::{Kind, Order};
 use super::output::Output;
 use crate::serve::commands::client::{Access, Failure, Job, Running};
+use crate::serve::front::budget::ALLOWANCE_BYTES;
 use crate::serve::front::{Front, Groups};
 use crate::serve::outcome;
 use crate::serve::reply::{Reply, Version};
@@ -172,6 +173,7 @@ impl Pipeline {
         };
         let may_wait = self.gave_up.is_none_or(|at| now - at > outcome::LEADER_WAIT_MAX);
         let reply = match result {
+            Ok(reply) if task.gathers => discard_if_overloaded(&self.front, reply, task.writes),
             Ok(reply) => reply,
             Err(failure) if may_wait && outcome::is_between_leaders(&failure, membership, groups().store.slots) => {
                 task.stage =
@@ -211,4 +213,20 @@ impl Pipeline {
         self.reply_bytes += reply.bytes();
         self.replies[(number - self.first) as usize].1 = Some(reply);
     }
+}
+
+/// Replaces a large reply with an error while the unread replies of all clients exceed twice their pool.
+///
+/// A connection with unread replies starts no further requests. That is not enough, because the size of a reply is not
+/// known in advance, and many connections can each start their first requests at the same time.
+fn discard_if_overloaded(front: &Front, reply: Reply, writes: bool) -> Reply {
+    let bytes_max = front.limits.in_flight_bytes_max.saturating_mul(2);
+    if front.counters.unread_reply_bytes() <= bytes_max || reply.bytes() <= ALLOWANCE_BYTES {
+        return reply;
+    }
+    let outcome =
+        if writes { "UNKNOWN the command was executed, but its reply was discarded" } else { "TRYAGAIN overloaded" };
+    Reply::error(format!(
+        "{outcome}: clients have more than {bytes_max} bytes of unread replies (twice in_flight_bytes_max)"
+    ))
 }

@@ -57,6 +57,11 @@ pub(in crate::serve) struct Requests {
 }
 
 impl Counters {
+    /// The bytes of unread replies that count against their pool.
+    pub(in crate::serve) fn unread_reply_bytes(&self) -> usize {
+        self.reply_bytes.load(Relaxed)
+    }
+
     /// Counts a request that was answered on a core's port, or else on the node's.
     pub(in crate::serve) fn record(&self, core: Option<u16>, writes: bool, reply: &Reply, latency: Duration) {
         let shard = &self.shards[core.map_or(0, |core| usize::from(core) + 1) % SHARDS][usize::from(writes)];
