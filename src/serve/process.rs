@@ -143,7 +143,8 @@ impl Process<'_> {
         if !self.wait_for(certify)? {
             return Ok(());
         }
-        let clocks = Arc::new(Clocks::new(config.node, Arc::clone(&self.membership.memory.usage)));
+        let (usage, applied_rules) = (&self.membership.memory.usage, &self.membership.applied_rules);
+        let clocks = Arc::new(Clocks::new(config.node, Arc::clone(usage), Arc::clone(applied_rules)));
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
         let machines = move |group| Machine::with_clock(of_groups.of(group));
         let mut node = Arc::new(Node::open_with_options(config, further, machines)?);

@@ -224,3 +224,13 @@ fn large_replies_are_discarded_while_many_clients_do_not_read() {
     }
     eventually("large replies are sent again", || single.try_ask("MGET k\r\n").len() > 8_000_000);
 }
+
+#[test]
+fn a_node_reports_that_its_logs_need_the_release_that_added_rename() {
+    let single = start("0");
+    let needs =
+        |level: u32| single.try_ask("RAFTYARD '{\"report\":{}}'\r\n").contains(&format!("\"log_level\":{level},"));
+    assert!(needs(0));
+    assert_eq!(single.try_ask("RENAME k {k}2\r\n"), "+OK\r\n");
+    assert!(needs(4));
+}

@@ -6,6 +6,7 @@
 //!
 //! The machine sets the clock and never reads it: what a command does depends on the log alone.
 
+use super::AppliedRules;
 use super::command::{Operation, encode};
 use super::keys::{CLOCKS_DIFFER_MAX, Keys, NEVER, Time};
 use crate::serve::memory::{Gauge, Usage};
@@ -79,22 +80,27 @@ pub(in crate::serve) struct Clocks {
     own: NodeId,
     source: u64,
     usage: Arc<Usage>,
+    applied_rules: Arc<AppliedRules>,
     clocks: Mutex<HashMap<GroupId, SharedClock>>,
 }
 
 impl Clocks {
-    /// The groups add their memory to `usage`.
-    pub(in crate::serve) fn new(own: NodeId, usage: Arc<Usage>) -> Clocks {
+    /// The groups add their memory to `usage`, and record the rules of their entries in `applied_rules`.
+    pub(in crate::serve) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
         // If the boot is not known, each start counts as another one.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();
         (own, boot).hash(&mut hasher);
-        Clocks { own, source: hasher.finish(), usage, clocks: Mutex::default() }
+        Clocks { own, source: hasher.finish(), usage, applied_rules, clocks: Mutex::default() }
     }
 
     pub(in crate::serve) fn of(&self, group: GroupId) -> SharedClock {
         let new = || {
-            let clock = Clock { memory: Gauge::new(Arc::clone(&self.usage)), ..Clock::new(self.own, self.source) };
+            let clock = Clock {
+                memory: Gauge::new(Arc::clone(&self.usage)),
+                applied_rules: Arc::clone(&self.applied_rules),
+                ..Clock::new(self.own, self.source)
+            };
             SharedClock(Arc::new(Mutex::new(clock)))
         };
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_insert_with(new).clone()
@@ -151,6 +157,7 @@ pub(in crate::serve) struct Clock {
     /// How many keys there are, and how many of them expire.
     pub(in crate::serve) count: (usize, usize),
     pub(in crate::serve) memory: Gauge,
+    pub(super) applied_rules: Arc<AppliedRules>,
 }
 
 impl Clock {
@@ -168,12 +175,17 @@ impl Clock {
             next_expiry: NEVER,
             count: (0, 0),
             memory: Gauge::default(),
+            applied_rules: Arc::default(),
         }
     }
 
     /// The replica is gone.
     pub(super) fn reset(&mut self) {
-        *self = Clock { memory: self.memory.emptied(), ..Clock::new(self.own, self.source) };
+        *self = Clock {
+            memory: self.memory.emptied(),
+            applied_rules: Arc::clone(&self.applied_rules),
+            ..Clock::new(self.own, self.source)
+        };
     }
 
     pub(super) fn handle_leader(&mut self, leader: Option<NodeId>, term: Term) {

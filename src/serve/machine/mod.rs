@@ -1,6 +1,7 @@
 //! The state machine of a group of slots: keys and values in memory. What it answers depends on the log alone.
 
 pub(super) mod answer;
+mod applied;
 pub(super) mod calls;
 pub(super) mod clock;
 pub(super) mod command;
@@ -18,12 +19,13 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+pub(super) use applied::AppliedRules;
 pub(super) use clock::Clocks;
 
 use answer::{late, refused};
 use bytes::Bytes;
 use clock::{Clock, SharedClock};
-use command::{Command, Operation};
+use command::{Command, Operation, Rules};
 use keys::{Keys, Time};
 use raftyard::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
 use snapshot::{Reading, Writing};
@@ -74,15 +76,17 @@ impl StateMachine for Machine {
     /// If a command is of a later version: this replica can't know what it does, and must not go on without it. The group
     /// stops on this node, and goes on when that is upgraded.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
-        let (mut term, mut peak_bytes) = (None, 0);
+        let (mut term, mut peak_bytes, mut rules) = (None, 0, Rules::Unmetered);
         for command in commands {
             responses.push(self.change(command.data, command.index.0));
             term = Some(command.term);
+            rules = rules.max(applied::rules_of(command.data));
             peak_bytes = peak_bytes.max(self.keys.size() as u64);
         }
         if term.is_some() {
             self.notify(|clock| {
                 clock.handle_applied(&self.keys, term);
+                clock.applied_rules.record(rules);
                 clock.memory.peak_bytes = clock.memory.peak_bytes.max(peak_bytes);
             });
         }

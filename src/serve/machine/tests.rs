@@ -368,7 +368,7 @@ fn ordinary_work_fits_into_a_script() {
 /// A replica that is behind stamps a read by its wall clock or an earlier leader's time, and answers when it has caught up.
 #[test]
 fn a_read_that_waited_for_the_log_goes_by_the_time_of_the_log() {
-    let clock = Clocks::new(NodeId(1), Default::default()).of(raftyard::GroupId(1));
+    let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard::GroupId(1));
     let m = &mut Machine::with_clock(clock.clone());
     m.change(&clock.lock().mark(clock::Moment::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");

@@ -1,9 +1,9 @@
 //! The coordinator's decisions: whether an operator's change is allowed, and which topology results from it. Pure.
 
-use super::Phase;
 use super::knowledge::Knowledge;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
+use super::{Phase, compatibility};
 use std::time::Instant;
 
 /// Changes a topology, or returns the reason why it cannot.
@@ -75,6 +75,7 @@ fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option
         ));
     }
     identity.check_groups(next)?;
+    compatibility::check_joining(knowledge, &identity)?;
     let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == *address);
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));

@@ -5,7 +5,7 @@
 
 use super::changes::{self, updated};
 use super::protocol::{Change, Failure, Preview, Report};
-use super::topology::Topology;
+use super::topology::{LEVEL, Topology};
 use super::{Membership, blocking, random};
 use crate::serve::machine::answer::reply;
 use crate::serve::machine::command::{Operation, encode};
@@ -83,6 +83,11 @@ impl Membership {
     async fn report_of_joining(&self, address: &str) -> Result<Report, Failure> {
         let address: Address = address.parse().map_err(Failure::refused)?;
         let report = self.report_of(&mut self.client(address.clone()), None).await;
+        if report.as_ref().is_ok_and(|report| report.identity.level < LEVEL) {
+            // Whether an older node may join depends on the commands that the members have applied by now.
+            self.wait_for_reports().await;
+            self.publish();
+        }
         let report = report.map_err(|failure| match failure {
             Failure::Unreachable(why) => {
                 Failure::Later(format!("{address}: {why}; start an empty node at that address first"))

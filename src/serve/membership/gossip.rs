@@ -112,6 +112,7 @@ impl Membership {
         if let Some(sender) = from {
             knowledge.meet(sender, Instant::now());
         }
+        knowledge.own.log_level = self.log_level();
         knowledge.own.memory = Some(Arc::new(self.memory.report()));
         match knowledge.own.clone() {
             report if Some(report.serial) == known => Report { topology: None, leads: Arc::default(), ..report },

@@ -64,6 +64,7 @@ impl Knowledge {
                 called_by: None,
                 mark: None,
                 memory: None,
+                log_level: 0,
                 serial: random(),
                 topology,
                 leads,

@@ -9,6 +9,7 @@ mod admission;
 mod calls;
 mod changes;
 pub(super) mod client;
+mod compatibility;
 mod coordinator;
 mod data_dir;
 mod exports;
@@ -94,6 +95,7 @@ pub(super) struct Membership {
     all_metered: AtomicBool,
     all_extended: AtomicBool,
     pub(super) memory: Arc<super::memory::Memory>,
+    pub(super) applied_rules: Arc<super::machine::AppliedRules>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -264,6 +266,7 @@ impl Membership {
             let places = present.map(|(id, ports)| (NodeId(*id), ports.place(None)));
             self.resolver.set_others(places.collect());
         }
+        knowledge.own.log_level = self.log_level();
         self.own.store(knowledge.own.node, Ordering::Relaxed);
         self.all_metered.store(knowledge.below(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
         self.all_extended.store(knowledge.below(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);

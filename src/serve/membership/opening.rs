@@ -68,6 +68,7 @@ impl Membership {
             all_metered: Default::default(),
             all_extended: Default::default(),
             memory: Arc::new(crate::serve::memory::Memory::new(options.maxmemory)),
+            applied_rules: Arc::default(),
         });
         membership.publish();
         let gossip = Arc::clone(&membership).gossip();

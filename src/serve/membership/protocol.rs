@@ -244,6 +244,9 @@ pub(in crate::serve) struct Report {
     pub(super) mark: Option<u64>,
     /// Absent in the reports of earlier releases.
     pub(super) memory: Option<Arc<crate::serve::memory::Report>>,
+    /// The level that a node needs in order to apply this node's logs. Zero in the reports of earlier releases.
+    #[serde(default)]
+    pub(super) log_level: u32,
     /// Changes with the two fields below.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,

@@ -3,7 +3,7 @@
 use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
 use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
-use super::{Phase, View};
+use super::{Phase, View, compatibility};
 use raftyard::NodeId;
 use std::time::Instant;
 
@@ -38,6 +38,7 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord, now:
         _ if knowledge.is_superseded(id) => Some("being replaced".to_owned()),
         _ if starting => Some("starting, and still reading its logs".to_owned()),
         None => Some("no reply yet".to_owned()),
+        _ if compatibility::is_too_old(knowledge, id) => Some(compatibility::TOO_OLD.to_owned()),
         Some(Err(Failure::Older)) => None,
         Some(Err(failure)) => Some(failure.to_string()),
         Some(Ok(Report { phase: Phase::Waiting(reason), .. })) => Some(reason.clone()),
