@@ -97,7 +97,10 @@ fn a_node_with_an_older_copy_of_its_directory_serves_again() {
     const KEYS: u64 = 50;
     let mut cluster = Cluster::start();
     let mut client = cluster.client();
-    let mut write = |value: &str| (0..KEYS).for_each(|key| client.set(key, value).expect("a majority serves"));
+    // An election can leave the outcome of a write unknown. These writes are idempotent, so they can be repeated.
+    let mut write = |value: &str| {
+        (0..KEYS).for_each(|key| eventually("a majority serves", || client.set::<_, _, ()>(key, value).is_ok()))
+    };
     write("old");
     cluster.end(2);
     cluster.copy_directory(2, false);
