@@ -59,6 +59,10 @@ impl Passwords {
         self.current.is_some()
     }
 
+    pub(super) fn contains(&self, password: &Password) -> bool {
+        self.iter().any(|own| own == password)
+    }
+
     pub(super) fn iter(&self) -> impl Iterator<Item = &Password> {
         self.current.iter().chain(&self.alternate)
     }
@@ -83,9 +87,9 @@ impl Credentials {
         (!self.client.is_set()).then_some(Role::Client)
     }
 
-    /// The role that a password grants, or `None` if the password is wrong.
-    pub(super) fn role_of(&self, given: &[u8]) -> Option<Role> {
-        self.iter().find(|(_, password)| password.matches(given)).map(|(role, _)| role)
+    /// The password that equals `given`, with the role that it grants.
+    pub(super) fn find(&self, given: &[u8]) -> Option<(Role, &Password)> {
+        self.iter().find(|(_, password)| password.matches(given))
     }
 
     pub(super) fn may_administer(&self, role: Role) -> bool {

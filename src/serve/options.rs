@@ -264,7 +264,7 @@ impl Options {
                 return Err(OptionError::OnlyAlternate(setting));
             }
         }
-        if admin.iter().any(|password| client.iter().any(|other| other == password)) {
+        if admin.iter().any(|password| client.contains(password)) {
             return Err(OptionError::SharedPassword);
         }
         Ok(())

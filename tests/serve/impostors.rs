@@ -1,15 +1,23 @@
 //! What a node sends to a process that listens at a peer's address, and which peers it accepts.
 
 use crate::cluster::{Cluster, WITHIN, ask, eventually, free_ports};
-use std::io::{BufRead, BufReader, Write};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
 
 const PASSWORD: &str = "s3cret";
 const WRONGPASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 
-/// Accepts one connection and answers its commands until the caller closes it or sends `RAFTYARD`. Returns the commands.
+/// Accepts one connection and [answers](answer) its commands.
 fn converse(listener: &TcpListener, reply: impl Fn(&[String]) -> String) -> Vec<Vec<String>> {
+    answer(accept(listener), reply)
+}
+
+fn accept(listener: &TcpListener) -> TcpStream {
     listener.set_nonblocking(true).expect("a socket");
     let mut accepted = None;
     eventually("a node connects", || {
@@ -18,10 +26,17 @@ fn converse(listener: &TcpListener, reply: impl Fn(&[String]) -> String) -> Vec<
     });
     let (socket, _) = accepted.expect("a connection");
     socket.set_read_timeout(Some(WITHIN)).expect("a timeout");
-    let (mut lines, mut commands) = (BufReader::new(&socket).lines().map_while(Result::ok), Vec::new());
-    while let Some(count) = lines.next().and_then(|line| line.strip_prefix('*')?.parse::<usize>().ok()) {
-        let words: Vec<_> = lines.by_ref().take(2 * count).skip(1).step_by(2).collect();
-        let is_last = words[0] == "RAFTYARD" || (&socket).write_all(reply(&words).as_bytes()).is_err();
+    socket
+}
+
+/// Replies to commands until the caller closes the connection or sends `RAFTYARD`. Returns the commands.
+fn answer(stream: impl Read + Write, reply: impl Fn(&[String]) -> String) -> Vec<Vec<String>> {
+    let (mut stream, mut commands) = (BufReader::new(stream), Vec::new());
+    loop {
+        let mut lines = stream.by_ref().lines().map_while(Result::ok);
+        let Some(count) = lines.next().and_then(|line| line.strip_prefix('*')?.parse::<usize>().ok()) else { break };
+        let words: Vec<_> = lines.take(2 * count).skip(1).step_by(2).collect();
+        let is_last = words[0] == "RAFTYARD" || stream.get_mut().write_all(reply(&words).as_bytes()).is_err();
         commands.push(words);
         if is_last {
             break;
@@ -65,14 +80,22 @@ fn start_with(flags: &[&str]) -> Cluster {
 
 /// Tells the first node, with the client password, that node 3 is at `address`. Nodes of earlier releases do this.
 fn announce(cluster: &Cluster, address: SocketAddr) -> String {
-    let call = |request: &str| {
-        let socket = TcpStream::connect(cluster.addresses[0]).expect("it runs");
-        ask(socket, format!("AUTH {PASSWORD}\r\nRAFTYARD '{request}'\r\n").as_bytes())
-    };
+    let call = |request: &str| call_as_older_node(cluster, request);
     let report = call(r#"{"report":{}}"#);
     let report: serde_json::Value = serde_json::from_str(report.lines().nth(2).expect("a report")).expect("JSON");
     let (uid, port) = (&report["topology"]["uid"], address.port());
     call(&format!(r#"{{"report":{{"from":{{"uid":{uid},"node":3,"address":"{address}@{port}"}}}}}}"#))
+}
+
+fn call_as_older_node(cluster: &Cluster, request: &str) -> String {
+    let socket = TcpStream::connect(cluster.addresses[0]).expect("it runs");
+    ask(socket, format!("AUTH {PASSWORD}\r\nRAFTYARD '{request}'\r\n").as_bytes())
+}
+
+/// Rejects every login, as an older node does with the challenge. Returns the passwords that one connection sent.
+fn passwords_received(listener: &TcpListener) -> Vec<String> {
+    let commands = converse(listener, |_| WRONGPASS.to_owned());
+    commands.into_iter().filter(|words| words.len() == 2 && words[0] == "AUTH").map(|words| words[1].clone()).collect()
 }
 
 #[test]
@@ -87,7 +110,46 @@ fn the_password_goes_only_to_an_older_peer_that_has_authenticated_first() {
 
     eventually("the older peer receives the password", || {
         announce(&cluster, cluster.addresses[2]);
-        converse(&listener, |_| WRONGPASS.to_owned()).iter().any(|words| words == &["AUTH", PASSWORD])
+        passwords_received(&listener) == [PASSWORD]
+    });
+}
+
+#[test]
+fn the_holder_of_one_password_does_not_receive_the_other_during_a_rotation() {
+    let mut cluster = Cluster::new();
+    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
+    std::fs::write(cluster.home.path().join("alternate"), "the-new-password").expect("a file");
+    cluster.flags[0] = vec![format!("--password={PASSWORD}"), "--alternate-password-file=alternate".to_owned()];
+    cluster.spawn(0);
+    eventually("the port is open", || TcpStream::connect(cluster.addresses[0]).is_ok());
+    let mut received = Vec::new();
+    eventually("the older peer receives a password", || {
+        call_as_older_node(&cluster, r#"{"report":{}}"#);
+        received = passwords_received(&listener);
+        !received.is_empty()
+    });
+    assert_eq!(received, [PASSWORD]);
+}
+
+#[test]
+fn an_address_in_the_settings_receives_no_password_unless_an_older_node_has_called() {
+    let mut cluster = Cluster::new();
+    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
+    cluster.flags[0] = vec![format!("--password={PASSWORD}")];
+    cluster.spawn(0);
+    assert_distrusted(&listener, 1, |_| WRONGPASS.to_owned());
+}
+
+#[test]
+fn a_wrong_address_in_cluster_add_receives_no_password() {
+    let cluster = start_with(&["--password", PASSWORD]);
+    let mistyped = free_ports(1)[0];
+    let listener = TcpListener::bind(mistyped).expect("a free port");
+    std::fs::write(cluster.home.path().join("password"), PASSWORD).expect("a file");
+    let add = format!("cluster add {mistyped} --target {} --password-file password", cluster.addresses[0]);
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert!(!program(&cluster, &add)));
+        assert_eq!(passwords_received(&listener), [""; 0]);
     });
 }
 
@@ -114,6 +176,13 @@ fn a_new_node_with_an_admin_password_needs_a_proof_even_from_the_peers_in_its_se
 
 /// Starts three nodes that discover each other. Returns the cluster and the first beacon's address.
 fn start_with_beacons(tls_beacon: bool) -> (Cluster, SocketAddr) {
+    let (mut cluster, beacon) = configure_beacons(tls_beacon);
+    (0..3).for_each(|place| cluster.spawn(place));
+    (0..3).for_each(|place| eventually("the node is ready", || cluster.log(place).contains("INFO ready")));
+    (cluster, beacon)
+}
+
+fn configure_beacons(tls_beacon: bool) -> (Cluster, SocketAddr) {
     let (mut cluster, beacons) = (Cluster::new(), free_ports(3));
     assert!(program(&cluster, "certs"));
     let members: String = (1..).zip(&beacons).map(|(id, beacon)| format!("{id} = '{beacon}'\n")).collect();
@@ -127,10 +196,41 @@ fn start_with_beacons(tls_beacon: bool) -> (Cluster, SocketAddr) {
         );
         std::fs::write(cluster.home.path().join(format!("{id}.toml")), settings).expect("a file");
         cluster.flags[place] = vec![format!("--config={id}.toml")];
-        cluster.spawn(place);
     }
-    (0..3).for_each(|place| eventually("the node is ready", || cluster.log(place).contains("INFO ready")));
     (cluster, beacons[0])
+}
+
+/// Publishes `clients` as the client address of node 3.
+fn publish(cluster: &Cluster, beacon: SocketAddr, clients: SocketAddr, replication: SocketAddr) {
+    let places = format!("raftyard-3: {replication} clients={clients}\n");
+    std::fs::write(cluster.home.path().join("places"), places).expect("a file");
+    eventually("the address is published", || program(cluster, &format!("beacon publish places --url {beacon}")));
+}
+
+/// The certificate is valid for the host, but its holder belongs to another cluster that shares the CA.
+#[test]
+fn a_certificate_alone_does_not_obtain_the_password() {
+    let mut cluster = Cluster::new();
+    assert!(program(&cluster, "certs --nodes 1") && program(&cluster, "certs --nodes 3 --cluster 2"));
+    let listener = TcpListener::bind(cluster.addresses[2]).expect("a free port");
+    cluster.flags[0] =
+        vec![format!("--password={PASSWORD}"), "--tls-dir=certs/node-1".into(), "--tls-clients=true".into()];
+    cluster.spawn(0);
+
+    let directory = cluster.home.path().join("certs/node-3");
+    let chain = vec![CertificateDer::from_pem_file(directory.join("tls.crt")).expect("a certificate")];
+    let key = PrivateKeyDer::from_pem_file(directory.join("tls.key")).expect("a key");
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange, and the node uses ring too")]
+    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("TLS 1.3").with_no_client_auth();
+    let config = Arc::new(builder.with_single_cert(chain, key).expect("a matching key"));
+    let mut commands = Vec::new();
+    eventually("the node begins a login", || {
+        let connection = ServerConnection::new(Arc::clone(&config)).expect("a valid configuration");
+        commands = answer(StreamOwned::new(connection, accept(&listener)), |_| WRONGPASS.to_owned());
+        !commands.is_empty()
+    });
+    assert!(!commands.concat().concat().contains(PASSWORD), "{commands:?}");
 }
 
 #[test]
@@ -141,15 +241,42 @@ fn an_open_beacon_is_named_in_a_warning_and_its_addresses_receive_no_password() 
     cluster.kill(2);
     let [forged, unused] = free_ports(2)[..] else { unreachable!("two ports") };
     let listener = TcpListener::bind(forged).expect("a free port");
-    let places = format!("raftyard-3: {unused} clients={forged}\n");
-    std::fs::write(cluster.home.path().join("places"), places).expect("a file");
-    eventually("the address is published", || program(&cluster, &format!("beacon publish places --url {beacon}")));
+    publish(&cluster, beacon, forged, unused);
     // After a restart, the node no longer remembers the address that node 3 announced itself.
     cluster.kill(0);
     cluster.spawn(0);
     assert_distrusted(&listener, 1, |_| WRONGPASS.to_owned());
     // A relay passes on the challenge of a real node, and must not get the proof for it.
     assert_distrusted(&listener, 1, mirror(cluster.addresses[1]));
+}
+
+#[test]
+fn an_address_that_has_just_left_the_beacon_receives_no_password() {
+    let (mut cluster, beacon) = configure_beacons(false);
+    // The beacon's first start needs all members. The cluster must not bootstrap, so node 3 has a different setting.
+    cluster.flags[2].push("--groups=1".to_owned());
+    (0..3).for_each(|place| cluster.spawn(place));
+    (0..2).for_each(|place| eventually("node 3 is found", || cluster.log(place).contains("disagree on")));
+    cluster.kill(2);
+    let [first, second, unused] = free_ports(3)[..] else { unreachable!("three ports") };
+    let listeners = [first, second].map(|address| TcpListener::bind(address).expect("a free port"));
+    listeners.iter().for_each(|listener| listener.set_nonblocking(true).expect("a socket"));
+    // A node keeps calling an address for a moment after the beacon has replaced it.
+    for (current, address) in [first, second].into_iter().enumerate().cycle().take(8) {
+        publish(&cluster, beacon, address, unused);
+        let mut has_moved = false;
+        eventually("a node calls the published address", || {
+            for (index, listener) in listeners.iter().enumerate() {
+                while let Ok((socket, _)) = listener.accept() {
+                    socket.set_read_timeout(Some(WITHIN)).expect("a timeout");
+                    let commands = answer(socket, |_| WRONGPASS.to_owned());
+                    assert!(!commands.concat().concat().contains(PASSWORD), "{commands:?}");
+                    has_moved |= index == current;
+                }
+            }
+            has_moved
+        });
+    }
 }
 
 #[test]

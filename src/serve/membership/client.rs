@@ -1,8 +1,8 @@
 //! Sends [`Request`]s to a node.
 
 use super::protocol::{Failure, Request};
-use crate::serve::credentials::Credentials;
 use crate::serve::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
+use crate::serve::credentials::{Credentials, Password};
 use crate::serve::tls::server_name;
 use raftyard::beacon::Address;
 use rustls::ClientConfig;
@@ -16,31 +16,35 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// The next address of a name is tried after this long, beside the earlier ones.
+/// The delay before the next IP address of a host name is tried, concurrently with the earlier attempts.
 const CONNECT_STAGGER: Duration = Duration::from_millis(100);
 const LINE_BYTES_MAX: u64 = 16 << 10;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
-const UNPROVEN: &str = "the peer has not proved that it knows the password: it has no password, runs an earlier \
-                        release, or is not a node of this cluster";
+const UNPROVEN: &str = "the peer did not prove that it knows the password: it has no password, runs a version before \
+                        0.1.2, or is not a node of this cluster";
 
-/// What opens the ports for clients.
+/// The credentials and the policy for connecting to a node's client port.
 #[derive(Clone, Debug, Default)]
 pub(in crate::serve) struct Access {
     pub(in crate::serve) credentials: Credentials,
     pub(in crate::serve) tls: Option<Arc<ClientConfig>>,
     pub(in crate::serve) trust: Trust,
+    /// The password to send to a [vouched](Trust::Vouched) peer that rejects the challenge-response login, as earlier
+    /// releases do. No other password is ever sent.
+    pub(in crate::serve) fallback: Option<Password>,
 }
 
 /// What the caller knows about the peer at an address before that peer has authenticated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::serve) enum Trust {
-    /// Anyone may have published the address. The peer must prove a password, and it must advertise this address.
-    Hearsay,
-    /// The address belongs to a node, but another process may be listening there. The peer must prove a password.
+    /// Anyone may have published the address. The peer must prove a password, and it must advertise this address, so
+    /// that it cannot relay the login to a real node.
     #[default]
+    Hearsay,
+    /// The operator has named the address, but another process may be listening there. The peer must prove a password.
+    /// It may advertise a different address, as a node behind a proxy does.
     Known,
-    /// The operator, a certificate or an authenticated node vouches for the peer. If the peer runs an earlier release, it
-    /// receives the client password. It never receives the admin password.
+    /// The peer is expected to be a node that cannot give a proof, so its replies are accepted without a proof.
     Vouched,
 }
 
@@ -62,9 +66,9 @@ impl Client {
         Client { address, access, connection: None }
     }
 
-    /// Uses `access` from now on. If the passwords have changed, the next request logs in again to get its new role.
+    /// Uses `access` from now on. If the admin passwords have changed, the next request logs in again to get the admin role.
     pub(super) fn set_access(&mut self, access: Access) {
-        if access.credentials != self.access.credentials {
+        if access.credentials.admin != self.access.credentials.admin {
             self.connection = None;
         }
         self.access = access;
@@ -118,24 +122,19 @@ async fn connect(address: &Address, access: &Access) -> io::Result<Result<Connec
     if access.credentials.is_empty() {
         return Ok(Ok(connection));
     }
-    let trust = if access.tls.is_some() { Trust::Vouched } else { access.trust };
-    Ok(log_in(&mut connection, address, &access.credentials, trust).await?.map(|()| connection))
+    Ok(log_in(&mut connection, address, access).await?.map(|()| connection))
 }
 
 /// Authenticates both sides with the [challenge-response login](proof).
-async fn log_in(
-    connection: &mut Connection,
-    address: &Address,
-    credentials: &Credentials,
-    trust: Trust,
-) -> io::Result<Result<(), Failure>> {
+async fn log_in(connection: &mut Connection, address: &Address, access: &Access) -> io::Result<Result<(), Failure>> {
+    let (credentials, trust) = (&access.credentials, access.trust);
     let nonce = proof::nonce();
     let reply = command(connection, &["AUTH", CHALLENGE_USER, &nonce]).await?;
     let Some(challenge) = reply.as_ref().ok().and_then(|reply| Challenge::parse(reply, &nonce)) else {
         return match (trust, reply) {
             // The peer has no passwords.
             (Trust::Vouched, Ok(_)) => Ok(Ok(())),
-            (Trust::Vouched, Err(_)) => send_password(connection, credentials).await.map(Ok),
+            (Trust::Vouched, Err(_)) => send_fallback(connection, access).await.map(Ok),
             // The first release has no passwords, and it rejects every `AUTH` with this prefix.
             (Trust::Known, Err(Failure::Unreachable(error))) if error.starts_with("ERR ") => Ok(Err(Failure::Older)),
             _ => Ok(Err(Failure::refused(UNPROVEN))),
@@ -155,12 +154,10 @@ async fn log_in(
     })
 }
 
-/// Logs in to a node of an earlier release. If the node accepts no password, it rejects the request that follows.
-async fn send_password(connection: &mut Connection, credentials: &Credentials) -> io::Result<()> {
-    for password in credentials.client.iter() {
-        if command(connection, &["AUTH", password.reveal()]).await?.is_ok() {
-            break;
-        }
+/// Logs in to a node of an earlier release. If the login fails, the node rejects the request that follows.
+async fn send_fallback(connection: &mut Connection, access: &Access) -> io::Result<()> {
+    if let Some(password) = &access.fallback {
+        drop(command(connection, &["AUTH", password.reveal()]).await?);
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 //! of two changes to the same epoch one fails, and is made again on top of the other.
 
 use super::changes::{self, updated};
+use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
 use super::topology::{LEVEL, Topology};
 use super::{Membership, blocking, random};
@@ -63,13 +64,14 @@ impl Membership {
         let mut next = updated(&self.knowledge(), &current);
         let joining = match change {
             Change::Add { address } | Change::Replace { address: Some(address), .. } => {
-                Some(self.report_of_joining(address).await?)
+                let address = address.parse().map_err(Failure::refused)?;
+                Some(self.report_of_joining(&address, self.access_to_joining(&address)).await?)
             }
             Change::Replace { node, address: None } => {
                 next.node(*node).map_err(Failure::Refused)?;
-                let address = self.knowledge().addresses.get(node).map(|ports| ports.clients.to_string());
+                let address = self.knowledge().addresses.get(node).map(|ports| ports.clients.clone());
                 let address = address.ok_or_else(|| Failure::refused("specify the new node's address with --with"))?;
-                Some(self.report_of_joining(&address).await?)
+                Some(self.report_of_joining(&address, self.access_to_replacement(&address)).await?)
             }
             _ => None,
         };
@@ -80,9 +82,8 @@ impl Membership {
     }
 
     /// Asks a node that is to be added for its report, and checks that it is reachable at the address it advertises.
-    async fn report_of_joining(&self, address: &str) -> Result<Report, Failure> {
-        let address: Address = address.parse().map_err(Failure::refused)?;
-        let report = self.report_of(&mut self.client(address.clone()), None).await;
+    async fn report_of_joining(&self, address: &Address, access: Access) -> Result<Report, Failure> {
+        let report = self.report_of(&mut Client::new(address.clone(), access.clone()), None).await;
         if report.as_ref().is_ok_and(|report| report.identity.level < LEVEL) {
             // Whether an older node may join depends on the commands that the members have applied by now.
             self.wait_for_reports().await;
@@ -95,8 +96,8 @@ impl Membership {
             failure => Failure::Refused(format!("{address}: {failure}")),
         })?;
         let named = &report.identity.address.clients;
-        if *named != address {
-            let there = self.report_of(&mut self.client(named.clone()), None).await;
+        if named != address {
+            let there = self.report_of(&mut Client::new(named.clone(), access), None).await;
             if !there.is_ok_and(|there| there.identity.disk == report.identity.disk) {
                 return Err(Failure::Refused(format!(
                     "the node at {address} advertises the address {named} but is not reachable there: correct its \

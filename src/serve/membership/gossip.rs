@@ -44,7 +44,7 @@ impl Membership {
     }
 
     async fn keep_asking(self: Arc<Self>, address: Address) {
-        let (mut client, mut last) = (self.client(address.clone()), None);
+        let (mut client, mut last) = (Client::new(address.clone(), self.access_to_peer(&address)), None);
         loop {
             client.set_access(self.access_to_peer(&address));
             let asked_at = Instant::now();
@@ -86,11 +86,6 @@ impl Membership {
         while has_older() && began.elapsed() < 2 * REPORT_MAX {
             sleep(PAUSE_PER_NODE).await;
         }
-    }
-
-    pub(super) fn client(&self, address: Address) -> Client {
-        let access = self.access_to(&address, true);
-        Client::new(address, access)
     }
 
     /// Asks for a report. What is the same as in the `last` one is not sent again.

@@ -1,65 +1,103 @@
 //! Decides how far this node trusts the peer at an address before that peer has proved that it knows a password.
 //!
 //! A node of an earlier release cannot give such a proof, and it accepts only the password itself. An impostor can claim
-//! to be such a node, so the claim counts only if something else supports it.
+//! to be such a node, so the claim alone never counts. A real older node authenticates to this node with the password
+//! and asks for a report several times per second. This node sends a password only while it receives such calls, and it
+//! sends only the password that it received.
+//!
+//! An address is untrusted unless a rule here names it. Do not invert this by looking for the address in the beacon:
+//! the beacon's contents can change between the choice of an address and the connection to it.
 
 use super::client::{Access, Trust};
 use super::protocol::Sender;
 use super::topology::NODES_MAX;
 use super::{Membership, lock};
+use crate::serve::credentials::Password;
 use raftyard::beacon::Address;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// How long an announcement stays valid. A running node repeats it several times per second.
-const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a call stays valid. A running node repeats it several times per second.
+const CALL_LIFETIME: Duration = Duration::from_secs(5);
 const OLDER_PEERS_MAX: usize = 2 * NODES_MAX;
 
-/// The addresses that nodes of an earlier release have announced after they authenticated to this node.
+/// The recent calls from nodes of an earlier release, by the address that each caller announced. A node that does not
+/// belong to a cluster yet announces no address.
 #[derive(Debug, Default)]
-pub(super) struct OlderPeers(HashMap<Address, Instant>);
+pub(super) struct OlderPeers(HashMap<Option<Address>, Call>);
+
+#[derive(Debug)]
+struct Call {
+    at: Instant,
+    /// The password with which the caller authenticated.
+    password: Password,
+}
 
 impl OlderPeers {
-    fn note(&mut self, address: &Address, now: Instant) {
-        self.0.retain(|_, announced| now - *announced < ANNOUNCEMENT_LIFETIME);
+    fn note(&mut self, address: Option<Address>, password: Password, now: Instant) {
+        self.0.retain(|_, call| now - call.at < CALL_LIFETIME);
         if self.0.len() < OLDER_PEERS_MAX {
-            self.0.insert(address.clone(), now);
+            self.0.insert(address, Call { at: now, password });
         }
     }
 
-    fn contains(&self, address: &Address, now: Instant) -> bool {
-        self.0.get(address).is_some_and(|announced| now - *announced < ANNOUNCEMENT_LIFETIME)
+    /// The password of the older peer that has announced `address`.
+    fn password_at(&self, address: &Address, now: Instant) -> Option<&Password> {
+        let call = self.0.get(&Some(address.clone()))?;
+        (now - call.at < CALL_LIFETIME).then_some(&call.password)
+    }
+
+    /// The password of the older peer that has called most recently.
+    fn latest_password(&self, now: Instant) -> Option<&Password> {
+        let call = self.0.values().max_by_key(|call| call.at)?;
+        (now - call.at < CALL_LIFETIME).then_some(&call.password)
     }
 }
 
 impl Membership {
-    /// Records a member that has authenticated without the challenge-response login.
-    pub(in crate::serve) fn note_older_peer(&self, sender: &Sender) {
-        lock(&self.older_peers).note(&sender.address.clients, Instant::now());
+    /// Records a request for a report from a peer that has authenticated with `password` instead of a proof.
+    pub(in crate::serve) fn note_older_peer(&self, sender: Option<&Sender>, password: Password) {
+        let address = sender.map(|sender| sender.address.clients.clone());
+        lock(&self.older_peers).note(address, password, Instant::now());
     }
 
-    /// The access for periodic requests to a peer. Nodes do not announce themselves before they belong to a cluster, so
-    /// until then this node has to trust the addresses in its settings.
+    /// The access to a peer whose address comes from the settings, the topology or the beacon. Older nodes announce no
+    /// address before they belong to a cluster, so until then this node has to rely on the addresses in its settings.
     pub(super) fn access_to_peer(&self, address: &Address) -> Access {
-        self.access_to(address, self.topology().is_none())
+        let is_configured = self.is_configured(address);
+        let trust = if is_configured { Trust::Known } else { Trust::Hearsay };
+        self.access_to(address, trust, is_configured && self.topology().is_none())
     }
 
-    /// `is_operators_choice` means that the operator has named the address for this purpose.
-    pub(super) fn access_to(&self, address: &Address, is_operators_choice: bool) -> Access {
-        let is_found = |id: &u64| self.nodes.found(*id).is_some_and(|ports| ports.clients == *address);
+    /// The access to an empty node whose address the operator has named in a command.
+    pub(super) fn access_to_joining(&self, address: &Address) -> Access {
+        self.access_to(address, Trust::Known, true)
+    }
+
+    /// The access to an empty node at the address of the member that it replaces. The operator has not named that
+    /// address in the command, and it may come from the beacon.
+    pub(super) fn access_to_replacement(&self, address: &Address) -> Access {
+        if self.is_configured(address) { self.access_to_joining(address) } else { self.access_to_peer(address) }
+    }
+
+    /// `trust` applies unless the peer may run an earlier release. `may_be_unannounced` means that any older caller may
+    /// be the peer at this address.
+    fn access_to(&self, address: &Address, trust: Trust, may_be_unannounced: bool) -> Access {
         let access = lock(&self.access).clone();
-        // Earlier releases have no admin password, so a node that has one makes no exceptions for them.
-        let admits_older = !access.credentials.admin.is_set();
-        let trust = if admits_older && lock(&self.older_peers).contains(address, Instant::now()) {
-            Trust::Vouched
-        } else if self.nodes.beacon_tls.is_none() && self.nodes.founders.iter().any(is_found) {
-            Trust::Hearsay
-        } else if admits_older && is_operators_choice {
-            Trust::Vouched
-        } else {
-            Trust::Known
-        };
-        Access { trust, ..access }
+        let (older, now) = (lock(&self.older_peers), Instant::now());
+        let received = older.password_at(address, now).or(older.latest_password(now).filter(|_| may_be_unannounced));
+        // A node that has an admin password has no client password for its peers, so it never has a fallback.
+        let fallback = received.filter(|password| access.credentials.client.contains(password)).cloned();
+        Access { trust: if fallback.is_some() { Trust::Vouched } else { trust }, fallback, ..access }
+    }
+
+    /// Whether the address is in the settings, or in a beacon that only authenticated members can change.
+    fn is_configured(&self, address: &Address) -> bool {
+        let nodes = &self.nodes;
+        let is_found = |id: &u64| nodes.found(*id).is_some_and(|ports| ports.clients == *address);
+        nodes.seeds.contains(address)
+            || nodes.peers.values().any(|ports| ports.clients == *address)
+            || (nodes.beacon_tls.is_some() && nodes.founders.iter().any(is_found))
     }
 }
 
@@ -68,12 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_announcement_covers_one_address_and_expires() {
+    fn a_call_covers_one_address_and_expires() {
         let [announced, other] = ["a:1", "a:2"].map(|text| text.parse::<Address>().expect("valid"));
         let (mut peers, now) = (OlderPeers::default(), Instant::now());
-        peers.note(&announced, now);
-        assert!(peers.contains(&announced, now + ANNOUNCEMENT_LIFETIME / 2));
-        assert!(!peers.contains(&other, now));
-        assert!(!peers.contains(&announced, now + ANNOUNCEMENT_LIFETIME));
+        let password = Password::new("secret").expect("not empty");
+        peers.note(Some(announced.clone()), password.clone(), now);
+        assert_eq!(peers.password_at(&announced, now + CALL_LIFETIME / 2), Some(&password));
+        assert_eq!(peers.latest_password(now + CALL_LIFETIME / 2), Some(&password));
+        assert_eq!(peers.password_at(&other, now), None);
+        assert_eq!(peers.password_at(&announced, now + CALL_LIFETIME), None);
+        assert_eq!(peers.latest_password(now + CALL_LIFETIME), None);
     }
 }

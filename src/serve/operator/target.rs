@@ -1,9 +1,9 @@
-//! The command line's way into a cluster.
+//! Connects an operator command to a cluster, follows redirects, and retries on other nodes.
 
 use super::OperatorError;
 use crate::serve::credentials::{Credentials, Password, Passwords};
 use crate::serve::membership::client::{Access, Client, Trust};
-use crate::serve::membership::protocol::{ClusterStatus, Failure, Request};
+use crate::serve::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
 use crate::serve::nodes::client_address;
 use crate::serve::options::read_password;
 use crate::serve::tls;
@@ -15,14 +15,17 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
-/// How long a request is repeated that may succeed soon: longer than elections take.
+/// How long a request is retried after a temporary failure. This is longer than an election takes.
 const RETRY_MAX: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How long one answer may take, and one for which groups are placed or written to a file.
+/// The timeout for an ordinary request.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// The timeout for a request that places, verifies or exports groups.
 const WORK_MAX: Duration = Duration::from_secs(300);
-/// How often a node is asked during such work whether it is still there.
+/// How often the node is probed during such a long request.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
+/// The version that all releases without the challenge-response login report.
+const VERSION_WITHOUT_PROOF: &str = "0.1.0";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TargetArgs {
@@ -45,10 +48,12 @@ pub(super) struct TargetArgs {
 
 pub(super) struct Target {
     client: Client,
-    /// The nodes to turn to when this one doesn't answer.
+    /// The nodes to try if the current node does not reply.
     others: VecDeque<Address>,
-    /// The addresses at which the cluster itself gets no report. Any process may be listening there.
-    unconfirmed: Vec<Address>,
+    /// The addresses that the operator has named.
+    named: Vec<Address>,
+    /// The nodes in the latest status, or `None` before the first status.
+    nodes: Option<Vec<NodeStatus>>,
     access: Access,
     runtime: Runtime,
 }
@@ -60,13 +65,14 @@ impl Target {
             admin: password(args.admin_password_file.as_deref(), "--admin-password-file", "RAFTYARD_ADMIN_PASSWORD")?,
         };
         let tls = args.tls_ca.as_deref().map(tls::client_config).transpose()?;
-        let access = Access { credentials, tls, trust: Trust::Vouched };
+        let access = Access { fallback: credentials.client.current.clone(), credentials, tls, trust: Trust::Vouched };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = Client::new(args.target[0].clone(), access.clone());
         Ok(Target {
             client,
             others: args.target[1..].iter().cloned().collect(),
-            unconfirmed: Vec::new(),
+            named: args.target.clone(),
+            nodes: None,
             access,
             runtime,
         })
@@ -76,12 +82,11 @@ impl Target {
         let status: ClusterStatus = self.ask(&Request::Status)?;
         let up = status.nodes.iter().filter(|node| node.up);
         self.others = up.filter_map(|node| Some(node.address.clone()?.clients)).collect();
-        let silent = status.nodes.iter().filter(|node| node.epoch.is_none());
-        self.unconfirmed = silent.filter_map(|node| Some(node.address.clone()?.clients)).collect();
+        self.nodes = Some(status.nodes.clone());
         Ok(status)
     }
 
-    /// Asks whichever node is in charge.
+    /// Sends a request to the responsible node, following redirects and trying other nodes.
     pub(super) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, OperatorError> {
         let (mut began, mut untried) = (Instant::now(), self.others.clone());
         let (mut pause, mut has_lost_node) = (Duration::ZERO, false);
@@ -151,9 +156,25 @@ impl Target {
         }
     }
 
+    /// After the first status, the password goes only to a node that the status shows as running an earlier release, or
+    /// to a target that the status does not list under that name.
     fn client_of(&self, address: &Address) -> Client {
-        let trust = if self.unconfirmed.contains(address) { Trust::Known } else { Trust::Vouched };
-        Client::new(address.clone(), Access { trust, ..self.access.clone() })
+        let is_there = |node: &&NodeStatus| node.address.as_ref().is_some_and(|ports| ports.clients == *address);
+        let nodes: Vec<_> = self.nodes.iter().flatten().filter(is_there).collect();
+        let reporting = nodes.iter().find(|node| node.epoch.is_some() && !node.starting);
+        // A node redirects only to an address from which it has received a report. Any process may be listening at the
+        // address of a member that does not report, and that address may come from the beacon.
+        let trust = match reporting {
+            None if !nodes.is_empty() && self.named.contains(address) => Trust::Known,
+            None if !nodes.is_empty() => Trust::Hearsay,
+            _ => Trust::Vouched,
+        };
+        let may_be_older = match reporting {
+            Some(node) => node.version == VERSION_WITHOUT_PROOF,
+            None => self.nodes.is_none() || (nodes.is_empty() && self.named.contains(address)),
+        };
+        let fallback = self.access.fallback.clone().filter(|_| may_be_older);
+        Client::new(address.clone(), Access { trust, fallback, ..self.access.clone() })
     }
 }
 
@@ -174,7 +195,7 @@ fn password(file: Option<&Path>, flag: &str, variable: &str) -> Result<Passwords
     Ok(Passwords { current, alternate: None })
 }
 
-/// Returns when a node answers no more. One that has lost its power or its network closes no connection.
+/// Returns when a node stops replying. A node that has lost its power or its network does not close its connections.
 async fn gone(mut node: Client) -> Failure {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;

@@ -2,7 +2,7 @@
 
 use super::USER;
 use crate::serve::credentials::proof::{self, Challenge, Side};
-use crate::serve::credentials::{Credentials, Role};
+use crate::serve::credentials::{Credentials, Password, Role};
 use crate::serve::front::Front;
 use crate::serve::reply::{OK, Reply};
 
@@ -12,23 +12,23 @@ const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is dis
 pub(super) struct Login {
     /// `None` until the connection has authenticated.
     pub(super) role: Option<Role>,
-    /// Whether the peer sent a valid password instead of a proof, as nodes of earlier releases do.
-    pub(super) sent_password: bool,
+    /// The valid password that the peer sent instead of a proof, as applications and nodes of earlier releases do.
+    pub(super) sent_password: Option<Password>,
     /// The challenge that awaits a proof. Each challenge permits one attempt.
     challenge: Option<Box<Challenge>>,
 }
 
 impl Login {
     pub(super) fn new(front: &Front) -> Login {
-        Login { role: front.credentials().anonymous_role(), sent_password: false, challenge: None }
+        Login { role: front.credentials().anonymous_role(), sent_password: None, challenge: None }
     }
 
     pub(super) fn with_password(&mut self, front: &Front, user: &[u8], password: &[u8]) -> Result<Reply, String> {
         let credentials = front.credentials();
-        let matched = credentials.role_of(password);
+        let (role, matched) = credentials.find(password).unzip();
         // A node without a client password accepts any password.
-        self.role = Some(matched.or(credentials.anonymous_role()).filter(|_| user == USER).ok_or(WRONGPASS)?);
-        self.sent_password = matched.is_some();
+        self.role = Some(role.or(credentials.anonymous_role()).filter(|_| user == USER).ok_or(WRONGPASS)?);
+        self.sent_password = matched.cloned();
         Ok(OK)
     }
 

@@ -41,8 +41,10 @@ impl Session {
         match &mut request {
             Request::Status => Ok(None),
             Request::Report { from, .. } if is_admin => {
-                if let Some(sender) = from.as_ref().filter(|_| self.login.sent_password) {
-                    self.front.membership.note_older_peer(sender);
+                if let Some(password) =
+                    self.login.sent_password.as_ref().filter(|sent| credentials.client.contains(sent))
+                {
+                    self.front.membership.note_older_peer(from.as_ref(), password.clone());
                 }
                 Ok(None)
             }
