@@ -114,6 +114,8 @@ pub(crate) enum OptionError {
     Unknown { path: PathBuf, key: String },
     #[error("{at}: expected a string, a number, true or false")]
     Kind { at: Source },
+    #[error("{at}: expected a string in quotes")]
+    NotString { at: Source },
     #[error("tls_clients and tls_admin require certificates: set tls_dir")]
     NoCertificates,
     #[error("tls_beacon requires certificates: set tls_dir")]
@@ -215,6 +217,10 @@ impl Options {
                     return Err(OptionError::Unknown { path: path.clone(), key: name });
                 };
                 let at = Source::File(path.clone(), name);
+                // Otherwise, `password = false` or `password.file = "..."` would become the password's text.
+                if key.is_about_password() && (value.is_bool() || value.is_table()) {
+                    return Err(OptionError::NotString { at });
+                }
                 let Some(value) = plain(&value) else { return Err(OptionError::Kind { at }) };
                 options.set(key, &value, at)?;
             }
@@ -238,7 +244,19 @@ impl Options {
         Ok(options)
     }
 
+    /// Applies one setting, and warns if it replaces a password that an earlier setting has set.
     fn set(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
+        let before = self.credentials.clone();
+        self.parse(key, value, at.clone())?;
+        let is_kept = |(_, old): (_, &Password)| self.credentials.iter().any(|(_, new)| new == old);
+        if !before.iter().all(is_kept) {
+            self.warnings
+                .push(format!("{at} overrides another setting that has a different password; remove one of them"));
+        }
+        Ok(())
+    }
+
+    fn parse(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
         let value = value.trim();
         (key.set)(self, value).map_err(|allowed| {
             if !key.is_about_password() && !password::may_be_in(value) {
@@ -268,6 +286,21 @@ impl Options {
             return Err(OptionError::SharedPassword);
         }
         Ok(())
+    }
+
+    /// The warnings to log when a node that was started with `running` reloads these options.
+    pub(super) fn reload_warnings(&self, running: &Options) -> Vec<String> {
+        let tls_settings = [
+            ("tls_dir", self.tls_dir != running.tls_dir),
+            ("tls_peers", self.tls_peers != running.tls_peers),
+            ("tls_clients", self.tls_clients != running.tls_clients),
+            ("tls_admin", self.tls_admin != running.tls_admin),
+            ("tls_beacon", self.tls_beacon != running.tls_beacon),
+        ];
+        let changed = tls_settings.into_iter().filter(|(_, has_changed)| *has_changed);
+        let ignored =
+            changed.map(|(name, _)| format!("{name} has changed, but the new value takes effect only after a restart"));
+        self.warnings.iter().cloned().chain(ignored).collect()
     }
 
     /// The certificates for a beacon that has no TLS settings of its own.
@@ -382,6 +415,8 @@ mod tests {
             (&["--peers", "1=a:1,password=s3cret"], None, "--peers: expected a list"),
             (&[], Some("[peers]\n1 = \"a:1\"\npassword = \"s3cret\""), "password is inside the table [peers]"),
             (&[], Some("[beacon.cluster]\npassword = \"s3cret\""), "password is inside the table [cluster]"),
+            (&[], Some("password.file = \"s3cret\""), "password: expected a string in quotes"),
+            (&[], Some("admin_password = false"), "admin_password: expected a string in quotes"),
             (&[], Some("password = s3cret"), "at line 1"),
             (&["--password", "s3cret", "--admin-password", "s3cret"], None, "must differ"),
             (&["--alternate-password-file", &alternate.path().to_string_lossy()], None, "password is not set"),

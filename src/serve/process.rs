@@ -107,6 +107,7 @@ impl Process<'_> {
         self.membership.memory.set_limit(options.maxmemory);
         self.server.reload(&options);
         self.admin.reload(&options);
+        options.reload_warnings(&self.options).iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(())
     }
 

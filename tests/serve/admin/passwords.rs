@@ -84,6 +84,17 @@ fn two_passwords_are_valid_during_a_rotation_and_a_reload_never_removes_the_last
 }
 
 #[test]
+fn settings_that_have_no_effect_are_named_in_warnings() {
+    let node = start(&[("file", "from-file")], "password = 'ignored'\npassword_file = 'file'");
+    node.wait_for_line("password_file overrides another setting that has a different password");
+    assert!(accepts(&node, "from-file") && !accepts(&node, "ignored"));
+
+    node.write_settings("password_file = 'file'\ntls_dir = 'certs'\ntls_clients = true");
+    node.signal(Signal::HUP);
+    node.wait_for_line("tls_clients has changed, but the new value takes effect only after a restart");
+}
+
+#[test]
 fn a_node_with_a_password_names_the_port_that_the_password_does_not_protect() {
     let node = start(&[], "password = 'secret'\ncores = 2");
     node.wait_for_line(&format!(
