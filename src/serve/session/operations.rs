@@ -7,7 +7,7 @@ use crate::serve::reply::Reply;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The maximum length of a request in the log, in characters.
+/// The maximum number of characters of a request that are logged.
 const LOGGED_CHARS_MAX: usize = 256;
 const ADMIN_REQUIRED: &str =
     "REFUSED this operation requires the admin password (--admin-password-file, RAFTYARD_ADMIN_PASSWORD)";
@@ -69,7 +69,13 @@ impl Session {
     }
 }
 
-/// Encodes the parsed request again, so that a client cannot put line breaks or padding into the log.
+/// Encodes the parsed request again, so that a client cannot put line breaks or padding into the log. JSON escapes only
+/// the ASCII control characters, so this also escapes all non-ASCII characters, which include further line breaks.
 fn describe(request: &Request) -> String {
-    serde_json::to_string(request).expect("plain data").chars().take(LOGGED_CHARS_MAX).collect()
+    let json = serde_json::to_string(request).expect("plain data");
+    let escape = |character: char| match character {
+        ' '..='~' => character.to_string(),
+        _ => character.escape_unicode().to_string(),
+    };
+    json.chars().take(LOGGED_CHARS_MAX).map(escape).collect()
 }

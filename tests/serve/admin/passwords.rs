@@ -60,6 +60,15 @@ fn admin_operations_need_the_admin_password_and_are_logged_with_their_source() {
 }
 
 #[test]
+fn a_request_cannot_put_line_breaks_or_terminal_escapes_into_the_audit_log() {
+    let node = start(&[], "admin_password = 'secret'");
+    node.ask(concat!(r#"RAFTYARD '{"change":{"add":{"address":"a\n\u0085\u2028\u009b\u007fb"}}}'"#, "\r\n"));
+    node.wait_for_line("admin operation denied");
+    eventually("the line is complete", || node.log().contains("b\"}}}"));
+    assert!(node.log().contains(r"a\n\u{85}\u{2028}\u{9b}\u{7f}b"), "{}", node.log());
+}
+
+#[test]
 fn two_passwords_are_valid_during_a_rotation_and_a_reload_never_removes_the_last() {
     let files = [("current", "old"), ("alternate", "")];
     let node = start(&files, "password_file = 'current'\nalternate_password_file = 'alternate'");
