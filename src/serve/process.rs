@@ -177,6 +177,7 @@ impl Process<'_> {
         membership.set_phase(Phase::Serving);
         self.server.attach(node, store);
         self.server.listen()?;
+        self.admin.set_accepts_clients();
         Voice::new(io::stdout()).say(format!(
             "node {} serves clients at {}\n",
             node.id(),

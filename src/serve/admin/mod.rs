@@ -103,6 +103,11 @@ impl Admin {
         self.monitor.set_node(Arc::downgrade(node));
     }
 
+    /// Records that clients can reach the attached node. The node is not reported as ready before this call.
+    pub(super) fn set_accepts_clients(&self) {
+        self.monitor.set_accepts_clients();
+    }
+
     /// When this returns, nothing here holds the node.
     pub(super) fn detach(&self) {
         self.monitor.set_node(Default::default());

@@ -44,6 +44,8 @@ pub(super) struct Monitor {
 struct State {
     /// Invariant: upgraded only under the lock, so that whoever has replaced it is the node's only owner.
     node: Weak<Node>,
+    /// Whether the client ports are open and send their requests to this node.
+    accepts_clients: bool,
     /// The cores' last answer; empty before the first.
     health: Arc<Health>,
     /// When the cores were asked the question that they have not answered yet.
@@ -76,7 +78,13 @@ impl Monitor {
     }
 
     pub(super) fn set_node(&self, node: Weak<Node>) {
-        self.state().node = node;
+        let mut state = self.state();
+        (state.node, state.accepts_clients) = (node, false);
+        self.changed.notify_one();
+    }
+
+    pub(super) fn set_accepts_clients(&self) {
+        self.state().accepts_clients = true;
         self.changed.notify_one();
     }
 
@@ -159,7 +167,11 @@ impl Monitor {
     }
 
     pub(super) fn is_ready(&self) -> bool {
-        self.membership.is_ready() && self.failed_log().is_none() && self.silence() <= problems::ANSWER_MAX
+        let accepts_clients = self.state().accepts_clients;
+        accepts_clients
+            && self.membership.is_ready()
+            && self.failed_log().is_none()
+            && self.silence() <= problems::ANSWER_MAX
     }
 
     /// Fails only if a new start would help: not while the node loads, nor for what is wrong with other nodes.
