@@ -81,6 +81,10 @@ impl Group<'_> {
 
     /// The changes that help even if the group cannot have all of its wanted voters yet. A healthy voter stays.
     fn repair(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
+        // Without a majority, a change could commit only after a voter has returned, and it might remove that voter.
+        if self.status.configuration.voters().filter(|voter| self.is_ready(voter)).count() * 2 <= self.voters() {
+            return None;
+        }
         let down: Vec<Member> = surplus.iter().copied().filter(|voter| !self.is_healthy(voter)).collect();
         let (voters, pairs) = (self.voters(), ready.len().min(down.len()));
         if pairs > 0 {
@@ -207,6 +211,13 @@ pub(super) mod tests {
     fn a_healthy_voter_stays_while_a_wanted_member_is_down() {
         assert_eq!(step(&[1, 2, 3], &[4], 2, &[1, 2, 4]), None);
         assert_eq!(step(&[1, 2, 3], &[4], 4, &[1, 2, 4]), None);
+    }
+
+    #[test]
+    fn a_voter_that_the_majority_needs_is_not_removed_while_it_is_briefly_unreachable() {
+        let mut status = status(&[1, 2, 3], &[], 2);
+        status.peers.iter_mut().for_each(|peer| peer.reachable = false);
+        assert_eq!(step_of(&status, 2, &[1, 2]), None);
     }
 
     #[test]
