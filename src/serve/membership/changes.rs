@@ -55,10 +55,27 @@ pub(super) fn edit(
         Change::Add { .. } => add(None)?,
         Change::Replace { node, .. } => add(Some(node))?,
         Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
-        Change::CancelRemoval { node, replicas } => Box::new(move |next| next.cancel_removal(node, replicas)),
-        Change::Drain { node, undo } => Box::new(move |next| next.drain(node, undo)),
+        Change::CancelRemoval { node, replicas } => {
+            from_current_voters(knowledge, move |next| next.cancel_removal(node, replicas))
+        }
+        Change::Drain { node, undo: true } => from_current_voters(knowledge, move |next| next.drain(node, true)),
+        Change::Drain { node, undo: false } => Box::new(move |next| next.drain(node, false)),
         Change::Rebalance { replicas } => Box::new(move |next| next.rebalance(replicas)),
         Change::Abandon { nodes } => Box::new(move |next| next.abandon(&nodes)),
+    })
+}
+
+/// Makes an edit that cancels a change start from where the replicas are, and not from where that change was moving them.
+/// Otherwise the groups would get a third placement, which they cannot reach while a node is down.
+fn from_current_voters(
+    knowledge: &Knowledge,
+    edit: impl FnOnce(&mut Topology) -> Result<(), String> + Send + 'static,
+) -> Edit {
+    let leads = knowledge.leads().into_iter().flatten();
+    let held: Vec<(usize, Vec<Id>)> = leads.map(|(_, lead)| (lead.place, lead.voters().collect())).collect();
+    Box::new(move |next| {
+        held.into_iter().for_each(|(place, voters)| next.pin(place, voters));
+        edit(next)
     })
 }
 
@@ -125,4 +142,43 @@ pub(super) fn updated(knowledge: &Knowledge, current: &Topology) -> Topology {
         }
     }
     next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::data_dir::Record;
+    use super::super::protocol::Identity;
+    use super::*;
+    use crate::serve::slots::Slots;
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    fn holders(topology: &Topology) -> Vec<BTreeSet<Id>> {
+        topology.placement.iter().map(|nodes| nodes.iter().copied().collect()).collect()
+    }
+
+    #[test]
+    fn cancelling_a_change_that_has_moved_nothing_moves_nothing() {
+        let nodes = (1..=4).map(|id| (id, NodeRecord::default())).collect();
+        let before = Topology::found(1, nodes, Slots::new(16), Some(3));
+        let record = Record { node: 1, topology: Some(before.clone().into()), ..Record::default() };
+        let mut knowledge = Knowledge::new(Identity::of_test(1), &record, Instant::now());
+        knowledge.addresses.insert(1, knowledge.own.identity.address.clone());
+        let lead = |(place, nodes): (usize, &Vec<Id>)| {
+            let members = nodes.iter().map(|id| (*id, *id, true)).collect();
+            Lead { place, term: 1, members, highest: 4, committed: true }
+        };
+        knowledge.own.leads = Arc::new(before.placement.iter().enumerate().map(lead).collect());
+        knowledge.own.phase = Phase::Serving;
+        for changes in [
+            [Change::Remove { node: 3, replicas: None }, Change::CancelRemoval { node: 3, replicas: None }],
+            [Change::Drain { node: 3, undo: false }, Change::Drain { node: 3, undo: true }],
+        ] {
+            let mut next = before.clone();
+            for change in changes {
+                edit(&knowledge, &next, change, None).and_then(|edit| edit(&mut next)).expect("a valid change");
+            }
+            assert_eq!(holders(&next), holders(&before));
+        }
+    }
 }

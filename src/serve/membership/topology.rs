@@ -168,7 +168,7 @@ impl Topology {
 
     /// Lets a node give its groups away. Refuses to lower the number of copies unless `replicas` says so.
     pub(super) fn remove(&mut self, id: Id, replicas: Option<usize>) -> Result<(), String> {
-        if self.removed.contains(&id) || self.node(id)?.state == NodeState::Leaving {
+        if self.removed.contains(&id) || (self.node(id)?.state == NodeState::Leaving && replicas.is_none()) {
             return Ok(());
         }
         self.node(id)?.state = NodeState::Leaving;
@@ -181,6 +181,13 @@ impl Topology {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Assigns a group to the nodes that hold it now. The preferred leader stays the same if it is one of them. The
+    /// caller must rebalance afterwards.
+    pub(super) fn pin(&mut self, place: usize, mut voters: Vec<Id>) {
+        voters.sort_by_key(|id| self.placement[place].first() != Some(id));
+        self.placement[place] = voters;
     }
 
     /// Keeps a node that is being removed, and gives it a share of the groups again.
@@ -244,6 +251,14 @@ mod tests {
         topology.abandon(&[3, 4]).expect("two are left");
         topology.add(Some(4), NodeRecord::default(), None).expect("room");
         assert_eq!(list(topology.nodes.keys()), "1, 2, 5");
+    }
+
+    #[test]
+    fn a_repeated_removal_can_lower_the_number_of_replicas() {
+        let mut topology = trio();
+        topology.remove(3, Some(2)).expect("two nodes are left");
+        topology.remove(3, Some(1)).expect("two nodes are left");
+        assert_eq!(topology.replicas, 1);
     }
 
     #[test]
