@@ -37,6 +37,12 @@ pub(super) struct Origin {
     pub(super) version: String,
     /// Whether the groups were read from data directories instead of their leaders, so that they may lack writes.
     pub(super) without_majority: bool,
+    /// The groups that are empty in the backup, because no data directory had a replica of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) missing_groups: Vec<usize>,
+    /// The groups that may lack entries because a log was corrupt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) truncated_groups: Vec<usize>,
 }
 
 impl Origin {
@@ -44,7 +50,8 @@ impl Origin {
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time)).expect("writing to a string cannot fail");
         let (cluster_uid, version) = (format!("{uid:016x}"), env!("CARGO_PKG_VERSION").to_owned());
-        Origin { time, cluster_id, cluster_uid, version, without_majority: false }
+        let (missing_groups, truncated_groups) = (Vec::new(), Vec::new());
+        Origin { time, cluster_id, cluster_uid, version, without_majority: false, missing_groups, truncated_groups }
     }
 }
 

@@ -1,7 +1,7 @@
 //! `raftyard backup`: reads each group from its leader.
 
 use super::target::{Target, TargetArgs};
-use super::{OperatorError, recover, salvage};
+use super::{OperatorError, salvage};
 use crate::cli::progress::Progress;
 use crate::durable::{make_durably, private_file};
 use crate::numbers::thousands;
@@ -55,18 +55,10 @@ fn summarize(manifest: &Manifest) -> Result<(), OperatorError> {
 }
 
 fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), OperatorError> {
-    let (manifest, missing) = salvage::run(data_dirs, directory)?;
+    let manifest = salvage::run(data_dirs, directory)?;
     manifest.write(directory).map_err(OperatorError::file(directory))?;
     summarize(&manifest)?;
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(OperatorError::Unsettled(format!(
-        "the backup is incomplete: {} groups have no replica in these data directories, and are empty in the backup. \
-         Slots: {}",
-        missing.len(),
-        recover::slot_ranges(&missing, manifest.slots())
-    )))
+    salvage::describe_gaps(&manifest).map_or(Ok(()), |gaps| Err(OperatorError::Unsettled(gaps)))
 }
 
 fn to_directory(target: &mut Target, groups: u16, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {

@@ -1,19 +1,20 @@
-//! `raftyard restore`: checks a backup, and puts it into empty data directories. Their nodes import it when they found a
-//! cluster, each the groups that it is to hold.
+//! `raftyard restore`: checks a backup and copies it into empty data directories. When the nodes bootstrap a cluster,
+//! each node imports the groups that are assigned to it.
 
-use super::OperatorError;
+use super::{OperatorError, salvage};
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
 use crate::durable::{make_durably, private_file};
 use crate::numbers::thousands;
 use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
 use crate::serve::files;
-use flate2::read::MultiGzDecoder;
+use flate2::bufread::GzDecoder;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
+use tar::EntryType;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -51,6 +52,23 @@ impl<R: Read> Read for Watched<R> {
     }
 }
 
+/// Decompresses all members of a gzip stream. Like `gzip`, it accepts zeros after the last member, because `bsdtar` pads
+/// its output to a whole block. The decoder is `None` only while it is being replaced.
+struct Gunzip<R>(Option<GzDecoder<R>>);
+
+impl<R: BufRead> Read for Gunzip<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let length = member.read(buffer)?;
+            if length > 0 || buffer.is_empty() || matches!(member.get_mut().fill_buf()?.first(), None | Some(0)) {
+                return Ok(length);
+            }
+            self.0 = self.0.take().map(|member| GzDecoder::new(member.into_inner()));
+        }
+        Ok(0)
+    }
+}
+
 /// The cause is left out, because the `tar` crate quotes arbitrary bytes of the file in it.
 fn damaged_archive(_: io::Error) -> OperatorError {
     OperatorError::Damaged("the tar archive (unpack it first if its compression is not gzip)".to_owned())
@@ -71,8 +89,9 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
     let next =
         if args.check { "" } else { "; restore the same backup on the remaining new nodes, then start all nodes" };
     let origin = manifest.origin.as_ref().map(|origin| format!("{origin}\n")).unwrap_or_default();
+    let gaps = salvage::describe_gaps(&manifest).map(|gaps| format!("warning: {gaps}\n")).unwrap_or_default();
     Ok(say(&format!(
-        "{origin}{} groups, {} bytes, checksums verified{next}\n",
+        "{origin}{gaps}{} groups, {} bytes, checksums verified{next}\n",
         manifest.groups.len(),
         thousands(manifest.bytes())
     ))?)
@@ -107,7 +126,7 @@ impl Staging {
         if magic != GZIP_MAGIC {
             return self.read_tar(from);
         }
-        let mut decoder = MultiGzDecoder::new(from);
+        let mut decoder = Gunzip(Some(GzDecoder::new(BufReader::new(from))));
         self.read_tar(&mut decoder)?;
         // The checksum of a gzip stream is at its end, after the last entry of the archive.
         io::copy(&mut decoder, &mut io::sink()).map(drop).map_err(damaged_archive)
@@ -116,6 +135,10 @@ impl Staging {
     fn read_tar(&mut self, from: impl Read) -> Result<(), OperatorError> {
         for entry in tar::Archive::new(from).entries().map_err(damaged_archive)? {
             let mut entry = entry.map_err(damaged_archive)?;
+            // Links have no content. `tar` writes a link for a file that it was told to pack twice.
+            if matches!(entry.header().entry_type(), EntryType::Link | EntryType::Symlink | EntryType::Directory) {
+                continue;
+            }
             let path = entry.path().map_err(damaged_archive)?.into_owned();
             let mut content = Watched { reader: &mut entry, failed: false };
             match self.take(&path, &mut content) {
@@ -126,12 +149,18 @@ impl Staging {
         Ok(())
     }
 
-    /// Files that are no part of a backup are passed over.
+    /// Ignores files that are not part of a backup.
     fn take(&mut self, path: &Path, content: &mut dyn Read) -> Result<(), OperatorError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name == MANIFEST {
             let damaged = |error| OperatorError::Damaged(format!("{MANIFEST} ({error})"));
-            self.manifest = Some(Manifest::read(&mut *content).map_err(damaged)?);
+            let manifest = Manifest::read(&mut *content).map_err(damaged)?;
+            if self.manifest.as_ref().is_some_and(|earlier| earlier.groups != manifest.groups) {
+                return Err(OperatorError::Refused(
+                    "the archive contains more than one backup: unpack it, and restore one of its directories".into(),
+                ));
+            }
+            self.manifest = Some(manifest);
         }
         let Some(place) = archive::place_of(&name) else { return Ok(()) };
         let create = |directory: &PathBuf| {

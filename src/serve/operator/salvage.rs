@@ -5,7 +5,7 @@
 //! a recovery on a temporary copy of the data directory, and exports the result. It never writes to the original, and
 //! the node that it opens has no peers.
 
-use super::OperatorError;
+use super::{OperatorError, recover};
 use crate::cli::progress::Progress;
 use crate::durable::make_durably;
 use crate::serve::archive::{self, Manifest, Origin};
@@ -13,8 +13,12 @@ use crate::serve::machine::Machine;
 use crate::serve::membership::DataDir;
 use crate::serve::membership::recovery::has_state;
 use crate::serve::slots::Slots;
-use raftyard::{GroupHandle, LogIndex, Node, NodeConfig, NodeId, RoleName, StateMachine};
+use raftyard::{GroupHandle, GroupStatus, LogIndex, Node, NodeConfig, NodeId, RoleName, StateMachine};
+use raftyard_raft::DiskLoss;
 use raftyard_storage::device::ReadOnlyDisk;
+use raftyard_storage::io::WalId;
+use raftyard_storage::wal::WalError;
+use raftyard_storage::wal::tools::{Finding, inspect, verify};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -25,6 +29,9 @@ use std::time::{Duration, Instant};
 const STALL_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// The term and the index of a log entry.
+type Position = (u64, u64);
+
 /// The data directory of a stopped member. It is locked, so that the node cannot start during the backup.
 struct Survivor {
     path: PathBuf,
@@ -33,38 +40,67 @@ struct Survivor {
     cluster_id: u64,
     uid: u64,
     slots: Slots,
+    logs: Vec<WalId>,
+}
+
+/// The state of a survivor's replica on disk.
+struct Replica {
+    /// The last entry up to which the log is known to be intact.
+    last: Position,
+    /// If the log is corrupt, the last entry that it may have held before.
+    lost: Option<Position>,
 }
 
 struct Salvage<'a> {
     directory: &'a Path,
     /// Holds the copy of a data directory.
     scratch: PathBuf,
-    /// The term and the index of the last entry of each group that has been exported.
-    exported: BTreeMap<usize, (u64, u64)>,
+    /// The last entry of each group that has been exported.
+    exported: BTreeMap<usize, Position>,
+    /// For each group that a corrupt log affects, the last entry that the log may have held before the corruption.
+    lost: BTreeMap<usize, Position>,
     progress: Progress,
 }
 
-/// Writes the newest replica of each group to `directory`. Also returns the groups without any replica, which are empty
-/// in the backup.
-pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<(Manifest, Vec<usize>), OperatorError> {
+/// Writes the newest replica of each group to `directory`. The manifest lists the groups that are incomplete.
+pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, OperatorError> {
     let survivors = data_dirs.iter().map(|path| Survivor::open(path)).collect::<Result<Vec<_>, _>>()?;
     let first = &survivors[0];
     if let Some(other) = survivors.iter().find(|other| (other.uid, other.slots) != (first.uid, first.slots)) {
         let (first, other) = (first.path.display(), other.path.display());
         return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
     }
-    let origin = Origin { without_majority: true, ..Origin::now(first.cluster_id, first.uid) };
+    let mut origin = Origin { without_majority: true, ..Origin::now(first.cluster_id, first.uid) };
     let scratch = directory.join("scratch.tmp");
-    let mut salvage = Salvage { directory, scratch, exported: BTreeMap::new(), progress: Progress::new() };
+    let (exported, lost) = (BTreeMap::new(), BTreeMap::new());
+    let mut salvage = Salvage { directory, scratch, exported, lost, progress: Progress::new() };
     make_durably(directory).and_then(|()| make_durably(&salvage.scratch)).map_err(OperatorError::file(directory))?;
     let missing = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
     let missing = missing.and_then(|()| salvage.write_missing(first.slots));
     salvage.progress.clear();
     let cleaned = fs::remove_dir_all(&salvage.scratch).map_err(OperatorError::file(&salvage.scratch));
-    let missing = missing.and_then(|missing| cleaned.map(|()| missing))?;
+    origin.missing_groups = missing.and_then(|missing| cleaned.map(|()| missing))?;
+    origin.truncated_groups = salvage.truncated();
     let sum = |place| archive::copy(&mut File::open(directory.join(archive::file_name(place)))?, &mut [io::sink()]);
     let sums = (0..usize::from(first.slots.groups())).map(sum).collect::<io::Result<_>>();
-    Ok((Manifest::new(sums.map_err(OperatorError::file(directory))?, origin), missing))
+    Ok(Manifest::new(sums.map_err(OperatorError::file(directory))?, origin))
+}
+
+/// Describes the data that a backup is known to lack, if there is any.
+pub(super) fn describe_gaps(manifest: &Manifest) -> Option<String> {
+    let origin = manifest.origin.as_ref()?;
+    let gaps = [
+        (&origin.missing_groups, "have no replica in the data directories that were read, and are empty"),
+        (&origin.truncated_groups, "may lack acknowledged writes because a log was corrupt"),
+    ];
+    let describe = |(listed, gap): (&Vec<usize>, &str)| {
+        // The checksums do not cover these lists, so they may name groups that do not exist.
+        let places: Vec<usize> = listed.iter().copied().filter(|place| *place < manifest.groups.len()).collect();
+        let slots = recover::slot_ranges(&places, manifest.slots());
+        (!places.is_empty()).then(|| format!("{} groups {gap} (slots {slots})", places.len()))
+    };
+    let gaps: Vec<String> = gaps.into_iter().filter_map(describe).collect();
+    (!gaps.is_empty()).then(|| format!("the backup is incomplete: {}", gaps.join("; ")))
 }
 
 impl Survivor {
@@ -78,12 +114,43 @@ impl Survivor {
         let manifest = raftyard_storage::manifest::Manifest::read(&mut ReadOnlyDisk::new(path.to_owned()));
         let manifest = manifest.map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
         let (node, cluster_id) = (manifest.node, manifest.cluster.0);
-        Ok(Survivor { path: path.to_owned(), _locked: locked, node, cluster_id, uid, slots })
+        Ok(Survivor { path: path.to_owned(), _locked: locked, node, cluster_id, uid, slots, logs: manifest.wals })
+    }
+
+    /// Reads all logs, and returns the replicas by the index of their group. Opening the node would not do, because a
+    /// node drops corrupt entries without an error. It expects its peers to send them again.
+    fn examine(&self) -> Result<BTreeMap<usize, Replica>, WalError> {
+        let (mut disk, mut replicas) = (ReadOnlyDisk::new(self.path.clone()), BTreeMap::new());
+        for wal in &self.logs {
+            let findings = verify(&mut disk, *wal, &mut |_| ())?.findings;
+            for group in inspect(&mut disk, *wal)?.groups.into_iter().map(|summary| summary.group) {
+                // Startup does not read the oldest entries, so it does not restrict a replica for losing them.
+                let is_unnoticed =
+                    |finding: &Finding| finding.lost.contains(&group.group) && !finding.limited.contains(&group.group);
+                let last = (group.last.term.0, group.last.index.0);
+                let lost = match group.limit {
+                    DiskLoss::None => None,
+                    DiskLoss::Bound(bound) => Some((bound.term.0, bound.index.0)),
+                    DiskLoss::Amnesia => Some((u64::MAX, u64::MAX)),
+                };
+                let replica = match findings.iter().any(is_unnoticed) {
+                    true => Replica { last: (0, 0), lost: lost.max(Some(last)) },
+                    false => Replica { last, lost },
+                };
+                replicas.extend(self.slots.place_of(group.group).map(|place| (place, replica)));
+            }
+        }
+        Ok(replicas)
     }
 }
 
 impl Salvage<'_> {
     fn read(&mut self, survivor: &Survivor) -> Result<(), OperatorError> {
+        let replicas = survivor.examine().map_err(|error| failed_in(&survivor.path, error))?;
+        for (place, replica) in &replicas {
+            let lost = self.lost.entry(*place).or_default();
+            *lost = replica.lost.unwrap_or_default().max(*lost);
+        }
         let copy = self.scratch.join("data");
         copy_logs(&survivor.path, &copy).map_err(|error| {
             failed_in(&survivor.path, format!("cannot copy the logs to {}: {error}", self.scratch.display()))
@@ -91,25 +158,37 @@ impl Salvage<'_> {
         let (cluster, node, data_dir) = (survivor.cluster_id, survivor.node, copy.clone());
         let config = NodeConfig { cluster, node, data_dir, cores: 1, pin: false, ..NodeConfig::default() };
         let node = Node::open(config, |_| Machine::new()).map_err(|error| failed_in(&survivor.path, error))?;
-        let exported = self.export_newer(&node, survivor.slots);
+        let exported = self.export_newer(&node, survivor.slots, &replicas);
         let closed = node.shutdown();
         exported.and_then(|()| Ok(closed?)).map_err(|error| failed_in(&survivor.path, error))?;
         fs::remove_dir_all(&copy).map_err(OperatorError::file(&copy))
     }
 
+    /// Returns the exported groups that end before an entry that a corrupt log has lost.
+    fn truncated(&self) -> Vec<usize> {
+        let is_truncated = |(place, last): &(&usize, &Position)| self.lost.get(*place).is_some_and(|lost| lost > *last);
+        self.exported.iter().filter(is_truncated).map(|(place, _)| *place).collect()
+    }
+
     /// Exports the node's replicas, except those of which an earlier survivor had a copy that is at least as new.
-    fn export_newer(&mut self, node: &Node, slots: Slots) -> Result<(), Box<dyn std::error::Error>> {
+    fn export_newer(
+        &mut self,
+        node: &Node,
+        slots: Slots,
+        replicas: &BTreeMap<usize, Replica>,
+    ) -> Result<(), Box<dyn std::error::Error>> {
         let statuses = node.statuses().wait()?;
         self.progress.phase("recovering groups", statuses.len() as u64);
-        for (done, status) in (1..).zip(&statuses).filter(|(_, status)| has_state(status)) {
+        let is_usable = |status: &GroupStatus| has_state(status) || status.role == RoleName::Failed;
+        for (done, status) in (1..).zip(&statuses).filter(|(_, status)| is_usable(status)) {
             let place = slots.place_of(status.group).filter(|place| *place < usize::from(slots.groups()));
-            let (Some(place), group) = (place, node.group(status.group)) else { continue };
-            let position = group.last_position().wait()?;
-            let last = (position.term.0, position.index.0);
-            if self.exported.get(&place).is_none_or(|best| *best < last) {
-                apply_log(&group, position.index).map_err(|error| format!("group {place}: {error}"))?;
+            let Some((&place, replica)) = place.and_then(|place| replicas.get_key_value(&place)) else { continue };
+            let group = node.group(status.group);
+            if self.exported.get(&place).is_none_or(|best| *best < replica.last)
+                && apply_log(&group, replica.lost.is_some()).map_err(|error| format!("group {place}: {error}"))?
+            {
                 group.export(self.directory.join(archive::file_name(place))).wait()?;
-                self.exported.insert(place, last);
+                self.exported.insert(place, replica.last);
             }
             self.progress.draw(Instant::now(), done, done.to_string());
         }
@@ -128,16 +207,21 @@ impl Salvage<'_> {
     }
 }
 
-/// Makes a replica the only voter of its group, and waits until it has applied its log up to `last`.
-fn apply_log(group: &GroupHandle, last: LogIndex) -> Result<(), Box<dyn std::error::Error>> {
+/// Makes a replica the only voter of its group, and waits until it has applied its log. Returns false if the replica
+/// turns out to have no usable state.
+fn apply_log(group: &GroupHandle, is_corrupt: bool) -> Result<bool, Box<dyn std::error::Error>> {
     let (mut applied, mut advanced, mut refusal) = (LogIndex(0), Instant::now(), None);
     loop {
         let status = group.status().wait()?;
-        if let Some(failure) = status.failure.filter(|_| status.role == RoleName::Failed) {
+        if status.role == RoleName::Lost {
+            return Ok(false);
+        }
+        // A replica that reads a corrupt entry fails, and is then reopened with the entries before that one.
+        if let Some(failure) = status.failure.filter(|_| status.role == RoleName::Failed && !is_corrupt) {
             return Err(failure.reason.to_string().into());
         }
-        if status.role == RoleName::Leader && status.applied_index >= last {
-            return Ok(());
+        if status.role == RoleName::Leader && status.applied_index >= status.last_index {
+            return Ok(true);
         }
         if status.leader.is_none() {
             refusal = group.force_membership(Vec::new()).wait().err();

@@ -1,9 +1,19 @@
 //! Backups of a cluster without a majority, compressed archives, and the permissions of both.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ask, eventually};
+use serde_json::json;
+use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
+
+/// Runs a command, checks its exit code, and returns all that it printed.
+fn run(cluster: &Cluster, line: &str, code: i32) -> String {
+    let ended = cluster.run(line);
+    let said = String::from_utf8([ended.stdout, ended.stderr].concat()).expect("text");
+    assert_eq!(ended.status.code(), Some(code), "{line}: {said}");
+    said
+}
 
 /// Checks that only the owner can read a directory and the files in it.
 fn assert_private(directory: &Path) {
@@ -17,12 +27,6 @@ fn assert_private(directory: &Path) {
 fn a_stopped_survivor_is_backed_up_with_its_whole_log_and_restored_from_a_compressed_archive() {
     let mut old = Cluster::start();
     let home = old.home.path().to_owned();
-    let run = |cluster: &Cluster, line: &str, code| {
-        let ended = cluster.run(line);
-        let said = String::from_utf8([ended.stdout, ended.stderr].concat()).expect("text");
-        assert_eq!(ended.status.code(), Some(code), "{line}: {said}");
-        said
-    };
     // Every write needs node 1, because node 3 is down. The log of node 3 lacks all of them.
     old.kill(2);
     old.fill();
@@ -52,5 +56,92 @@ fn a_stopped_survivor_is_backed_up_with_its_whole_log_and_restored_from_a_compre
     // With one replica, a survivor has only its share of the groups.
     new.kill(0);
     assert!(run(&new, "backup part --data-dir raftyard-1", 3).contains("10 groups have no replica"));
-    run(&new, "restore part --check", 0);
+    assert!(run(&new, "restore part --check", 0).contains("incomplete: 10 groups have no replica"));
+}
+
+/// Writes a value through whichever of these nodes is the leader.
+fn set(nodes: &[SocketAddr], value: &str) {
+    let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
+    let send = |address| TcpStream::connect(address).map(|to| ask(to, request.as_bytes()));
+    eventually("the write is acknowledged", || nodes.iter().any(|node| send(node).is_ok_and(|said| said == "+OK\r\n")));
+}
+
+/// Flips a bit in the log record that contains `text`.
+fn corrupt_log(data_dir: &Path, text: &[u8]) {
+    let files = |path: &Path| path.read_dir().into_iter().flatten().map(|entry| entry.expect("an entry").path());
+    for path in files(data_dir).flat_map(|log| files(&log)) {
+        let mut bytes = std::fs::read(&path).expect("a segment");
+        if let Some(offset) = bytes.windows(text.len()).position(|window| window == text) {
+            bytes[offset] ^= 1;
+            return std::fs::write(path, bytes).expect("written");
+        }
+    }
+    panic!("no log contains the text");
+}
+
+#[test]
+fn a_backup_of_a_corrupt_log_is_incomplete_unless_another_survivor_has_the_entries() {
+    let mut cluster = Cluster::new();
+    cluster.flags.fill(vec!["--groups=1".to_owned()]);
+    (0..3).for_each(|place| cluster.spawn(place));
+    cluster.wait_until_served();
+    // Every write needs nodes 1 and 2. Corruption is detected only in a batch that later batches follow.
+    cluster.kill(2);
+    for value in ["corrupted", "second", "third", "fourth"] {
+        set(&cluster.addresses[..2], value);
+    }
+    (0..2).for_each(|place| cluster.kill(place));
+    let home = cluster.home.path();
+    let copied = Command::new("cp").args(["-r", "raftyard-1", "corrupt"]).current_dir(home).status();
+    assert!(copied.expect("every system has it").success());
+    corrupt_log(&home.join("corrupt"), b"corrupted");
+
+    let gap = "1 groups may lack acknowledged writes because a log was corrupt (slots 0-16383)";
+    assert!(run(&cluster, "backup short --data-dir corrupt --data-dir raftyard-3", 3).contains(gap));
+    assert!(run(&cluster, "restore short --check", 0).contains(gap));
+    run(&cluster, "backup whole --data-dir corrupt --data-dir raftyard-1", 0);
+    assert!(!run(&cluster, "restore whole --check", 0).contains("incomplete"));
+}
+
+#[test]
+fn a_backup_also_reports_corruption_that_is_older_than_the_last_checkpoint() {
+    let mut cluster = Cluster::new();
+    let alone = format!("--peers={}", cluster.peers.split(',').next().expect("three nodes"));
+    cluster.flags[0] = vec![alone, "--groups=1".to_owned(), "--retain-bytes=1000000000".to_owned()];
+    cluster.spawn(0);
+    set(&cluster.addresses[..1], "corrupted");
+    // The log writes a checkpoint after every four segments of 1 MiB.
+    (0..200).for_each(|_| set(&cluster.addresses[..1], &"x".repeat(50_000)));
+    cluster.kill(0);
+    corrupt_log(&cluster.home.path().join("raftyard-1"), b"corrupted");
+    assert!(run(&cluster, "backup short --data-dir raftyard-1", 3).contains("because a log was corrupt"));
+    run(&cluster, "restore short --check", 0);
+}
+
+#[test]
+fn restore_reads_oddly_packed_archives_but_does_not_choose_between_two_backups() {
+    let cluster = Cluster::new();
+    let home = cluster.home.path();
+    for name in ["monday", "tuesday"] {
+        let sum = json!({ "bytes": name.len(), "sha1": sha1_smol::Sha1::from(name).digest().to_string() });
+        std::fs::create_dir(home.join(name)).expect("created");
+        std::fs::write(home.join(name).join("group-0.state"), name).expect("written");
+        let manifest = json!({ "format": 1, "groups": [sum] }).to_string();
+        std::fs::write(home.join(name).join("backup.json"), manifest).expect("written");
+    }
+    let pack = |script: &str| {
+        let packed = Command::new("sh").args(["-c", &format!("({script}) > archive")]).current_dir(home).status();
+        assert!(packed.expect("every system has it").success(), "{script}");
+    };
+    for script in [
+        "tar -czf - monday; head -c 5000 /dev/zero",
+        "tar -cf plain monday; head -c 700 plain | gzip; tail -c +701 plain | gzip",
+        "tar -czf - monday monday",
+    ] {
+        pack(script);
+        assert!(run(&cluster, "restore archive --check", 0).contains("1 groups, 6 bytes"), "{script}");
+    }
+    pack("tar -czf - monday tuesday");
+    assert!(run(&cluster, "restore archive --data-dir data", 1).contains("more than one backup"));
+    run(&cluster, "restore monday --data-dir data", 0);
 }
