@@ -46,7 +46,10 @@ fn recover_waits_for_a_starting_node_and_reports_the_missing_copies_afterwards()
     let preview = cluster.operate(0, "recover --dry-run", 0);
     assert!(preview.contains("removed permanently: 2, 3") && preview.contains("dry run"), "{preview}");
     assert!(cluster.operate(0, "status", 3).contains("groups without a leader"));
-    cluster.operate(0, "recover --yes", 0);
+    // For a few more seconds, one late reply from the empty node is enough to show node 2 as starting again.
+    eventually("the recovery succeeds", || {
+        cluster.run(&format!("cluster recover --yes --target {}", cluster.addresses[0])).status.success()
+    });
     eventually("the node reports the problem", || {
         String::from_utf8_lossy(&cluster.run(&format!("status {admin}")).stdout).contains("replicas are missing in 16")
     });
