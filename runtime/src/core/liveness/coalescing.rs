@@ -1,8 +1,9 @@
-//! Which groups are coalesced, so that the heartbeats between two cores stand for their own. A group is coalesced once
-//! its leader's core has requested that and its follower's core has agreed, from durable state. From then on it costs
-//! nothing, and a follower has no deadline, until something else happens to it. Before that its replica is brought up
-//! to date with the session's heartbeats ([`Host::sync_heartbeats`]), so that it decides as if it had got individual
-//! ones.
+//! Decides which groups are coalesced. The heartbeats between two cores replace the individual heartbeats of a coalesced group.
+//!
+//! A group is coalesced once the leader's core has requested it and the follower's core has agreed, based on durable state. The
+//! group then costs nothing, and its follower has no election deadline, until another event reaches the replica. Before such an
+//! event is handled, the session's heartbeats are applied to the replica ([`Host::sync_heartbeats`]), so that it behaves as if it
+//! had received individual heartbeats.
 //!
 //! Each side can release a group. Its heartbeats repeat every release until the peer has acknowledged it.
 
@@ -45,7 +46,8 @@ impl Host {
             heard |= bit;
             behind = behind.max(missing);
         }
-        // Individual heartbeats tell a leader whether it still has a majority. Without one it steps down.
+        // Without a known quorum, the leader needs individual heartbeats to check whether it still has one. If not, it steps
+        // down.
         if members.is_quorum(heard) { behind } else { Behind::Entries }
     }
 
@@ -71,14 +73,14 @@ impl Host {
         }
     }
 
-    /// Notes that a follower was sent a request of that number, and may consider itself coalesced from now on.
+    /// Records that request `number` was sent to a follower, which may consider itself coalesced from now on.
     pub(super) fn note_requested(&mut self, slot: Slot, place: usize, index: usize, number: u64) {
         self.revalidate(slot);
         self.heartbeats.sessions[place].used = true;
         let Replica { raft, coalescing, .. } = &mut self.groups[slot];
         if coalescing.asked == 0 {
             coalescing.members = Some(Arc::clone(raft.configuration()));
-            // If the group was on this core before, an agreement from then may still be on its way.
+            // If the group was on this core before, an agreement from that time may still be in flight.
             if !planted(Bug::AgreementFromBefore) {
                 coalescing.after = coalescing.after.max(number.saturating_sub(1));
             }
@@ -86,7 +88,7 @@ impl Host {
         (coalescing.term, coalescing.asked) = (raft.term(), coalescing.asked | 1 << index);
     }
 
-    /// Handles a leader's coalescing request as a heartbeat. It also says that all entries up to `last` are committed.
+    /// Treats a leader's coalescing request as a heartbeat. The request also implies that all entries up to `last` are committed.
     pub(super) fn receive_request(&mut self, place: usize, request: &CoalescedGroup) {
         let Some(&slot) = self.groups.index.get(&request.group) else { return };
         let node = self.heartbeats.sessions[place].node;
@@ -103,8 +105,8 @@ impl Host {
         }
     }
 
-    /// Answers a leader's coalescing request. The follower agrees only if its state is durable and it follows that
-    /// leader. Under load that is rare; then the group gets individual heartbeats, and another request later.
+    /// Decides whether to accept a leader's coalescing request. The follower agrees only if its state is durable and it follows
+    /// that leader. That is rare under load. A group without an agreement gets individual heartbeats, and another request later.
     pub(super) fn accept_request(&mut self, place: usize, request: &CoalescedGroup) -> bool {
         let Some(&slot) = self.groups.index.get(&request.group) else { return false };
         let raft = &self.groups[slot].raft;
@@ -116,14 +118,14 @@ impl Host {
         agrees
     }
 
-    /// Whether a replica may be coalesced on a request of that number: it follows a leader on the session's node, and
-    /// its state is durable.
+    /// Whether a replica may accept coalescing request `number`. It must follow a leader on the session's node, and its state
+    /// must be durable.
     pub(super) fn may_coalesce(&self, slot: Slot, place: usize, number: u64) -> bool {
         let session = &self.heartbeats.sessions[place];
         let held = &self.groups[slot];
         let Replica { raft, coalescing, life, .. } = held;
-        // The leader's core sent this request before it released a group, perhaps this one. If it still wants the group
-        // coalesced, it asks again.
+        // A request is late if the leader's core sent it before releasing a group (possibly this group), or if it is not newer
+        // than the current agreement. If the leader still wants the group coalesced, it sends another request.
         let again = coalescing.follows && coalescing.session == place && number <= coalescing.number;
         let late = number <= session.taken || again;
         let follows = raft.role() == Role::Follower && raft.leader().is_some_and(|leader| leader.node == session.node);
@@ -133,9 +135,9 @@ impl Host {
         !late && follows && able && held.is_durable(self.log.wal.released())
     }
 
-    /// Marks a follower as coalesced in a session. If it was coalesced with another core of the leader's node, that one
-    /// gets a release: if this request was late, the leader may still be there, and would go on counting this core's
-    /// acknowledgements.
+    /// Marks a follower as coalesced in a session. If the follower was coalesced with another core of the leader's node, that
+    /// core is sent a release. This request may be a late one, in which case the leader may still be on the other core and would
+    /// keep counting this core's acknowledgements.
     pub(super) fn coalesce(&mut self, slot: Slot, place: usize, number: u64) {
         self.heartbeats.sessions[place].used = true;
         let Replica { raft, coalescing, .. } = &self.groups[slot];
@@ -164,8 +166,8 @@ impl Host {
         if coalescing.seats & bit != 0 {
             return self.groups[slot].note_commit_known(bit, answer.last);
         }
-        // Answers count from `since` on, which moves for all followers when one is added. So apply what the others have
-        // acknowledged before that.
+        // Only heartbeats sent after `since` count, and adding a follower advances `since` for all followers. So first apply the
+        // acknowledgements that the other followers have already sent.
         self.sync_heartbeats(slot);
         let coalescing = &mut self.groups[slot].coalescing;
         if coalescing.asked & bit != 0 {
@@ -175,8 +177,8 @@ impl Host {
         }
     }
 
-    /// Handles a peer's release of a group. A follower here gets a deadline of its own again; a leader here has one
-    /// more follower that needs individual heartbeats.
+    /// Handles a peer's release of a group. A local follower gets its election deadline back. A local leader resumes individual
+    /// heartbeats to the released follower.
     pub(super) fn handle_release(&mut self, place: usize, release: &CoalescedGroup) {
         let Some(&slot) = self.groups.index.get(&release.group) else { return };
         if self.groups[slot].raft.replica() == release.replica {
@@ -191,7 +193,7 @@ impl Host {
         held.coalescing.seats &= !(1 << index);
         held.coalescing.commit_known &= !(1 << index);
         held.coalescing.after = after;
-        // The replica may have been opened anew and have less than before, so the leader probes it.
+        // The follower may have been reopened with a shorter log, so the leader probes it.
         held.raft.handle_unreachable(release.replica);
         self.mark_dirty(slot);
     }
@@ -207,8 +209,7 @@ impl Host {
         self.schedule(slot);
     }
 
-    /// Releases a group whose replica is no longer in the state in which it was coalesced. Runs after everything that
-    /// happens to a replica.
+    /// Releases a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
     pub(super) fn revalidate(&mut self, slot: Slot) {
         let Replica { raft, coalescing, life, .. } = &mut self.groups[slot];
         if !coalescing.follows && coalescing.asked == 0 {
@@ -245,7 +246,7 @@ impl Host {
         }
     }
 
-    /// Releases a follower. The heartbeats of the session repeat that until the peer acknowledges it.
+    /// Queues a release. Every heartbeat of the session repeats the release until the peer acknowledges it.
     fn send_release(&mut self, place: usize, group: GroupId, replica: ReplicaId, term: Term) {
         let number = self.heartbeats.next_number();
         let release = CoalescedGroup { group, replica, term, number, last: LogIndex(0) };
@@ -253,8 +254,8 @@ impl Host {
         self.cx.counters.covers_ended += 1;
     }
 
-    /// Takes a group out of one session with a node, or out of all, because these end. A follower gets a deadline of
-    /// its own again; a leader sends individual heartbeats until it knows again what its followers have.
+    /// Removes a group from the sessions with `node` that are ending: the session `only`, or all of them. A follower gets its
+    /// election deadline back. A leader sends individual heartbeats until it knows its followers' progress again.
     pub(super) fn leave_sessions(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let role = self.groups[slot].raft.role();
         self.apply_heartbeats(slot);
@@ -267,15 +268,14 @@ impl Host {
         if !planted(Bug::SessionKept) {
             self.forget_followers(slot, node, only);
         }
-        // Most of a hundred thousand groups have no output now. Polling them all would keep this core from sending
-        // heartbeats in time.
+        // A core may host a hundred thousand groups, and most have no output now. Polling them all would delay its heartbeats.
         let held = &self.groups[slot];
         if held.raft.role() != role || held.has_output() {
             self.mark_dirty(slot);
         }
     }
 
-    /// Forgets what a leader here has agreed with followers on the other side of a session, and probes them.
+    /// Drops a local leader's agreements with the followers at the other end of a session, and probes those followers.
     fn forget_followers(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let held = &self.groups[slot];
         let mut there = held.replicas_on(node).peekable();
@@ -293,8 +293,8 @@ impl Host {
         self.enlist(slot);
     }
 
-    /// A group's replica on another node turned out to be on another core than this one believed. Drops what was agreed
-    /// with the old core, and sends it a release.
+    /// Handles the discovery that the group's replica on `node` is on a different core than assumed. Drops the agreement with the
+    /// old core, and sends that core a release.
     pub(in crate::core) fn leave_core(&mut self, slot: Slot, node: NodeId) {
         self.sync_heartbeats(slot);
         self.release_followers_on(slot, node);
@@ -309,7 +309,7 @@ impl Host {
         self.send_releases(slot, term, asked.filter(|member| member.node == node));
     }
 
-    /// Drops what a leader here has agreed with its followers on a node.
+    /// Drops a local leader's agreements with its followers on `node`.
     fn forget_coalesced(&mut self, slot: Slot, node: NodeId) {
         let after = self.heartbeats.number;
         let coalescing = &mut self.groups[slot].coalescing;
@@ -323,7 +323,7 @@ impl Host {
         coalescing.after = after;
     }
 
-    /// When the last coalesced heartbeat was sent that a member has acknowledged for a group; zero if it is not
+    /// The send time of the last coalesced heartbeat that `member` acknowledged for a group, or zero if the member is not
     /// coalesced.
     pub(in crate::core) fn heard_by_heartbeats(&self, slot: Slot, member: Member) -> Instant {
         let coalescing = &self.groups[slot].coalescing;
@@ -350,7 +350,7 @@ impl Replica {
     /// Notes that a follower knows all entries up to `last` to be committed.
     fn note_commit_known(&mut self, bit: u32, last: LogIndex) {
         let before = if self.coalescing.last == last { self.coalescing.commit_known } else { 0 };
-        // An answer for a shorter log says nothing of the entries since.
+        // A response for a shorter log does not cover the entries appended since.
         if last >= self.coalescing.last {
             (self.coalescing.commit_known, self.coalescing.last) = (before | bit, last);
         }

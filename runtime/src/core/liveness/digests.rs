@@ -1,13 +1,13 @@
-//! Coalescing many groups with one request. Once two cores have coalesced a group, they know the same about it. So the
-//! leader's core sends one digest for many idle groups, and the follower's core compares it with its own. That serves
-//! two ends:
+//! Coalesces many groups with one request. Two cores that have coalesced a group agree on its state. The leader's core can
+//! therefore send one digest for a bucket (a range of idle groups), which the follower's core compares with its own digest. This
+//! has two uses:
 //!
-//! - Cores that lost their connection for a moment coalesce all groups that did not change again, with a few frames.
-//! - Each heartbeat carries the digest of a few idle groups. If two idle cores disagree for long, there is a fault that
-//!   no rule accounts for: it is logged, and the session ends, so that everything is agreed on anew.
+//! - After a brief disconnection, two cores need only a few frames to coalesce all unchanged groups again.
+//! - Each heartbeat carries the digest of a few idle groups, as an audit. If two idle cores keep disagreeing, there is a fault
+//!   that the protocol does not account for. The fault is logged and the session ends, so that all groups are negotiated again.
 //!
-//! An equal digest replaces individual requests and agreements, and nothing else: it must never acknowledge a
-//! heartbeat. Why that is safe, and what a collision could do: docs/internals/heartbeats.md.
+//! A matching digest replaces only the individual requests and agreements. It must never acknowledge a heartbeat. See
+//! docs/internals/heartbeats.md for the safety argument and the effect of a hash collision.
 
 use super::witnesses::WITNESSED_MAX;
 use crate::core::group::deadlines::Slot;
@@ -17,23 +17,23 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-/// Groups of a core that are examined for one bucket of a request.
+/// Maximum number of groups that are examined for one bucket of a request.
 const BUCKET_GROUPS_MAX: usize = 256;
-/// The same for the bucket of a heartbeat.
+/// Maximum number of groups that are examined for the bucket of a heartbeat.
 const COMPARED_MAX: usize = 16;
-/// Buckets in one request.
+/// Maximum number of buckets in one request.
 const BUCKETS_MAX: usize = 1024;
-/// If two idle cores differ in more heartbeats than this in a row, their session ends.
+/// A session ends if the digests of two idle cores differ in more than this number of consecutive heartbeats.
 const DIFFERENCES_MAX: u8 = 8;
 
-/// How far a session is with coalescing the groups of the session before it again.
+/// A session's progress in coalescing the groups of the previous session again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Recoalescing {
-    /// There are none, or the peer has answered.
+    /// There are no such groups, or the peer has responded.
     #[default]
     Done,
     Due,
-    /// Requests were sent, and the peer has yet to answer.
+    /// Requests were sent, and the peer has not responded yet.
     Requested,
 }
 
@@ -51,11 +51,11 @@ pub(super) struct Digests {
     audit: Option<Audit>,
 }
 
-/// A bucket that every heartbeat carries until the peer finds it equal, or it changes here.
+/// A bucket that every heartbeat carries until the peer reports a match or the bucket's groups change locally.
 #[derive(Clone, Copy, Debug)]
 struct Audit {
     bucket: Bucket,
-    /// Where the next bucket begins.
+    /// The first group id of the next bucket.
     next: GroupId,
     since: Instant,
     /// How many heartbeats the peer has acknowledged without finding the bucket equal.
@@ -65,30 +65,30 @@ struct Audit {
 /// Groups with consecutive ids that are led here and followed by a peer's core.
 #[derive(Debug, Default)]
 struct Run {
-    /// Each with the member index of the follower.
+    /// The groups, each with the member index of its follower.
     led: Vec<(Slot, usize)>,
     digest: u128,
     last: GroupId,
-    /// Where the next run may begin.
+    /// The first group id of the next run, if there is one.
     next: Option<GroupId>,
     /// The run ended before a group that is not idle.
     cut: bool,
 }
 
 impl Digests {
-    /// The session ends. If it had coalesced groups, the next one requests them again.
+    /// Resets the state when the session ends. If the session had coalesced groups, the next session requests them again.
     pub(in crate::core) fn end(&mut self, used: bool) {
         let recoalescing =
             if used || self.recoalescing != Recoalescing::Done { Recoalescing::Due } else { Recoalescing::Done };
         *self = Digests { recoalescing, ..Digests::default() };
     }
 
-    /// The peer was restarted. Its replicas know no leader before they get a message, so they would not agree.
+    /// Called when the peer has restarted. Its replicas know no leader until they receive a message, so they would not agree.
     pub(super) fn cancel_recoalescing(&mut self) {
         self.recoalescing = Recoalescing::Done;
     }
 
-    /// Takes over what a heartbeat says about buckets.
+    /// Stores the bucket and the audit result that a heartbeat carries.
     pub(super) fn apply_heartbeat(&mut self, heartbeat: &CoreHeartbeat) {
         self.same_there = heartbeat.same;
         self.compared = heartbeat.buckets.first().copied();
@@ -105,8 +105,7 @@ impl Digests {
 }
 
 impl Host {
-    /// Whether a peer is about to coalesce many groups again: sending each of them an individual heartbeat would be a
-    /// waste.
+    /// Whether a peer is about to coalesce many groups again, which would make individual heartbeats for them wasteful.
     pub(super) fn expects_recoalescing(&self, now: Instant) -> bool {
         let patience = self.cx.settings.election_timeout_min / 3;
         let expects = |session: &super::heartbeats::Session| {
@@ -117,8 +116,8 @@ impl Host {
         self.heartbeats.sessions.iter().any(expects)
     }
 
-    /// Runs at the end of a turn, when the state of all replicas is known. Requests the groups of the previous session,
-    /// and answers the peer's requests and buckets.
+    /// Runs at the end of a turn, when the state of all replicas is known. Requests coalescing for the groups of the previous
+    /// session, and responds to the peer's bucket requests and audits.
     pub(super) fn exchange_digests(&mut self, place: usize, stalled: bool) {
         if self.heartbeats.sessions[place].up
             && self.heartbeats.sessions[place].digests.recoalescing == Recoalescing::Due
@@ -161,8 +160,8 @@ impl Host {
         }
     }
 
-    /// The groups between two ids that are led here and followed by a peer's core, up to the first that is not idle.
-    /// Examines at most `most` groups. With `coalesced`, a group that is not coalesced counts as not idle.
+    /// Collects the groups in an id range that are led here and followed by the peer's core, stopping at the first group that is
+    /// not idle. Examines at most `most` groups. If `coalesced` is set, a group that is not coalesced counts as not idle.
     fn run(&self, place: usize, (first, last): (GroupId, GroupId), most: usize, key: u64, coalesced: bool) -> Run {
         let mut run = Run { last, ..Run::default() };
         for (looked, (group, slot)) in self.groups.index.between(first, last).enumerate() {
@@ -196,8 +195,9 @@ impl Host {
         there.then(|| (index, members[index].replica))
     }
 
-    /// Answers a request for a whole bucket. This core agrees to all its groups, as if each had been requested by
-    /// itself, or to none. Adds those of which this node is a witness to `witnessed`, as far as a frame has room for them.
+    /// Decides whether to accept a request for a bucket. This core accepts either all of the bucket's groups, as if each had been
+    /// requested individually, or none. Groups for which this node is a witness are added to `witnessed`, up to the capacity of a
+    /// frame.
     fn accept_bucket(&mut self, place: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
         for (_, slot) in self.groups.index.between(bucket.first, bucket.last) {
@@ -224,8 +224,8 @@ impl Host {
         true
     }
 
-    /// The follower's core has agreed to these buckets, and to no others that it was sent. Groups that changed since
-    /// the request are requested individually.
+    /// Handles the buckets that the follower's core accepted. It rejected all other buckets that it was sent. Groups that changed
+    /// since the request are requested individually.
     pub(super) fn handle_buckets(&mut self, now: Instant, place: usize, buckets: Vec<Bucket>) {
         self.heartbeats.sessions[place].digests.recoalescing = Recoalescing::Done;
         for bucket in disjoint(buckets) {
@@ -252,7 +252,7 @@ impl Host {
         }
     }
 
-    /// The bucket that the next heartbeat carries: idle groups that are coalesced, as far as this core knows.
+    /// Selects the bucket for the next heartbeat: a range of idle groups that this core considers coalesced.
     pub(super) fn audit(&mut self, now: Instant, place: usize) -> Option<Bucket> {
         let session = &self.heartbeats.sessions[place];
         if !session.up || session.digests.recoalescing != Recoalescing::Done {
@@ -285,8 +285,7 @@ impl Host {
         Some(bucket)
     }
 
-    /// Ends a session with a core that is idle, as this one is, but disagrees about the groups that they have
-    /// coalesced.
+    /// Ends a session in which both cores are idle but disagree about their coalesced groups.
     fn disagree(&mut self, place: usize, bucket: &Bucket) {
         let (node, core) = (self.heartbeats.sessions[place].node, self.heartbeats.sessions[place].core);
         let Bucket { first, last, .. } = *bucket;
@@ -313,8 +312,8 @@ impl Host {
     }
 }
 
-/// The buckets that follow each other, as a peer sends them. One that overlaps an earlier one is dropped: all of them
-/// together may cost no more than one pass over the groups.
+/// Keeps only buckets in ascending, disjoint order, as a correct peer sends them. Dropping the rest limits the total cost to one
+/// pass over the groups.
 fn disjoint(buckets: Vec<Bucket>) -> impl Iterator<Item = Bucket> {
     let mut end = None;
     buckets.into_iter().filter(move |bucket| {
@@ -326,7 +325,7 @@ fn disjoint(buckets: Vec<Bucket>) -> impl Iterator<Item = Bucket> {
     })
 }
 
-/// Hashes what both cores know of an idle group that `replica` follows.
+/// Hashes the state that both cores know for an idle group in which `replica` is a follower.
 fn hash(raft: &Raft, replica: ReplicaId, key: u64) -> u128 {
     let last = raft.last();
     let LogIndex(configuration) = raft.configuration_index();
@@ -343,7 +342,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_cost_one_pass_over_the_groups_whatever_a_peer_sends() {
+    fn overlapping_and_inverted_buckets_are_dropped() {
         let bucket = |(first, last)| Bucket { first: GroupId(first), last: GroupId(last), number: 1, digest: 0 };
         let sent = [(1, 9), (10, 10), (1, u64::MAX), (10, 20), (30, 25), (11, u64::MAX), (11, u64::MAX)].map(bucket);
         let taken: Vec<_> = disjoint(sent.into()).map(|bucket| (bucket.first.0, bucket.last.0)).collect();

@@ -1,11 +1,10 @@
-//! Coalesced heartbeats: in each interval a core sends one heartbeat to each peer core, for all its groups at once, and
-//! each heartbeat acknowledges the peer's last one. This file owns the sessions in which cores exchange them;
-//! `coalescing` decides which groups they stand for. The argument, rule by rule: docs/internals/heartbeats.md.
+//! Coalesced heartbeats. In each interval, a core sends one heartbeat to each peer core on behalf of all its groups, and each
+//! heartbeat acknowledges the peer's last one. This file owns the sessions in which cores exchange heartbeats. `coalescing`
+//! decides which groups they cover. See docs/internals/heartbeats.md for the safety argument.
 //!
-//! A session consists of the connections for messages between this core and a peer's core, and of those over which the
-//! two nodes exchange heartbeats (`multiplexing`). Each side identifies it by an id of its own, and takes a new id
-//! whenever it ends the session. Frames that carry other ids are ignored. Ids and numbers only rise, so a late frame is
-//! recognised as late.
+//! A session spans the message connections between this core and a peer's core, and the connections over which the two nodes
+//! exchange heartbeats (`multiplexing`). Each side chooses its own id for the session, and picks a new id whenever it ends the
+//! session. Frames with other ids are ignored. Ids and sequence numbers only increase, so late frames can be recognised.
 
 use super::coalescing::Behind;
 use super::digests::Digests;
@@ -25,31 +24,31 @@ use rustc_hash::FxHashSet;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Released groups that a peer has not acknowledged. With more of them the session ends, which releases all its groups.
-/// The limit is so high that a few thousand groups that change their leaders at once don't cause that.
+/// Maximum number of releases that a peer has not acknowledged. Above it the session ends, which releases all its groups. The
+/// limit is high enough that a few thousand simultaneous leader changes do not reach it.
 const RELEASES_MAX: usize = 1 << 16;
-/// Coalescing requests that a peer is sent in one interval.
+/// Maximum number of coalescing requests that are queued for, or from, one peer core.
 const REQUESTS_MAX: usize = 1 << 14;
 /// How often per interval the core checks for groups that may have become idle.
 const IDLE_CHECKS: u32 = 8;
-/// Groups that get individual heartbeats in one interval, unless a group has waited for [`Host::patience`]. Heartbeats
-/// for all groups at once, after a start or a failure, would delay the cores' own heartbeats until peers take this core
-/// for dead.
+/// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Host::patience`] are
+/// exempt. After a restart or a failure, sending heartbeats for all groups at once would delay the coalesced heartbeats until
+/// peers consider this core dead.
 const INDIVIDUAL_MAX: usize = 4096;
 
-/// What two cores know of each other.
+/// The state of the heartbeat session with one peer core.
 #[derive(Debug)]
 pub(in crate::core) struct Session {
     pub(in crate::core) node: NodeId,
     pub(super) core: CoreId,
     /// This core's id for the session.
     own: u64,
-    /// The peer's id for it, and the connection over which that came.
+    /// The peer's id for the session, and the connection on which that id arrived.
     peer: u64,
     link: Option<LinkId>,
     /// The peer has confirmed `own`, so requests that are sent now belong to this session.
     pub(super) up: bool,
-    /// Coalescing was requested or agreed for some group since the session began.
+    /// Whether coalescing was requested or accepted for any group during this session.
     pub(super) used: bool,
     pub(super) keeps_promises: bool,
     pub(super) began: Instant,
@@ -64,7 +63,7 @@ pub(in crate::core) struct Session {
     /// How many bytes of the peer's messages were in flight when messages were last received. If more are missing and
     /// none arrive, the connection for messages is blocked.
     missing: Option<u64>,
-    /// Since when more than that are missing.
+    /// The time since which more than `missing` bytes have been outstanding.
     stuck: Option<Instant>,
     /// The highest number of a release that was received from the peer.
     pub(super) taken: u64,
@@ -77,7 +76,7 @@ pub(in crate::core) struct Session {
     pub(super) digests: Digests,
     /// The peer process that the session is with.
     boot: u64,
-    /// Why the peer's core would rather not lead, and until when that is believed.
+    /// The peer core's reason for avoiding leadership, and when that information expires.
     reluctance: (Reluctance, Instant),
 }
 
@@ -85,31 +84,29 @@ pub(in crate::core) struct Session {
 #[derive(Debug, Default)]
 pub(in crate::core) struct Heartbeats {
     pub(in crate::core) sessions: Vec<Session>,
-    /// When the next ones are due.
+    /// When the next heartbeats are due.
     pub(in crate::core) next: Instant,
-    /// On the first core: the heartbeats that the node's next frames will carry. Each core submits one list an
-    /// interval.
+    /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
     pub(super) submitted: Vec<HeartbeatPart>,
-    /// The last session id or number that was given out.
+    /// The most recently allocated session id or sequence number.
     pub(super) number: u64,
-    /// Rises with every heartbeat and acknowledgement that is received. A replica that was synced at a lower value is
-    /// out of date.
+    /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
     pub(super) news: u64,
-    /// Groups to check with the next heartbeat, each at most once, and since when they wait.
+    /// Groups to check with the next heartbeat, each with the time at which it was queued. A group appears at most once.
     pub(super) active: VecDeque<(Instant, Slot)>,
     /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
     /// stale entry here.
     pub(super) idling: VecDeque<(Instant, Slot)>,
-    /// When these are checked next, if there is a turn then.
+    /// The earliest time of the next check of `idling`. The check does not trigger a turn.
     idle_at: Instant,
     /// The last batch that the log released, and when the log last made progress or had nothing to write.
     progress: (BatchSeq, Instant),
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
     pub(super) unmultiplexed: u32,
     pub(in crate::core) growth: LogGrowth,
-    /// Replicas to which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
+    /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
     pub(in crate::core) followed_up: FxHashSet<(NodeId, GroupId)>,
-    /// Groups of which this node is a witness, by the leader's core that is to learn that. Emptied in each turn.
+    /// Groups for which this node is a witness, keyed by the leader's core that must be notified. Drained in each turn.
     pub(super) witnessed: BTreeMap<(NodeId, CoreId), Vec<GroupId>>,
 }
 
@@ -169,13 +166,13 @@ impl Session {
         CoreHeartbeat { own, heard, sent, answered, taken, spoken, same: self.digests.same, groups, buckets }
     }
 
-    /// For how long the session has lasted without a break. Zero unless heartbeats arrive in both directions.
+    /// How long the session has lasted without interruption. Zero unless heartbeats arrive in both directions.
     pub(in crate::core) fn lasts_for(&self, now: Instant, settings: &Settings) -> Duration {
         let heard = now.since(self.heard.min(self.acked)) < settings.election_timeout_min;
         if self.up && heard { now.since(self.began) } else { Duration::ZERO }
     }
 
-    /// Whether the peer's core has said lately that it would rather not lead.
+    /// The peer core's reason for avoiding leadership, if it reported one recently.
     pub(in crate::core) fn reluctance(&self, now: Instant) -> Reluctance {
         let (reluctance, until) = self.reluctance;
         if now < until && !planted(Bug::HandedToDraining) { reluctance } else { Reluctance::Willing }
@@ -191,7 +188,7 @@ impl Session {
         self.used && (unheard || unanswered || stuck)
     }
 
-    /// Checks whether the messages arrive that the peer has sent.
+    /// Checks whether the messages that the peer has sent are arriving.
     fn note_received(&mut self, now: Instant, sent_bytes: u64, received: Received) {
         let missing = sent_bytes.saturating_sub(received.bytes);
         let known = self.missing.get_or_insert(missing);
@@ -205,8 +202,8 @@ impl Session {
 }
 
 impl Host {
-    /// Sends individual heartbeats for active groups, and a coalesced one in each session. Returns false if this core
-    /// can't write; it has then given its leaderships away.
+    /// Sends individual heartbeats for active groups, and a coalesced heartbeat in each session. Returns false if this core
+    /// cannot write to its log, in which case its leaders have resigned.
     pub(in crate::core) fn send_heartbeats(&mut self, now: Instant) -> bool {
         self.heartbeats.followed_up.clear();
         self.heartbeats.unmultiplexed += 1;
@@ -251,12 +248,12 @@ impl Host {
         }
     }
 
-    /// Checks coalesced groups that nothing has happened to for an interval, and requests coalescing for those whose
-    /// followers don't know the commit index yet. Runs several times per interval, so that no turn gets long. A group
-    /// that is written to all the time needs no request: its next append carries the commit index.
+    /// Checks coalesced groups that have been idle for an interval, and requests coalescing from followers that do not know the
+    /// commit index yet. Runs several times per interval to keep turns short. A continuously written group needs no request,
+    /// because its next append carries the commit index.
     pub(in crate::core) fn idle_groups(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.heartbeat_interval);
-        // To a follower a coalescing request is as good as a heartbeat, so a core that can't write must send neither.
+        // A follower treats a coalescing request as a heartbeat, so a core that cannot write must send neither.
         if now < self.heartbeats.idle_at || self.is_stalled(now) {
             return;
         }
@@ -281,8 +278,8 @@ impl Host {
         }
     }
 
-    /// Sends a coalescing request or answer, in order with the messages. An answer names the groups of which this node is a
-    /// witness.
+    /// Sends a coalescing request or response, in order with Raft messages. A response also lists the groups for which this node
+    /// is a witness.
     pub(super) fn send_in_session(
         &mut self,
         place: usize,
@@ -298,7 +295,7 @@ impl Host {
         self.links.send_to_core(node, core, kind, &witnessed, &body);
     }
 
-    /// How long a leader may send no heartbeat to followers that are not coalesced.
+    /// The longest time that a leader may wait between heartbeats to followers that are not coalesced.
     fn patience(&self) -> Duration {
         self.cx.settings.election_timeout_min / 4
     }
@@ -313,7 +310,7 @@ impl Host {
         let (leads, waits) = (held.raft.role() == Role::Leader, held.raft.is_waiting());
         let mut behind = if leads { self.behind(slot) } else { Behind::Nothing };
         if behind == Behind::Entries {
-            // An acknowledged heartbeat may complete what the group was active for, such as a read.
+            // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
             self.sync_heartbeats(slot);
             behind = self.behind(slot);
         }
@@ -321,8 +318,8 @@ impl Host {
             self.request_coalescing(slot);
         }
         let held = &self.groups[slot];
-        // A new leader is known to its voters, and a coalescing request counts as a heartbeat to its follower. But the
-        // leader itself needs answers to its own heartbeats, to know that it has a quorum.
+        // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
+        // responses to individual heartbeats to confirm that it has a quorum.
         let silent = now.since(held.raft.round().max(held.led.since)) >= self.patience();
         let needs_heartbeat = behind == Behind::Entries || (behind == Behind::Coalescing && silent);
         if needs_heartbeat {
@@ -338,7 +335,7 @@ impl Host {
         needs_heartbeat
     }
 
-    /// Whether a session has room for another coalescing request in this interval.
+    /// Whether a session is up and can queue another coalescing request.
     pub(super) fn may_request(&self, place: usize) -> bool {
         let session = &self.heartbeats.sessions[place];
         session.up && session.requests_to_send.len() < REQUESTS_MAX
@@ -361,7 +358,7 @@ impl Host {
         }
     }
 
-    /// Handles a coalescing request or answer. One that belongs to an earlier session is ignored.
+    /// Handles a coalescing request or response. Frames from an earlier session are ignored.
     pub(in crate::core) fn handle_coalescing(
         &mut self,
         now: Instant,
@@ -381,8 +378,7 @@ impl Host {
             return Ok(());
         }
         if frame.kind == FrameKind::CoalesceRequest {
-            // Answered at the end of the turn, when all its inputs are handled. The peer repeats requests that are
-            // dropped here.
+            // The response is sent at the end of the turn, after all inputs. The peer repeats any requests that are dropped here.
             let room = REQUESTS_MAX.saturating_sub(session.requests_received.len());
             let heard = session.requests_received.len();
             session.requests_received.extend(groups.into_iter().take(room));
@@ -415,8 +411,8 @@ impl Host {
         if session.link == Some(link) && session.peer == peer {
             return true;
         }
-        // The peer has ended the session on its side. If it uses another connection, it may be another process, or may
-        // have missed what was sent over the old one: then this side takes a new id too.
+        // The peer has ended the session on its side. If it uses a new connection, it may have restarted or missed frames on the
+        // old connection. In that case this side picks a new id too.
         let (again, own) = (session.link == Some(link), session.own);
         let boot = self.links.peers.get(&from.node).map_or(0, |peer| peer.boot);
         self.end_session(place);
@@ -458,7 +454,7 @@ impl Host {
         }
     }
 
-    /// Answers the coalescing requests of this turn at its end, when the state of all replicas is known.
+    /// Responds to this turn's coalescing requests. Runs at the end of the turn, when the state of all replicas is known.
     pub(in crate::core) fn answer_requests(&mut self) {
         let stalled = self.is_stalled(self.cx.now);
         for place in 0..self.heartbeats.sessions.len() {
@@ -486,9 +482,9 @@ impl Host {
         self.end_sessions(node, None);
     }
 
-    /// Ends one session with a node, or all. When a peer process ends, one connection for each of its cores ends, and
-    /// this core sends no heartbeats while it handles that. So it goes through its groups once for all sessions, and
-    /// only if a session had coalesced groups.
+    /// Ends the session `only`, or all sessions with `node`. When a peer process exits, one connection per peer core closes, and
+    /// this core sends no heartbeats while it handles those events. To keep that short, it scans its groups once for all
+    /// sessions, and only if a session had coalesced groups.
     fn end_sessions(&mut self, node: NodeId, only: Option<usize>) {
         let ends = |place: usize, session: &Session| session.node == node && only.is_none_or(|only| only == place);
         let sessions = self.heartbeats.sessions.iter().enumerate();
@@ -512,7 +508,7 @@ impl Host {
         }
     }
 
-    /// A connection has ended. If it carried a peer's messages, its session ends.
+    /// Handles a closed connection. If the connection carried a peer's messages, the session with that peer ends.
     pub(in crate::core) fn end_session_over(&mut self, link: LinkId) {
         let sender = self.links.message_sender(link);
         if let Some(place) = sender.and_then(|(node, core)| self.heartbeats.find(node, core)) {
@@ -523,19 +519,18 @@ impl Host {
     /// Records that the log makes progress or has nothing to write. Runs before the end of a turn adds new writes.
     pub(in crate::core) fn note_progress(&mut self) {
         let released = self.log.wal.released();
-        // A full disk is not a slow one: leaders that nobody can replace stay, for requests that need no write.
+        // A full disk does not count as a stall. Leaders that no replica can replace keep serving requests that need no write.
         if self.log.durable.is_empty() || released != self.heartbeats.progress.0 || self.log.wal.awaits_room() {
             self.heartbeats.progress = (released, self.cx.now);
         }
     }
 
-    /// Transfers all leaderships of this core away. It is not enough to stop sending heartbeats: each append, and each
-    /// round of heartbeats for a read, tells the followers that their leader is alive, so a busy group would keep a
-    /// leader that can commit nothing.
+    /// Makes all leaders on this core resign. Stopping heartbeats is not enough: every append, and every heartbeat round for a
+    /// read, shows the followers that their leader is alive. A busy group would keep a leader that cannot commit.
     fn resign_all(&mut self) {
         for slot in self.groups.slots() {
             let raft = &self.groups[slot].raft;
-            // A replica that is a majority by itself has no follower to take over.
+            // A replica that forms a quorum alone has no follower that could take over.
             if !self.groups[slot].runs() || raft.role() != Role::Leader || raft.is_alone() {
                 continue;
             }
@@ -544,8 +539,8 @@ impl Host {
             if let Some(outgoing) = held.raft.resign(self.cx.now) {
                 self.links.send(outgoing.node, held.identity, &outgoing.message);
             }
-            // The others may still commit what was proposed, but this replica can't tell before its disk makes
-            // progress.
+            // The other replicas may still commit the pending proposals, but this replica cannot find out until its disk
+            // recovers.
             held.give_up_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
             self.groups.count_waiting(slot);
             self.cx.counters.leaders_resigned += 1;

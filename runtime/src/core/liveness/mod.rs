@@ -1,5 +1,5 @@
-//! Heartbeats between cores, and the groups that are coalesced in them. The argument, rule by rule:
-//! docs/internals/heartbeats.md.
+//! Heartbeats between cores, and the groups that are coalesced into them. See docs/internals/heartbeats.md for the safety
+//! argument.
 
 pub(super) mod coalescing;
 pub(super) mod digests;

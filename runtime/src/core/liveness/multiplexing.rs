@@ -1,12 +1,13 @@
-//! Heartbeat multiplexing. The first core of a node exchanges the heartbeats of all its cores with the first cores of
-//! its peers: one frame per peer node and interval, over a connection of its own. The other cores submit theirs to it,
-//! and it dispatches those that arrive.
+//! Heartbeat multiplexing. The first core of a node exchanges the heartbeats of all the node's cores with the first core of each
+//! peer. It sends one frame per peer node per interval, over a dedicated connection. The other cores submit their heartbeats to
+//! the first core, which also dispatches incoming heartbeats to them.
 //!
-//! It goes on when its own log has failed, because the leaders of the other cores depend on it. It must never answer
-//! for another core: only a core that makes progress itself may renew what followers have promised and leaders rely on.
+//! The first core keeps multiplexing after its own log has failed, because the leaders on the other cores depend on it. It must
+//! never respond on behalf of another core. Only a core that is itself making progress may renew the promises that followers give
+//! and leaders rely on.
 //!
-//! In each interval it notifies the other cores that it is alive. If it stalls, for instance in a slow state machine,
-//! their leaders send individual heartbeats, with the messages, before their followers miss them.
+//! In each interval the first core notifies the other cores that it is alive. If it stalls, for example in a slow state machine,
+//! their leaders switch to individual heartbeats over the message connections before the followers time out.
 
 use crate::core::context::Phase;
 use crate::core::host::Host;
@@ -22,7 +23,7 @@ impl Host {
         self.cx.config.core == MULTIPLEXER
     }
 
-    /// Whether this core has stopped for good. With a failed log, the first core still multiplexes for the others.
+    /// Whether this core has stopped permanently. After its log fails, the first core still multiplexes for the other cores.
     pub(in crate::core) fn is_over(&self) -> bool {
         match self.cx.phase {
             Phase::Running | Phase::Stopping => false,
@@ -49,8 +50,8 @@ impl Host {
         }
     }
 
-    /// Whether the first core is alive and sends this core's heartbeats. Counted in this core's own intervals, so that
-    /// a stall of this core is not taken for one of the first.
+    /// Whether the first core is alive and sending this core's heartbeats. The timeout is counted in this core's own intervals,
+    /// so that a stall of this core is not mistaken for a stall of the first core.
     pub(super) fn is_multiplexed(&self) -> bool {
         let interval = self.cx.config.heartbeat_interval;
         let patience = (self.cx.settings.election_timeout_min * 2 / 5).max(interval * 3);
@@ -119,7 +120,7 @@ mod tests {
     use crate::core::testing::TestHost;
 
     #[test]
-    fn each_core_of_a_node_gets_what_is_meant_for_it() {
+    fn heartbeats_are_dispatched_to_their_destination_core() {
         let (mut sender, mut host) = (TestHost::new(), TestHost::with(|config| config.cores = 2));
         sender.connect(2);
         let now = sender.cx.now;
@@ -131,7 +132,7 @@ mod tests {
         }
         let from = Sender { node: said.node, keeps_promises: true };
         let frame = Frame { kind: FrameKind::Heartbeats, payload: &[], body: &body };
-        host.dispatch_heartbeats(now, LinkId::accepted(1), from, &frame).expect("it can be read");
+        host.dispatch_heartbeats(now, LinkId::accepted(1), from, &frame).expect("the frame is well-formed");
         let outputs = host.deliver();
         let [Output::Aggregate { core: CoreId(1), aggregate: Aggregate::Heard { parts, .. } }] = &outputs[..] else {
             panic!("{outputs:?}");
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_speaks_for_itself_when_the_first_one_stands_still() {
+    fn core_stops_relying_on_a_stalled_first_core() {
         let mut host = TestHost::with(|config| (config.core, config.cores) = (CoreId(1), 2));
         let timeout = host.cx.settings.election_timeout_min;
         let began = host.cx.now;
@@ -149,7 +150,7 @@ mod tests {
             let now = host.pass(interval);
             host.send_heartbeats(now);
         }
-        assert!(host.cx.now.since(began) < timeout, "its followers would miss it");
+        assert!(host.cx.now.since(began) < timeout, "the followers would time out");
         let now = host.cx.now;
         host.handle_aggregate(now, Aggregate::Carried);
         assert!(host.is_multiplexed());

@@ -1,4 +1,4 @@
-//! Two cores that hear each other, and the groups that their heartbeats speak for.
+//! Tests of two connected cores and the groups that their coalesced heartbeats cover.
 
 mod agreements;
 mod pacing;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogPosition, Member, NodeId, ReplicaId, Role, Sender};
 use raftyard_storage::wal::BatchSeq;
 
-/// So many groups, led by the first and followed by the second, that nothing has happened to for a while.
+/// Returns a leader core and a follower core that share `groups` idle, coalesced groups.
 fn at_rest(groups: u64) -> (TestHost, TestHost) {
     let (mut leader, mut follower) = TestHost::pair();
     for group in 1..=groups {
@@ -30,7 +30,7 @@ fn at_rest(groups: u64) -> (TestHost, TestHost) {
 }
 
 #[test]
-fn groups_at_rest_cost_no_messages() {
+fn idle_groups_send_no_messages() {
     let (mut leader, mut follower) = at_rest(100);
     let bytes: usize = (0..50).map(|_| leader.beat_with(&mut follower)).sum();
     assert_eq!(bytes, 0);
@@ -38,7 +38,7 @@ fn groups_at_rest_cost_no_messages() {
 }
 
 #[test]
-fn followers_watch_for_themselves_when_the_core_of_their_leader_falls_silent() {
+fn followers_get_election_deadlines_when_the_leaders_core_goes_silent() {
     let (_, mut follower) = at_rest(2);
     let timeout = follower.cx.settings.election_timeout_min;
     let now = follower.pass(timeout / 2);
@@ -51,7 +51,7 @@ fn followers_watch_for_themselves_when_the_core_of_their_leader_falls_silent() {
 }
 
 #[test]
-fn a_leader_at_rest_finds_out_that_nobody_hears_it() {
+fn idle_leader_steps_down_without_acknowledgements() {
     let (mut leader, _) = at_rest(1);
     let (began, interval) = (leader.cx.now, leader.cx.config.heartbeat_interval);
     while leader.groups[0].raft.role() == Role::Leader {
@@ -61,14 +61,17 @@ fn a_leader_at_rest_finds_out_that_nobody_hears_it() {
         while let Some(slot) = leader.groups.deadlines.pop_due(now) {
             leader.update_due(slot, |host| host.groups[slot].raft.handle_deadline(now));
         }
-        assert!(now.since(began) <= leader.cx.settings.election_timeout_max * 2, "others may lead for long");
+        assert!(
+            now.since(began) <= leader.cx.settings.election_timeout_max * 2,
+            "the leader did not step down in time"
+        );
     }
 }
 
 #[test]
 fn an_agreement_from_before_a_release_does_not_count() {
     let (mut leader, _) = at_rest(1);
-    let place = leader.heartbeats.find(NodeId(2), CoreId(0)).expect("they speak");
+    let place = leader.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
     let raft = &leader.groups[0].raft;
     let (term, last, number) = (raft.term(), raft.last().index, leader.heartbeats.number);
     let follower = Member { replica: ReplicaId(2), node: NodeId(2) };
@@ -82,7 +85,7 @@ fn an_agreement_from_before_a_release_does_not_count() {
 }
 
 #[test]
-fn two_cores_that_lost_their_connection_agree_again_without_a_word_of_each_group() {
+fn reconnected_cores_coalesce_again_without_per_group_messages() {
     let (mut leader, mut follower) = at_rest(600);
     leader.end_sessions_with(NodeId(2));
     follower.end_sessions_with(NodeId(1));
@@ -93,11 +96,11 @@ fn two_cores_that_lost_their_connection_agree_again_without_a_word_of_each_group
 }
 
 #[test]
-fn a_group_of_which_two_cores_know_different_things_is_not_agreed_on_with_the_others() {
+fn diverged_group_is_not_coalesced_with_its_bucket() {
     let (mut leader, mut follower) = at_rest(5);
     leader.end_sessions_with(NodeId(2));
     follower.end_sessions_with(NodeId(1));
-    // It gave its vote away meanwhile, and that was lost.
+    // Meanwhile the follower voted in a later term, and its response was lost.
     let last = LogPosition { index: follower.groups[3].raft.last().index.next(), ..follower.groups[3].raft.last() };
     follower.hear(3, 1, 7, Body::Vote { last, transfer: true });
     follower.turn();
@@ -107,13 +110,13 @@ fn a_group_of_which_two_cores_know_different_things_is_not_agreed_on_with_the_ot
     }
     assert_eq!((follower.cx.counters.digests_differed, leader.cx.counters.groups_returned), (1, 0));
     let rest: Vec<_> = follower.groups.slots().filter(|slot| follower.is_at_rest(*slot)).collect();
-    assert_eq!(rest, [0, 1, 2, 4], "the others are, one by one");
+    assert_eq!(rest, [0, 1, 2, 4], "the other groups are coalesced individually");
 }
 
 #[test]
-fn heartbeats_speak_for_a_follower_only_when_all_that_it_knows_is_durable() {
+fn follower_accepts_coalescing_only_when_its_state_is_durable() {
     let (_, mut follower) = at_rest(1);
-    let place = follower.heartbeats.find(NodeId(1), CoreId(0)).expect("they speak");
+    let place = follower.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
     let raft = &follower.groups[0].raft;
     let (previous, commit, term) = (raft.last(), raft.commit(), raft.term());
     let entry = Entry { term, index: previous.index.next(), kind: EntryKind::Command, data: Bytes::new() };
@@ -125,7 +128,7 @@ fn heartbeats_speak_for_a_follower_only_when_all_that_it_knows_is_durable() {
 }
 
 #[test]
-fn what_comes_late_of_an_earlier_session_does_not_count() {
+fn late_heartbeat_from_an_earlier_session_is_ignored() {
     let (mut leader, mut follower) = at_rest(1);
     let now = leader.cx.now;
     let mut say = |ends: bool| {
@@ -146,7 +149,7 @@ fn what_comes_late_of_an_earlier_session_does_not_count() {
 }
 
 #[test]
-fn a_core_that_can_not_write_leads_no_group_that_others_could() {
+fn stalled_core_resigns_except_in_single_voter_groups() {
     let mut host = TestHost::new();
     let (shared, alone) = (host.lead_group(1, &[1, 2], &[]), host.lead_group(2, &[1], &[]));
     host.note_progress();

@@ -1,8 +1,8 @@
-//! Every change to a replica goes through [`Host::update`]. Before the change, the replica is brought up to date with
-//! the coalesced heartbeats. After it, its coalescing is revalidated, the sums over all groups are updated, the replica
-//! is queued for polling and for the next heartbeats, and its next time-out is scheduled.
+//! Every change to a replica goes through [`Host::update`]. Before the change, pending coalesced heartbeats are applied to the
+//! replica. After the change, its coalescing is revalidated, the core's totals are updated, the replica is queued for polling and
+//! for the next heartbeats, and its next timeout is scheduled.
 //!
-//! The functions after it are for changes that need less than that, each with its reason.
+//! The other functions are for changes that need only some of these steps. Each one documents why.
 
 use super::coalescing::members_at;
 use crate::core::context::Context;
@@ -16,7 +16,7 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId, Receipt, Role};
 use std::sync::Arc;
 
-/// What an update returns. A replica that did not change need not be polled.
+/// The result of an update. A replica that did not change does not need to be polled.
 pub(in crate::core) trait Outcome {
     /// Whether the replica changed.
     fn changed(&self) -> bool;
@@ -65,7 +65,7 @@ impl Host {
             self.groups.count_log_bytes(slot);
             self.groups.count_waiting(slot);
             self.mark_dirty(slot);
-            // Those who wait for the replica may time out before it is polled.
+            // Requests that wait for the replica may time out before it is polled.
             if let Some(at) = self.groups[slot].next_expiry() {
                 self.groups.deadlines.schedule(slot, at);
             }
@@ -73,8 +73,7 @@ impl Host {
         outcome
     }
 
-    /// Handles a deadline of a replica. The replica is not on the list of deadlines any more, so its next one is
-    /// scheduled here.
+    /// Handles an expired deadline. The replica was removed from the deadline queue, so its next deadline is scheduled here.
     pub(in crate::core) fn update_due(&mut self, slot: Slot, change: impl FnOnce(&mut Host)) {
         self.update_with(slot, |host| {
             change(host);
@@ -82,8 +81,8 @@ impl Host {
         });
     }
 
-    /// A replica's write is durable. That doesn't depend on its peers, so heartbeats need not be synced first. Most
-    /// receipts have no effect: the entries are committed already by the rest of the majority, or will be later.
+    /// Reports that a replica's write is durable. Durability does not depend on peers, so heartbeats need not be synced first.
+    /// Most receipts have no effect, because the rest of the quorum has already committed the entries or will commit them later.
     pub(in crate::core) fn update_durable(&mut self, slot: Slot, receipt: Receipt) {
         let replica = &mut self.groups[slot];
         replica.raft.handle_persisted(receipt);
@@ -92,8 +91,9 @@ impl Host {
         }
     }
 
-    /// Messages reach a node again, so leaders send at once what their replicas there are missing. This runs for every
-    /// group, and needs no synced heartbeats: no replica learns from it what its peers have.
+    /// Called when `node` is reachable again, so that a leader immediately sends its replicas the entries that they lack. This
+    /// runs for every group. Heartbeats need not be synced, because the call gives a replica no information about its peers'
+    /// progress.
     pub(in crate::core) fn update_reachable(&mut self, slot: Slot, node: NodeId) {
         let replica = &mut self.groups[slot];
         for peer in replica.replicas_on(node) {
@@ -105,8 +105,8 @@ impl Host {
         }
     }
 
-    /// Messages no longer reach a node, so what was sent to its replicas may be lost. Its sessions have ended before,
-    /// and their heartbeats were synced then.
+    /// Called when `node` becomes unreachable, so messages to its replicas may be lost. The sessions with the node have already
+    /// ended, and their heartbeats were synced then.
     pub(in crate::core) fn update_unreachable(&mut self, node: NodeId) {
         for replica in self.groups.iter_mut() {
             for peer in replica.replicas_on(node) {
@@ -115,12 +115,12 @@ impl Host {
         }
     }
 
-    /// A replica has more to do than one poll may take, so it is polled again in the next turn.
+    /// Polls a replica again in the next turn, because it has more work than one poll may do.
     pub(in crate::core) fn poll_again(&mut self, slot: Slot) {
         self.mark_dirty(slot);
     }
 
-    /// A replica was polled: updates the sums over all groups, and schedules its next deadline.
+    /// Updates the core's totals after a replica was polled, and schedules the replica's next deadline.
     pub(in crate::core) fn end_poll(&mut self, slot: Slot) {
         self.groups.count_log_bytes(slot);
         self.groups.count_waiting(slot);
@@ -147,8 +147,8 @@ impl Host {
         self.report_failure(slot);
     }
 
-    /// Pauses a replica while it moves to another core. It is synced first, so that it takes along what heartbeats have
-    /// confirmed.
+    /// Pauses a replica while it moves to another core. Heartbeats are synced first, so that the replica keeps their
+    /// confirmations.
     pub(in crate::core) fn pause(&mut self, slot: Slot, step: MoveStep) {
         self.sync_heartbeats(slot);
         self.groups[slot].life = Life::Moving(step);
@@ -183,7 +183,7 @@ impl Host {
                     held.raft.handle_heartbeat_acked(member.replica, session.acked, session.keeps_promises);
                 }
             }
-            // The group may have been idle for long. The time in which a leader has to commit something starts now.
+            // The group may have been idle for a long time, so the period in which the leader must commit something starts now.
             self.groups[slot].raft.handle_deadline(self.cx.now);
         } else {
             return false;
@@ -235,14 +235,14 @@ impl Host {
         }
     }
 
-    /// Whether a replica needs no deadline of its own: the session watches the leader of a coalesced follower, and the
+    /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the
     /// followers of an idle leader.
     fn has_coalesced_deadline(&self, slot: Slot) -> bool {
         let held = &self.groups[slot];
         held.coalescing.follows || (held.raft.role() == Role::Leader && held.coalescing.listed == Listed::No)
     }
 
-    /// Whether a replica is idle, so that nothing of it can be due.
+    /// Whether a replica is idle and has no deadline that could expire.
     pub(in crate::core) fn is_at_rest(&self, slot: Slot) -> bool {
         let held = &self.groups[slot];
         held.coalescing.listed == Listed::No && held.next_expiry().is_none() && self.has_coalesced_deadline(slot)

@@ -1,8 +1,8 @@
-//! How a leader learns which of its followers are witnesses, so that it hands them no leadership. A witness says so as it agrees
-//! to coalescing. A group that is never idle has no agreement, nor has a leader that hands over at once: so it also says so for
-//! a leader's first entry, and for each individual heartbeat.
+//! How a leader learns which followers are witnesses, so that it does not transfer leadership to them. A witness identifies
+//! itself when it agrees to coalescing. That misses groups that are never idle and leaders that transfer leadership immediately.
+//! So a witness also identifies itself in response to a leader's first entry and to each individual heartbeat.
 //!
-//! No safety may rest on this. A witness that is handed a leadership gives it back.
+//! Safety must not depend on this information. A witness that receives leadership transfers it back.
 
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
@@ -11,15 +11,15 @@ use crate::core::transport::links::Speaker;
 use crate::wire::{CoreHeartbeat, FrameKind};
 use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId, ReplicaId, Role};
 
-/// Groups that one frame names because this node is a witness of them.
+/// Maximum number of witnessed groups that one frame lists.
 pub(super) const WITNESSED_MAX: usize = 1 << 14;
 
 impl Host {
-    /// A witness has taken a message.
+    /// Identifies this replica as a witness to the sender of `message`, if the kind of message calls for it.
     pub(in crate::core) fn answer_as_witness(&mut self, speaker: Speaker, message: &Message<'_>) {
         let due = match message.body {
             Body::Heartbeat { .. } => true,
-            // A failed replica asks in this way. It must not expect a witness to re-replicate it.
+            // A failed replica probes its peers with this message. It must not expect a witness to re-replicate it.
             Body::PreVote { last, .. } => last.index.0 == 0,
             Body::Append { entries: (left, right), .. } => {
                 left.iter().chain(right).any(|entry| entry.kind == EntryKind::Empty)
@@ -31,12 +31,12 @@ impl Host {
         }
     }
 
-    /// Has a leader's core notified, at the end of the turn, that this node is a witness of a group.
+    /// Queues a notice to a leader's core that this node is a witness of `group`. The notice is sent at the end of the turn.
     pub(super) fn announce_witness(&mut self, node: NodeId, core: CoreId, group: GroupId) {
         self.heartbeats.witnessed.entry((node, core)).or_default().push(group);
     }
 
-    /// Sends these notices, as agreements of no session: versions without witnesses ignore them.
+    /// Sends the queued notices as agreements that belong to no session, so that versions without witnesses ignore them.
     pub(super) fn send_witnessed(&mut self) {
         while let Some(((node, core), groups)) = self.heartbeats.witnessed.pop_first() {
             let body = CoreHeartbeat::default().encode();
@@ -47,7 +47,7 @@ impl Host {
         }
     }
 
-    /// A node says that it is a witness of the groups in the payload of an agreement.
+    /// Records that `node` is a witness of the groups listed in the payload of an agreement.
     pub(super) fn note_witnessed(&mut self, node: NodeId, payload: &[u8]) {
         for group in payload.as_chunks().0 {
             let Some(&slot) = self.groups.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
@@ -65,7 +65,7 @@ impl Host {
 }
 
 impl Replica {
-    /// Whether a member has said that it is a witness.
+    /// Whether a member has identified itself as a witness.
     pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
         let node = self.raft.configuration().node_of(replica);
         node.is_some_and(|node| self.led.witnesses & self.followers_on(node) != 0)
@@ -86,7 +86,8 @@ impl Replica {
             .sum()
     }
 
-    /// A node may have started anew, with other options. If it is still a witness it says so again.
+    /// Forgets that `node` is a witness, because it may have restarted with other options. If it still is one, it reports that
+    /// again.
     pub(super) fn forget_witness(&mut self, node: NodeId) {
         if self.led.witnesses != 0 {
             let there = self.led.witnesses & self.followers_on(node);
@@ -95,7 +96,7 @@ impl Replica {
         }
     }
 
-    /// The members on a node, as bits of `Led::witnesses`. None while those refer to another configuration.
+    /// The members on `node`, as bits of `Led::witnesses`. Zero while that mask refers to another configuration.
     fn followers_on(&self, node: NodeId) -> u32 {
         if self.raft.role() != Role::Leader || self.led.members != self.raft.configuration_index() {
             return 0;

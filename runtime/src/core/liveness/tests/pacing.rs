@@ -1,4 +1,4 @@
-//! When a leader sends individual heartbeats and coalescing requests, and when it saves them.
+//! When a leader sends individual heartbeats and coalescing requests, and when it omits them.
 
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat};
 use crate::wire::FrameKind;
