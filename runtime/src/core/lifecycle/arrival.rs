@@ -1,7 +1,7 @@
-//! Groups that move to this core from another core of the node. `departure` has the steps of a move, and until when it
-//! can be given up.
+//! The destination side of moving a group between two cores of a node. `departure` describes the steps of a move, and up to which
+//! step it can be aborted.
 //!
-//! It must never let a replica answer anybody before the source core's log says, durably, that it moved out.
+//! A replica must never respond to a peer or a caller here before the source core has durably recorded that it moved out.
 
 use super::departure::{CoreMessage, End, Live, MOVES_MAX, MoveMessage, Next, WaitingMail};
 use crate::core::context::Phase;
@@ -18,14 +18,14 @@ use raftyard_storage::wal::{RecoveredGroup, StateChange};
 /// A group that moves to this core.
 pub(in crate::core) struct Arrival {
     id: MoveId,
-    /// What the source core had recorded of the replica when the copy began.
+    /// The replica's state in the source core's log when the copy started.
     known: Box<RecoveredGroup>,
     epoch: u32,
     /// Whether `known` is recorded in this core's log, too.
     state_recorded: bool,
-    /// What this core records next.
+    /// The next item to record in this core's log.
     todo: Todo,
-    /// The source core or this core's log failed: the replica stays stopped until the node starts again.
+    /// Set if the source core or this core's log failed. The replica stays stopped until the node restarts.
     pub(super) lost: bool,
     pub(super) mails: WaitingMail,
 }
@@ -65,7 +65,7 @@ impl Lifecycle {
         self.moves.arrivals.insert(group, arrival);
     }
 
-    /// The group that arrives by this move, unless a later move took its place.
+    /// The arrival for move `id`, unless a later move has superseded it.
     fn arriving(&mut self, id: MoveId) -> Option<&mut Arrival> {
         self.moves.arrivals.get_mut(&id.group).filter(|arrival| arrival.id == id)
     }
@@ -76,14 +76,14 @@ impl Lifecycle {
         }
     }
 
-    /// That the group begins to arrive is durable: what follows will be in a later batch.
+    /// Called when the arrival record is durable. The rest of the copy will therefore be in a later batch.
     pub(in crate::core) fn arrival_recorded(&mut self, host: &mut Host, id: MoveId) {
         if self.arriving(id).is_some() {
             host.send_to_core_of_node(id.from, id, MoveMessage::Ack);
         }
     }
 
-    /// The whole replica is durable here.
+    /// Called when the complete replica is durable in this core's log.
     pub(in crate::core) fn moved_in(&mut self, host: &mut Host, id: MoveId) {
         if self.arriving(id).is_some() {
             let epoch = host.log.wal.epoch(id.group);
@@ -91,7 +91,7 @@ impl Lifecycle {
         }
     }
 
-    /// The source core is lost. Its log may still have the group, so it can't go on here.
+    /// Handles the loss of the source core. Its log may still contain the group, so the group must not run here.
     pub(super) fn lose_source(&mut self, host: &mut Host, id: MoveId) {
         if let Some(arrival) = self.arriving(id) {
             arrival.lost = true;
@@ -100,10 +100,10 @@ impl Lifecycle {
         }
     }
 
-    /// This core's log failed: no group can arrive any more.
+    /// Fails all arrivals after this core's log has failed.
     pub(super) fn fail_arrivals(&mut self, host: &mut Host) {
         for id in self.moves.arrivals.values().map(|arrival| arrival.id).collect::<Vec<_>>() {
-            // If everything was sent, it may be durable that the group moved in. The source core knows whether it was.
+            // If the copy was complete, the moved-in record may be durable. The source core knows whether it had sent everything.
             host.send_to_core_of_node(id.from, id, MoveMessage::Lost);
             self.lose_source(host, id);
         }
@@ -118,7 +118,7 @@ impl Lifecycle {
             MoveMessage::Chunk(at, bytes) => self.set_todo(id, Todo::Chunk(at, bytes)),
             MoveMessage::Entries(entries, end) => self.set_todo(id, Todo::Entries(entries, end)),
             MoveMessage::Abandoned => self.set_todo(id, Todo::Abandon),
-            // `Lost` comes from the source core if the group arrives here, and else from the destination.
+            // `Lost` comes from the source core if the group is arriving here. Otherwise it comes from the destination core.
             MoveMessage::Lost if self.arriving(id).is_some() => self.lose_source(host, id),
             answer => self.handle_answer_to_move(host, id, &answer),
         }
@@ -171,7 +171,7 @@ impl Lifecycle {
         true
     }
 
-    /// The group stays on the source core. Requests that came here for it follow it there.
+    /// Drops an aborted arrival. The group stays on the source core, and requests that were queued here are forwarded to it.
     fn abandon_arrival(&mut self, host: &mut Host, group: GroupId) {
         let Some(arrival) = self.moves.arrivals.remove(&group) else { return };
         if host.log.wal.describe(group).is_some() {
@@ -181,7 +181,7 @@ impl Lifecycle {
         self.moves.next.extend(arrival.mails.into_iter().map(|(_, mail)| Next::Mail(mail)));
     }
 
-    /// Takes over the live replica: the source core's log says, durably, that it moved out.
+    /// Takes over the live replica. The source core has durably recorded that the replica moved out.
     fn take_over(&mut self, host: &mut Host, group: GroupId, live: Live) {
         let Some(arrival) = self.moves.arrivals.remove(&group).filter(|_| host.cx.phase != Phase::Failed) else {
             return host.end_live(live, Unavailable::WalFailed);
@@ -198,7 +198,7 @@ mod tests {
     use crate::core::testing::TestHost;
     use crate::mail::Mail;
 
-    /// The second core hears that a group is to come from the first.
+    /// Delivers the first core's `Begin` message for `group` to the second core.
     fn begin(lifecycle: &mut Lifecycle, host: &mut TestHost, group: u64) -> MoveId {
         let (mut leaves, mut first) = (Lifecycle::default(), TestHost::with(|config| config.cores = 2));
         first.add_group(group, &[1], &[]);
@@ -210,7 +210,7 @@ mod tests {
         id
     }
 
-    /// What the first core is told.
+    /// The messages that were sent to the first core.
     fn told(host: &mut TestHost) -> Vec<MoveMessage> {
         let said = |output| match output {
             Output::ToCore { core: CoreId(0), mail: Mail::Core(message) } => message.body,
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_begins_when_it_is_durable_that_the_group_is_on_its_way() {
+    fn copy_starts_after_the_arrival_record_is_durable() {
         let (mut lifecycle, mut host) = second_core();
         begin(&mut lifecycle, &mut host, 1);
         assert!(lifecycle.record_arriving(&mut host, GroupId(1)));
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_takes_so_many_at_a_time_and_none_once_it_stops() {
+    fn arrivals_are_rejected_at_the_limit_and_during_shutdown() {
         let (mut lifecycle, mut host) = second_core();
         for group in 1..=MOVES_MAX as u64 {
             begin(&mut lifecycle, &mut host, group);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn mail_that_came_ahead_of_a_group_follows_it_back() {
+    fn queued_requests_are_rerouted_when_a_move_is_aborted() {
         let (mut lifecycle, mut host) = second_core();
         let id = begin(&mut lifecycle, &mut host, 1);
         let mail = Mail::Campaign { group: GroupId(1), reply: oneshot::channel().0 };

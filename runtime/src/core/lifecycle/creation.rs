@@ -1,8 +1,7 @@
 //! Creation and removal of groups.
 //!
-//! A call that creates many groups gets one answer. Its groups wait here and enter the log as fast as batches have
-//! room: so a call is never refused for its length, and takes only a share of each turn from the groups that exist
-//! already.
+//! A bulk creation call gets a single response. Its groups are queued here and written to the log as batches have capacity. A
+//! call is therefore never rejected for its size, and it takes only a bounded share of each turn from existing groups.
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -32,24 +31,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Calls that may wait; the next is refused as a whole.
+/// Maximum number of queued bulk calls. Any further call is rejected entirely.
 const CALLS_MAX: usize = 1 << 14;
-/// Groups whose machines are opened in one turn.
+/// Maximum number of state machines that bulk creation opens per turn.
 const CREATED_MAX: usize = 1024;
 
 /// A call that creates many groups.
 #[derive(Debug)]
 pub(in crate::core) struct Call {
     number: u64,
-    /// Groups whose creation has not begun.
+    /// Groups whose creation has not started.
     configs: std::vec::IntoIter<GroupConfig>,
-    /// How many creations have begun and have no outcome yet.
+    /// The number of creations in progress.
     under_way: usize,
     refused: Vec<NotCreated>,
     reply: BulkCreationReply,
 }
 
-/// All calls, in the order they came. Bounded by `CALLS_MAX`.
+/// The pending calls, in arrival order. Bounded by `CALLS_MAX`.
 #[derive(Debug, Default)]
 pub(super) struct BulkCreation {
     calls: VecDeque<Call>,
@@ -63,7 +62,7 @@ pub(in crate::core) struct Wanted {
     pub(in crate::core) configuration: Configuration,
     /// The identity to store ([`GroupIdentity::stored`]).
     pub(in crate::core) identity: u64,
-    /// It is on the preferred leader, and campaigns at once.
+    /// Whether this node is the preferred leader, in which case the replica campaigns immediately.
     pub(in crate::core) preferred: bool,
 }
 
@@ -72,18 +71,18 @@ impl BulkCreation {
         self.calls.is_empty()
     }
 
-    /// Calls are in the order of their numbers.
+    /// The index of call `number`. Calls are sorted by number.
     fn place_of(&self, number: u64) -> Option<usize> {
         self.calls.binary_search_by_key(&number, |call| call.number).ok()
     }
 
-    /// Whether groups wait for their creation to begin.
+    /// Whether any group is waiting for its creation to start.
     pub(in crate::core) fn has_work(&self) -> bool {
         self.calls.iter().any(|call| call.configs.len() > 0)
     }
 }
 
-/// Checks that the machine of a new group has applied nothing, and holds nothing.
+/// Checks that the state machine of a new group has applied no entries and contains no data.
 fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, CreateGroupError> {
     match &opened.holds {
         Some(holds) if holds.position.index > LogIndex(0) => {
@@ -91,7 +90,7 @@ fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, C
             Err(CreateGroupError::Machine { group, error: RestoreError::AppliedOutsideLog { applied, base, last } })
         }
         _ if opened.preloaded => Err(CreateGroupError::Machine { group, error: RestoreError::NotEmpty }),
-        // The machine is on disk, and empty.
+        // The state machine is on disk, and empty.
         _ => Ok(OpenedMachine { holds: None, ..opened }),
     }
 }
@@ -123,10 +122,10 @@ impl Lifecycle {
         self.finish_bulk(host, number);
     }
 
-    /// Begins the next creations, a bounded number a turn.
+    /// Starts a bounded number of queued creations per turn.
     pub(in crate::core) fn create_in_bulk(&mut self, host: &mut Host) {
         let waiting_max = host.cx.config.creations_max.min(CREATED_MAX);
-        // A core that stops refuses them all, which takes no time.
+        // A stopping core rejects every creation, which is cheap, so it needs no bound.
         let share = if host.cx.phase == Phase::Running { CREATED_MAX } else { usize::MAX };
         for _ in 0..share {
             if self.creations.len() + self.openings.len() >= waiting_max {
@@ -161,7 +160,7 @@ impl Lifecycle {
         }
     }
 
-    /// Answers a call once all of its groups have an outcome.
+    /// Responds to a call once all of its groups have an outcome.
     fn finish_bulk(&mut self, host: &mut Host, number: u64) {
         let done = |call: &Call| call.under_way == 0 && call.configs.len() == 0;
         if let Some(place) = self.bulk.place_of(number).filter(|&place| done(&self.bulk.calls[place])) {
@@ -170,7 +169,7 @@ impl Lifecycle {
         }
     }
 
-    /// The log failed, and the creations under way were answered. The others are refused.
+    /// Rejects the creations that had not started when the log failed. Creations in progress have already been failed.
     pub(in crate::core) fn fail_bulk_creation(&mut self, host: &mut Host) {
         for call in std::mem::take(&mut self.bulk.calls) {
             let error = CreateGroupError::WalFailed;
@@ -210,7 +209,7 @@ impl Lifecycle {
         self.handle_creation(host, checked, Wanted { group, replica, configuration, identity, preferred }, requester);
     }
 
-    /// Creates a replica that knows no members. It is for an import if its identity is known.
+    /// Creates a replica with no known members. If `identity` is known, the replica is the target of an import.
     pub(in crate::core) fn handle_join(
         &mut self,
         host: &mut Host,
@@ -224,12 +223,12 @@ impl Lifecycle {
         self.handle_creation(host, checked, wanted, Requester::Alone(reply));
     }
 
-    /// Whether a group may begin with these members on this node.
+    /// Checks that a group may be created on this node with these members.
     pub(in crate::core) fn check_members(&self, host: &Host, config: &GroupConfig) -> Result<(), CreateGroupError> {
         let (group, configuration, node) = (config.group, &config.configuration, host.cx.config.node);
         configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?;
-        // No replica of this group could ever connect to such a member. A retired one is allowed: the other members may
-        // have created the group before that, and need this replica for their majority.
+        // No replica of this group could ever connect to an unknown node. A retired node is allowed, because the other members
+        // may have created the group before the retirement and need this replica for their quorum.
         let known = |member: &&Member| {
             member.node == node || host.links.retired.contains(member.node) || host.can_reach(member.node)
         };
@@ -267,7 +266,7 @@ impl Lifecycle {
         self.take_new_machine(host, wanted, requester, opened);
     }
 
-    /// The machine of a new group was opened, or could not be. Nothing is recorded before that.
+    /// Continues a creation with the result of opening its state machine. Nothing is written to the log before this point.
     pub(in crate::core) fn take_new_machine(
         &mut self,
         host: &mut Host,
@@ -292,8 +291,8 @@ impl Lifecycle {
         }
     }
 
-    /// Refuses a replica id that a caller names if this node may have lost replicas: nobody knows which ids it has
-    /// used. Once it is a member it joins by itself, under a new id.
+    /// Rejects a caller-chosen replica id if this node may have lost replicas, because the ids that it has used are then unknown.
+    /// Once such a node is a member of the group, it joins automatically under a new id.
     fn check_joining(&self, group: GroupId, replica: ReplicaId) -> Result<(), CreateGroupError> {
         match replica {
             ReplicaId(0) => Err(CreateGroupError::ZeroReplica),
@@ -331,7 +330,7 @@ impl Lifecycle {
         Ok(())
     }
 
-    /// Records the removals that wait, as far as the batch has room.
+    /// Records pending removals until the batch is full.
     pub(in crate::core) fn record_removals(&mut self, host: &mut Host) {
         while host.log.wal.has_room_for(0)
             && let Some((slot, reply)) = self.removals.pop_front()
@@ -343,8 +342,8 @@ impl Lifecycle {
 }
 
 impl Host {
-    /// Whether this node may have had another replica of a group that it shares with `peer`. A replica with commands is
-    /// not given up for what a peer believes.
+    /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
+    /// never discarded on a peer's claim.
     pub(in crate::core) fn may_be_elsewhere(&self, slot: Slot, peer: NodeId) -> bool {
         let held = &self.groups[slot];
         let raft = &held.raft;
@@ -364,7 +363,7 @@ impl Host {
         let replica = raft.replica();
         // Until its removal is committed, the replica may still be needed.
         let member = raft.configuration().member_index(replica).is_some() || raft.configuration_index() > raft.commit();
-        // The replica was created to replace a lost member. Nobody else would take that place.
+        // The replica was created to replace a lost member, and no other replica would fill that position.
         let member =
             member || self.unplaced_replica(slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
         // A replica that missed its removal learns of it when it campaigns.
@@ -378,7 +377,7 @@ impl Host {
         self.log.wal.record_removal(raft.group(), raft.replica())
     }
 
-    /// Makes a replica from its log and its opened machine. Entries are read from disk only when they are needed.
+    /// Builds a replica from its recovered log and its opened state machine. Entries are read from disk on demand.
     pub(in crate::core) fn restored(
         &self,
         group: RecoveredGroup,
@@ -412,7 +411,7 @@ impl Host {
             },
             promised_for,
         };
-        // Each replica draws its election time-outs from a seed of its own.
+        // Each replica has a separate seed for its election timeouts.
         let seed = self.cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
         let settings = Arc::clone(&self.cx.settings);
         let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
@@ -427,7 +426,7 @@ impl Host {
         held.kept.base = held.raft.base().position.index;
         held.kept.entry_bytes = self.log.wal.entry_bytes(group.group);
         held.kept.snapshot = group.snapshot;
-        // If the machine is ahead of its log, the log goes on from there.
+        // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
         held.kept.reset_due = held.raft.base().position != group.base;
         Ok(held)
     }
@@ -451,7 +450,7 @@ mod tests {
         answer
     }
 
-    /// One turn, after which its batch is durable.
+    /// Runs one turn and makes its batch durable.
     fn turn(lifecycle: &mut Lifecycle, host: &mut TestHost) {
         lifecycle.create_in_bulk(host);
         lifecycle.record_creations(host);
@@ -465,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_names_the_groups_that_were_not_created() {
+    fn bulk_response_lists_the_groups_that_were_not_created() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         let answer = create(&mut lifecycle, &mut host, [5, 0, 6, 5]);
         host.deliver();
@@ -478,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_call_takes_a_share_of_each_turn_and_is_never_refused_for_its_length() {
+    fn large_bulk_call_is_spread_over_turns_instead_of_rejected() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::with(|config| config.creations_max = 100));
         let answer = create(&mut lifecycle, &mut host, 1..=250);
         let turns = std::iter::from_fn(|| {
@@ -490,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_that_wait_are_bounded_and_one_for_no_group_waits_for_nothing() {
+    fn bulk_call_queue_is_bounded_and_an_empty_call_returns_immediately() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         let for_none = create(&mut lifecycle, &mut host, []);
         host.deliver();
@@ -506,12 +505,12 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_log_answers_also_for_groups_that_were_not_begun() {
+    fn log_failure_rejects_creations_that_have_not_started() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         let answer = create(&mut lifecycle, &mut host, [5, 6]);
         lifecycle.fail_bulk_creation(&mut host);
         host.deliver();
-        let refused = answer.try_recv().expect("answered").expect("each has an answer of its own");
+        let refused = answer.try_recv().expect("answered").expect("errors are reported per group");
         assert!(refused.len() == 2 && refused.iter().all(|not| not.error == CreateGroupError::WalFailed));
     }
 }

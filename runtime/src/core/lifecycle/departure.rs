@@ -1,16 +1,16 @@
 //! Groups that move from this core to another core of the node while they run.
 //!
-//! 1. This core copies the log, chunk by chunk, while the group goes on here. The copy does not count yet.
-//! 2. It pauses the group, waits until all its records are durable, and sends what the copy lacks.
-//! 3. The destination core records, durably, that the replica moved in; then this core, that it moved out.
-//! 4. The live replica follows: its role, its machine, the callers that wait. Only now may it answer anybody.
+//! 1. This core copies the log in chunks while the group keeps running here. The copy is not authoritative yet.
+//! 2. This core pauses the group, waits until all its records are durable, and sends the rest of the log.
+//! 3. The destination core durably records that the replica moved in. Then this core durably records that it moved out.
+//! 4. The live replica is handed over with its role, its state machine and its pending requests. Only now may it respond again.
 //!
-//! Until the end of step 2 a move can be given up, and the group goes on here. After that the other log may have it: if
-//! that core is lost, the group stays paused until the node starts again, which finds out
-//! ([`raftyard_storage::wal::Settled`]).
+//! Until the end of step 2, a move can be aborted and the group resumes here. After that, the destination's log may contain the
+//! group. If the destination core is then lost, the group stays paused until the node restarts and recovery determines its
+//! location ([`raftyard_storage::wal::Settled`]).
 //!
-//! The destination's part is `arrival`. A group leaves a core in [`Core::leave`](crate::core::Core::leave) and nowhere
-//! else, and comes to one that it was not opened on in [`Core::enter`](crate::core::Core::enter).
+//! `arrival` implements the destination's side. A group leaves a core only in [`Core::leave`](crate::core::Core::leave), and
+//! enters a core on which it was not opened only in [`Core::enter`](crate::core::Core::enter).
 
 #[cfg(test)]
 mod tests;
@@ -36,21 +36,21 @@ use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-/// Groups that may move from a core at a time, and as many that may move to it.
+/// Maximum number of concurrent moves from a core, and also to a core.
 pub(super) const MOVES_MAX: usize = 64;
-/// How often a copy may begin again because the log was compacted or replaced meanwhile.
+/// Maximum number of attempts at a copy. A copy restarts if the log is compacted or replaced meanwhile.
 const ATTEMPTS_MAX: u32 = 8;
-/// Bytes of entries that are read and sent at a time, about.
+/// Approximate maximum size of the entries that are read and sent at a time.
 const COPY_BYTES_MAX: usize = 1 << 20;
-/// Requests that may wait for one paused group.
+/// Maximum number of requests that wait for one paused group.
 const MAILS_MAX: usize = 1024;
 
-/// Requests for a paused group, and until when they wait.
+/// Requests for a paused group, each with its deadline.
 pub(super) type WaitingMail = Vec<(Instant, Mail)>;
 
 type MoveReply = Reply<Result<(), MoveError>>;
 
-/// A message between two cores of a node about a group that moves. At most one message a move is unanswered.
+/// A message between two cores of a node about a moving group. Each move has at most one message awaiting a response.
 pub struct CoreMessage {
     pub(super) id: MoveId,
     pub(super) body: MoveMessage,
@@ -65,29 +65,29 @@ impl CoreMessage {
 
 /// The content of a [`CoreMessage`].
 pub(in crate::core) enum MoveMessage {
-    /// A copy begins: the replica as it is recorded, and its epoch (how often it moved). Answered by `Ack`.
-    Begin(Box<RecoveredGroup>, u32),
-    /// The next chunk of the machine's snapshot, and its offset. Answered by `Ack`.
-    Chunk(u64, Vec<u8>),
-    /// The next entries. With an end they were the last, and the replica is paused: answered by `MovedIn`, else by
+    /// Starts a copy. Carries the replica's recorded state and its epoch (the number of times it has moved). The response is
     /// `Ack`.
+    Begin(Box<RecoveredGroup>, u32),
+    /// The offset and data of the next chunk of the state machine's snapshot. The response is `Ack`.
+    Chunk(u64, Vec<u8>),
+    /// The next entries. If `End` is present, they are the last entries, the replica is paused, and the response is `MovedIn`.
+    /// Otherwise the response is `Ack`.
     Entries(Vec<Entry>, Option<End>),
     /// The replica itself. It moved out, and runs on the destination core from now on.
     Live(Box<Live>),
-    /// The move was given up: the group stays on the source core.
+    /// The move was aborted, and the group stays on the source core.
     Abandoned,
     /// The next message may follow.
     Ack,
-    /// The destination core does not take the group.
+    /// The destination core rejects the group.
     Refused(Unavailable),
-    /// The whole replica is durable there, with this epoch.
+    /// The complete replica is durable on the destination core, with this epoch.
     MovedIn(u32),
-    /// The sender's log failed. If the whole replica had been sent, only the next start of the node finds out where it
-    /// is.
+    /// The sender's log failed. If the complete replica had been sent, its location is unknown until the node restarts.
     Lost,
 }
 
-/// The last state of a paused replica, beside its entries.
+/// The final state of a paused replica, apart from its entries.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) struct End {
     pub(super) hard_state: HardState,
@@ -107,13 +107,13 @@ impl fmt::Debug for CoreMessage {
     }
 }
 
-/// A group that moves away. Once it is paused, its [`Life`] says how far the move is.
+/// A group that is moving away. Once the group is paused, its [`Life`] tracks the progress of the move.
 pub(in crate::core) struct Departure {
     pub(in crate::core) id: MoveId,
     pub(in crate::core) slot: Slot,
     pub(in crate::core) to: CoreId,
     pub(in crate::core) reply: Option<MoveReply>,
-    /// Where the log began, and its snapshot, when the copy began. If either changes, the copy begins again.
+    /// The log's base and snapshot when the copy started. If either changes, the copy restarts.
     base: LogPosition,
     snapshot: Option<(LogPosition, u64)>,
     attempts: u32,
@@ -121,10 +121,9 @@ pub(in crate::core) struct Departure {
     snapshot_copied: u64,
     /// The last entry that is copied.
     copied: LogPosition,
-    /// Where the log ended when entries were last read. A copy that has come that far lacks only what was appended
-    /// since.
+    /// The log's last index at the time of the latest read. A copy that has reached it lacks only the entries appended since.
     ended: LogIndex,
-    /// A read of the log, or a message to the destination core, is unanswered.
+    /// Whether a log read or a message to the destination core is in flight.
     busy: bool,
     /// The epoch that the destination's log gave the replica.
     epoch: u32,
@@ -139,9 +138,9 @@ pub(in crate::core) enum Next {
     Leave(Departure),
     /// The group moved in: run it, and handle the requests that waited for it here.
     Enter(Box<Live>, Vec<Mail>),
-    /// The disk lost entries of a group that stays here.
+    /// The disk lost entries of a group that stays on this core.
     Lost(Slot, Loss),
-    /// A request that waited for a group which stays where it was.
+    /// A request that was queued during a move that has been aborted.
     Mail(Mail),
 }
 
@@ -152,19 +151,19 @@ pub(super) struct Moves {
     departures: BTreeMap<GroupId, Departure>,
     /// The number of the last move away from this core.
     number: u32,
-    /// Reads under way, and the move that each is for.
+    /// Log reads in flight, each with the move that it belongs to.
     reading: FxHashMap<FetchId, MoveId>,
     pub(super) arrivals: BTreeMap<GroupId, Arrival>,
 }
 
 impl Moves {
-    /// Whether no move is under way. Those whose other core was lost don't count: only the next start ends them.
+    /// Whether no move is in progress. Moves whose other core was lost do not count, because only a restart resolves them.
     pub(in crate::core) fn is_empty(&self, groups: &Groups) -> bool {
         let stranded = |departure: &Departure| matches!(groups[departure.slot].life, Life::Stranded(_));
         self.departures.values().all(stranded) && self.arrivals.values().all(|arrival| arrival.lost)
     }
 
-    /// Whether a move waits for room in a batch.
+    /// Whether a move is waiting for space in a batch.
     pub(in crate::core) fn has_work(&self, groups: &Groups) -> bool {
         let arrived = |departure: &Departure| groups[departure.slot].life.moves() == Some(MoveStep::Arrived);
         self.departures.values().any(arrived) || self.arrivals.values().any(Arrival::wants_room)
@@ -195,7 +194,7 @@ impl Lifecycle {
         self.moves.departures[&group].slot
     }
 
-    /// The group that leaves by this move, unless the move has ended.
+    /// The departure for move `id`, unless that move has ended.
     fn departure(&mut self, id: MoveId) -> Option<&mut Departure> {
         self.moves.departures.get_mut(&id.group).filter(|departure| departure.id == id)
     }
@@ -242,8 +241,8 @@ impl Lifecycle {
         Ok(slot)
     }
 
-    /// Routes a request. One for a paused group waits, and one for a group that moved away is sent on. Returns those
-    /// for this core.
+    /// Routes a request. A request for a paused group is queued, and a request for a group that moved away is forwarded. Returns
+    /// the request if this core should handle it.
     pub(in crate::core) fn route_mail(&mut self, host: &mut Host, mail: Mail) -> Option<Mail> {
         let moves = &mut self.moves;
         if moves.departures.is_empty() && moves.arrivals.is_empty() && host.log.wal.has_all() {
@@ -270,7 +269,7 @@ impl Lifecycle {
         None
     }
 
-    /// Answers the callers that have waited too long for a paused group: a move may take as long as a disk hangs.
+    /// Times out requests that have waited too long for a paused group. A stalled disk can delay a move indefinitely.
     pub(in crate::core) fn expire_moves(&mut self, host: &mut Host, now: Instant) {
         let Moves { departures, arrivals, .. } = &mut self.moves;
         if departures.is_empty() && arrivals.is_empty() || planted(Bug::MoveAwaited) {
@@ -288,9 +287,9 @@ impl Lifecycle {
         late.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, why));
     }
 
-    /// Pauses the group. Requests that waited for it elsewhere on the core wait here.
+    /// Pauses the group, and takes over the requests that were queued for it elsewhere on this core.
     pub(in crate::core) fn pause_to_move(&mut self, host: &mut Host, group: GroupId, waiting: Vec<Mail>) {
-        let departure = self.moves.departures.get_mut(&group).expect("it leaves");
+        let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (slot, until) = (departure.slot, host.cx.now.after(host.cx.config.proposal_timeout));
         departure.mails.extend(waiting.into_iter().map(|mail| (until, mail)));
         host.pause(slot, MoveStep::Copying);
@@ -298,7 +297,7 @@ impl Lifecycle {
         self.copy(host, group);
     }
 
-    /// Sends entries. The last ones of a paused group go with its `End`.
+    /// Sends entries to the destination. The last entries of a paused group are sent with its `End`.
     fn send_entries(&mut self, host: &mut Host, group: GroupId, entries: Vec<Entry>) {
         let known = host.log.wal.describe(group);
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
@@ -315,7 +314,7 @@ impl Lifecycle {
         host.send_to_core_of_node(to, id, MoveMessage::Entries(entries, end));
     }
 
-    /// This core's log failed: no group can leave it or arrive any more.
+    /// Fails all departures and arrivals after this core's log has failed.
     pub(in crate::core) fn fail_moves(&mut self, host: &mut Host) {
         for departure in std::mem::take(&mut self.moves.departures).into_values() {
             let begun = departure.attempts > 0;
@@ -366,11 +365,11 @@ impl Lifecycle {
         }
     }
 
-    /// Copies the next part of what the destination's log lacks.
+    /// Copies the next part that is missing from the destination's log.
     fn copy(&mut self, host: &mut Host, group: GroupId) {
         let Some(known) = host.log.wal.describe(group) else { return };
         let epoch = host.log.wal.epoch(group);
-        let departure = self.moves.departures.get_mut(&group).expect("it leaves");
+        let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (id, slot, to) = (departure.id, departure.slot, departure.to);
         let same = (departure.base, departure.snapshot) == (known.base, known.snapshot);
         if departure.attempts == 0 || !(same || planted(Bug::CopyNotRenewed)) {
@@ -389,7 +388,7 @@ impl Lifecycle {
             return;
         }
         if !host.log.wal.holds(group, departure.copied) && !planted(Bug::ReplacedCopied) {
-            // Another leader's entries replaced some that were copied; copied anew, they do the same there.
+            // A new leader overwrote entries that were already copied. Copying again overwrites them at the destination too.
             departure.copied = known.base;
         }
         let (copied, last) = (departure.copied.index, known.last.index);
@@ -403,14 +402,14 @@ impl Lifecycle {
         if copied < last {
             let read = host.log.wal.fetch(group, copied.next(), last, COPY_BYTES_MAX);
             self.moves.reading.insert(read, id);
-            let departure = self.moves.departures.get_mut(&group).expect("it leaves");
+            let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             (departure.ended, departure.busy) = (last, true);
             return;
         }
         self.send_entries(host, group, Vec::new());
     }
 
-    /// Takes what the log has read for a move. Returns what is for others.
+    /// Consumes the result of a log read that belongs to a move. Returns any other result to the caller.
     pub(in crate::core) fn take_to_move(
         &mut self,
         host: &mut Host,
@@ -427,7 +426,7 @@ impl Lifecycle {
                 departure.snapshot_copied += bytes.len() as u64;
                 host.send_to_core_of_node(to, id, MoveMessage::Chunk(at, bytes));
             }
-            // The log was compacted or truncated meanwhile. The next step checks where to go on.
+            // The log was compacted or truncated meanwhile. The next step determines where to resume.
             Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
                 departure.attempts += 1;
                 departure.busy = false;
@@ -444,7 +443,7 @@ impl Lifecycle {
         None
     }
 
-    /// Handles the destination core's answer.
+    /// Handles the destination core's response.
     pub(super) fn handle_answer_to_move(&mut self, host: &mut Host, id: MoveId, body: &MoveMessage) {
         let group = id.group;
         let Some(departure) = self.departure(id) else { return };
@@ -464,7 +463,7 @@ impl Lifecycle {
         }
     }
 
-    /// Gives up a move: the group stays on this core, and goes on.
+    /// Aborts a move. The group resumes on this core.
     pub(in crate::core) fn give_up_move(&mut self, host: &mut Host, group: GroupId, why: MoveError) {
         let Some(mut departure) = self.moves.departures.remove(&group) else { return };
         let slot = departure.slot;
@@ -480,7 +479,7 @@ impl Lifecycle {
         }
         if host.groups[slot].life.moves().is_some() {
             host.update(slot, |replica, _| replica.life = Life::Running);
-            // A request for its place in the group was dropped while it was paused.
+            // If the replica had a pending replacement request, that request was dropped during the pause.
             self.check_membership(host, slot);
             if let Some(loss) = self.take_loss(slot) {
                 self.moves.next.push_back(Next::Lost(slot, loss));
@@ -489,7 +488,8 @@ impl Lifecycle {
         self.moves.next.extend(departure.mails.into_iter().map(|(_, mail)| Next::Mail(mail)));
     }
 
-    /// The destination core is lost. If everything was sent, its log may have the group, which must not go on here.
+    /// Handles the loss of the destination core. If the copy was complete, the destination's log may contain the group, so the
+    /// group must not resume here.
     fn strand(&mut self, host: &mut Host, group: GroupId) {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         let held = &mut host.groups[departure.slot];
@@ -508,7 +508,7 @@ impl Lifecycle {
         mails.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, Unavailable::GroupFailed));
     }
 
-    /// That the group moved out is durable: it can be handed over.
+    /// Called when the moved-out record is durable, which allows the replica to be handed over.
     pub(in crate::core) fn moved_out(&mut self, host: &mut Host, group: GroupId) {
         // If the destination core was lost meanwhile, the group stays stopped.
         let (moves, groups) = (&mut self.moves, &host.groups);
@@ -547,7 +547,7 @@ impl Host {
         self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Core(CoreMessage { id, body }) });
     }
 
-    /// Whether all records of a paused group are durable, and nothing waits for them any more.
+    /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
     fn is_drained(&self, slot: Slot) -> bool {
         let held = &self.groups[slot];
         held.last_batch <= self.log.wal.released()
@@ -563,7 +563,7 @@ impl Host {
         self.cx.outputs.extend(elsewhere.map(Output::Placed));
     }
 
-    /// Answers the callers of a replica whose core is gone.
+    /// Fails the pending requests of a replica whose destination core is gone.
     pub(super) fn end_live(&mut self, mut live: Live, why: Unavailable) {
         live.held.give_up(Unknown::Stopped, &mut self.cx.outputs);
         live.mails.into_iter().for_each(|mail| self.refuse_mail(mail, why));

@@ -14,7 +14,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Maximum number of waits that are checked with one heartbeat.
+/// Maximum number of waits that are checked per heartbeat.
 const CHECKED_MAX: usize = 1024;
 
 /// The jobs that open or destroy an engine and that a request may be waiting for.
@@ -31,7 +31,7 @@ struct Wait {
     cell: EngineCell,
     started: Arc<AtomicBool>,
     began: Instant,
-    /// Since when the job, or an earlier call into the same engine, has been seen running.
+    /// When the job, or an earlier call into the same engine, was first seen running.
     running_since: Option<Instant>,
 }
 

@@ -1,9 +1,9 @@
-//! Groups that fail on this node, and their restart. A state machine that panicked, or reported that it can't go on,
-//! stops its own group and nothing else. Nobody knows what it holds, so it is never used again, and the replica sends
-//! nothing more. Another replica leads meanwhile.
+//! Failure and restart of groups on this node. A state machine that panics or returns an error stops only its own group. Its
+//! state is unknown, so it is never used again, and the replica stops taking part in the protocol. Another replica leads
+//! meanwhile.
 //!
-//! A restart trusts the disk alone, as a start of the node does: the log, its snapshot, and a fresh machine. It waits
-//! until all records of the replica are durable, so whatever is still on its way to peers stays true.
+//! Like a node restart, a group restart trusts only the disk: it uses the log, the log's snapshot and a newly opened state
+//! machine. It waits until all records of the replica are durable, so that messages still in flight to peers remain true.
 
 use crate::core::group::FailingEntry;
 use crate::core::group::deadlines::Slot;
@@ -20,15 +20,15 @@ use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// Where the answer to a requested restart goes.
+/// The reply channel of a requested restart.
 type RestartReply = Reply<Result<(), RestartError>>;
 
-/// Losses of stopped groups, and restarts.
+/// Data losses of stopped groups, and pending restarts.
 #[derive(Debug, Default)]
 pub(super) struct Failures {
-    /// What was lost of stopped groups. It is recorded when they restart.
+    /// The data that stopped groups have lost. The loss is recorded when the group restarts.
     lost: FxHashMap<Slot, Loss>,
-    /// Restarts that wait for room in a batch; each once.
+    /// Restarts that wait for space in a batch. A slot appears at most once.
     due: VecDeque<Slot>,
     /// Replicas that are being restarted, and the caller that waits for each, if any.
     restarting: FxHashMap<Slot, Option<RestartReply>>,
@@ -52,10 +52,10 @@ impl Lifecycle {
             return Err(RestartError::NotFailed);
         }
         if self.moves.holds(group) {
-            // The destination core's log may have the group. The next start of the node finds out.
+            // The destination core's log may contain the group. Only a node restart can resolve that.
             return Err(RestartError::NotOpened);
         }
-        // A replica that the core restarts by itself can have one caller wait for that.
+        // One caller may wait for a restart that the core started automatically.
         if matches!(self.failures.restarting.get(&slot), Some(Some(_))) {
             Err(RestartError::InProgress)
         } else {
@@ -63,7 +63,7 @@ impl Lifecycle {
         }
     }
 
-    /// Begins restarts, as far as the batch has room.
+    /// Starts pending restarts until the batch is full.
     pub(in crate::core) fn record_restarts(&mut self, host: &mut Host) {
         while host.log.wal.has_room_for(0)
             && let Some(slot) = self.failures.due.pop_front()
@@ -81,7 +81,7 @@ impl Lifecycle {
         }
     }
 
-    /// Notes a loss of a stopped group.
+    /// Remembers a data loss of a stopped group, keeping the worst loss so far.
     pub(in crate::core) fn note_loss(&mut self, slot: Slot, loss: Loss) {
         let lost = self.failures.lost.entry(slot).or_insert(loss);
         *lost = match (*lost, loss) {
@@ -90,7 +90,7 @@ impl Lifecycle {
         };
     }
 
-    /// Notes that the core restarts a replica by itself.
+    /// Notes that the core is restarting a replica automatically.
     pub(in crate::core) fn expect_restart(&mut self, slot: Slot) {
         self.failures.restarting.insert(slot, None);
     }
@@ -102,14 +102,14 @@ impl Lifecycle {
         }
     }
 
-    /// A restart ended: answers its caller.
+    /// Completes a restart and responds to its caller, if there is one.
     pub(in crate::core) fn finish_restart(&mut self, host: &mut Host, slot: Slot, result: Result<(), RestartError>) {
         match result {
             Ok(()) => {
                 let group = host.groups[slot].raft.group();
                 host.cx.report(Event::GroupRestarted { group });
             }
-            // For another reason than before.
+            // The replica remains failed, but now for a different reason.
             Err(RestartError::NotOpened) => {
                 if self.failed.since(host.groups[slot].raft.group()).is_none() {
                     self.watch_failed(host, slot);
@@ -138,7 +138,7 @@ impl Lifecycle {
         self.failures.lost.remove(&slot)
     }
 
-    /// Refuses all restarts: the core stops, or its log failed.
+    /// Rejects all pending restarts, because the core is stopping or its log failed.
     pub(in crate::core) fn give_up_restarts(&mut self, host: &mut Host, why: Unavailable) {
         self.failures.due.clear();
         self.refills.clear();
@@ -149,8 +149,8 @@ impl Lifecycle {
 }
 
 impl Host {
-    /// Stops a replica whose machine failed. Returns whether it ran. The core's other parts drop it in
-    /// [`Core::clean_up_failed`](crate::core::Core::clean_up_failed).
+    /// Stops a replica whose state machine failed, and returns whether it was running. The other components of the core drop
+    /// their state for it in [`Core::clean_up_failed`](crate::core::Core::clean_up_failed).
     pub(in crate::core) fn fail_replica(&mut self, slot: Slot, failed: MachineFailed) -> bool {
         let held = &mut self.groups[slot];
         if !held.runs() {
@@ -163,8 +163,8 @@ impl Host {
         tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
         self.groups[slot].notify_fatal(&failed.reason, &self.cx.jobs);
         self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);
-        // The voter with most of the log takes over at once. If that fails, the others elect a leader after an election
-        // time-out.
+        // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
+        // election timeout.
         let keeps_up = |replica| self.watch.lagging_peer(slot, replica).is_none();
         let Replica { raft, identity, .. } = &mut self.groups[slot];
         if let Some(outgoing) = raft.resign_preferring(self.cx.now, keeps_up) {
@@ -197,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_sees_that_the_same_entry_fails_again() {
+    fn status_counts_repeated_failures_at_the_same_entry() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1], &[]);
         assert_eq!([7, 7, 7, 8, 7].map(|at| fail(&mut host, at)), [1, 2, 3, 1, 1]);
     }
 
     #[test]
-    fn a_group_is_restarted_once_at_a_time_and_only_if_it_failed() {
+    fn restart_is_rejected_for_a_running_group_or_during_another_restart() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         host.lead_group(1, &[1], &[]);
         assert_eq!(restart(&mut lifecycle, &mut host).try_recv(), Ok(Err(RestartError::NotFailed)));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_goes_by_what_is_durable_and_without_what_the_disk_lost() {
+    fn restart_waits_for_durability_and_excludes_lost_entries() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         host.lead_group(1, &[1], &[]);
         fail(&mut host, 1);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_a_restart_hears_that_the_group_was_removed() {
+    fn pending_restart_fails_when_the_group_is_removed() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         host.lead_group(1, &[1], &[]);
         fail(&mut host, 1);
@@ -243,6 +243,6 @@ mod tests {
         host.deliver();
         assert_eq!(answer.try_recv(), Ok(Err(RestartError::Unavailable(Unavailable::NoSuchGroup))));
         lifecycle.record_restarts(&mut host);
-        assert!(host.log.durable.is_empty(), "nothing of it is opened again");
+        assert!(host.log.durable.is_empty(), "the group is not reopened");
     }
 }

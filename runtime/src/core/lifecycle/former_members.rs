@@ -15,7 +15,7 @@ use raftyard_raft::{Message, NodeId, ReplicaId, Role, Term};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// Maximum number of failed replicas that ask with one heartbeat.
+/// Maximum number of failed replicas that query their membership per heartbeat.
 const QUESTIONS_MAX: usize = 256;
 
 /// The groups whose replica on this core has failed.
@@ -59,8 +59,8 @@ impl Lifecycle {
 }
 
 impl Host {
-    /// Sends a pre-vote for an empty log, which changes nothing and which every release answers with `NotMember` if the
-    /// sender was removed.
+    /// Sends a pre-vote for an empty log. It changes no state, and every released version responds with `NotMember` if the sender
+    /// was removed.
     fn ask_for_membership(&mut self, slot: Slot) {
         let raft = &self.groups[slot].raft;
         if raft.is_removed() || raft.limit() == DiskLoss::Amnesia || raft.term() == Term::MAX {
@@ -84,7 +84,7 @@ impl Host {
         held.removed_by_leader |= message.to == held.raft.replica() && held.raft.is_led_by(message.from);
     }
 
-    /// Tells a node that has lost its replica that it has no member in the group. The replica's id is not known here.
+    /// Notifies a node that has lost its replica that it is not a member of the group. The lost replica's id is not known here.
     pub(super) fn notify_lost_replica(&mut self, slot: Slot, node: NodeId) {
         let raft = &self.groups[slot].raft;
         if self.links.supports(node, 7) {
@@ -93,7 +93,7 @@ impl Host {
         }
     }
 
-    /// A failed or lost replica was told that the configuration at `index` does not contain it.
+    /// Handles a notice to a failed or lost replica that the configuration at `index` does not contain it.
     pub(in crate::core) fn take_removal_of_failed(&mut self, slot: Slot, index: LogIndex) {
         self.groups[slot].raft.handle_removal(index);
         self.report_former_member(slot);
@@ -108,7 +108,7 @@ impl Host {
         }
     }
 
-    /// Notifies a replica if its removal from the group is committed. Returns whether that is so.
+    /// Notifies a replica if its removal from the group is committed. Returns whether the removal is committed.
     pub(in crate::core) fn notify_if_removed(&mut self, slot: Slot, peer: Member) -> bool {
         let raft = &self.groups[slot].raft;
         let (members, index) = raft.committed_configuration();
@@ -162,7 +162,7 @@ impl Replica {
     }
 }
 
-/// The last members that a removed replica knows, without itself.
+/// The last configuration that a removed replica knows, excluding that replica.
 pub(in crate::core) fn members_without(known: &Configuration, replica: ReplicaId) -> Configuration {
     let known = if known.is_joint() { known.left() } else { known.clone() };
     match known.member_index(replica) {

@@ -27,16 +27,16 @@ use replacement::PendingRequest;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 
-/// Operations on whole groups that are under way.
+/// The lifecycle operations that are in progress on a core.
 #[derive(Default)]
 pub(super) struct Lifecycle {
-    /// Creations that wait for room in a batch of the log. Bounded by `creations_max`.
+    /// Creations that wait for space in a log batch. Bounded by `creations_max`.
     creations: VecDeque<Box<Creation>>,
     /// Calls that create many groups at a time.
     bulk: BulkCreation,
     /// Groups whose creation was requested and is not durable yet.
     creating: FxHashSet<GroupId>,
-    /// Removals that wait for room in a batch.
+    /// Removals that wait for space in a batch.
     removals: VecDeque<(Slot, Reply<Result<(), RemoveError>>)>,
     failures: Failures,
     failed: FailedReplicas,
@@ -44,42 +44,42 @@ pub(super) struct Lifecycle {
     openings: Openings,
     moves: Moves,
     recreation: Recreation,
-    /// Nodes that lost their replica of a group led here, and wait for an answer. Bounded by `PENDING_MAX`.
+    /// Requests from nodes that lost their replica of a group led here, awaiting a response. Bounded by `PENDING_MAX`.
     replacements: Vec<PendingRequest>,
-    /// This node may have lost replicas without a record of them. Then it creates none that a caller names: it only
-    /// joins groups that have it as a member, under new replica ids.
+    /// Whether this node may have lost replicas without any record of them. If so, it rejects replicas that a caller asks it to
+    /// create. It only joins groups in which it is already a member, under new replica ids.
     may_have_lost_replicas: bool,
 }
 
 impl Lifecycle {
-    /// Whether something waits for room in the log.
+    /// Whether a bulk creation or a move is waiting for space in the log.
     pub(super) fn has_work(&self, groups: &Groups) -> bool {
         let waits = self.creations.is_empty() && self.openings.len() > 0;
         self.bulk.has_work() && !waits || self.moves.has_work(groups)
     }
 
-    /// Whether no group is being created or moved, and no engine deletes what it has.
+    /// Whether no group is being created or moved, and no caller waits for an engine to delete its data.
     pub(super) fn is_idle(&self, groups: &Groups) -> bool {
         self.creating.is_empty() && self.bulk.is_empty() && !self.openings.destroys() && self.moves.is_empty(groups)
     }
 
-    /// Queues a creation until a batch has room for it.
+    /// Queues a creation until a batch has space for it.
     pub(super) fn enqueue_creation(&mut self, creation: Creation) {
         self.creating.insert(creation.group);
         self.creations.push_back(Box::new(creation));
     }
 
-    /// The creation of a group is durable.
+    /// Marks the creation of a group as no longer in progress.
     pub(super) fn end_creation(&mut self, group: GroupId) {
         self.creating.remove(&group);
     }
 
-    /// Queues a removal until a batch has room for it.
+    /// Queues a removal until a batch has space for it.
     pub(super) fn enqueue_removal(&mut self, slot: Slot, reply: Reply<Result<(), RemoveError>>) {
         self.removals.push_back((slot, reply));
     }
 
-    /// Takes what is in no batch yet, because the log failed.
+    /// Takes the creations and removals that are not in a batch yet. Called after the log has failed.
     pub(super) fn take_unrecorded(&mut self) -> impl Iterator<Item = Waiting> {
         let removals = self.removals.drain(..).map(|(slot, reply)| Waiting::Removal(slot, reply));
         removals.chain(self.creations.drain(..).map(Waiting::Creation))

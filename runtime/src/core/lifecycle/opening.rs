@@ -1,5 +1,5 @@
-//! Engines that are being opened for groups that are created, restarted or replaced. That may take long, so it is a job; a
-//! state machine of this core is opened at once.
+//! Opens engines for groups that are being created, restarted or replaced. Opening an engine may be slow, so it runs as a job. A
+//! state machine that runs on this core is opened synchronously instead.
 
 use super::creation::Wanted;
 use super::engine_waits::EngineWaits;
@@ -18,23 +18,23 @@ use raftyard_storage::wal::RecoveredGroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Names one engine that is being opened or destroyed.
+/// Identifies an engine that is being opened or destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) struct OpeningId(u64);
 
 type RemoveReply = Reply<Result<(), RemoveError>>;
 
-/// What the group needs the engine for.
+/// Why an engine is being opened.
 pub(in crate::core) enum Purpose {
-    /// It is created.
+    /// The group is being created.
     Create(Wanted, Requester),
-    /// It was stopped, and goes on with what the log has.
+    /// The replica was stopped, and resumes from its log.
     Reopen(Slot),
-    /// A new replica takes the place of one that the disk lost.
+    /// A new replica replaces a replica that the disk lost.
     Replace(Option<Slot>, ReplicaId),
 }
 
-/// The engines that are being opened, and those that delete what they have.
+/// The engines that are being opened or are deleting their data.
 #[derive(Default)]
 pub(super) struct Openings {
     number: u64,
@@ -61,7 +61,7 @@ impl Openings {
 }
 
 impl Lifecycle {
-    /// Has the engine of a group opened, with the snapshot that the log keeps of it.
+    /// Starts a job that opens the group's engine, with the snapshot from the log if there is one.
     pub(in crate::core) fn open_engine(
         &mut self,
         host: &Host,
@@ -71,7 +71,7 @@ impl Lifecycle {
         snapshot: Option<Vec<u8>>,
     ) {
         if let Purpose::Create(..) | Purpose::Replace(None, _) = purpose {
-            // Nobody else may create it meanwhile.
+            // Block other attempts to create the group meanwhile.
             self.creating.insert(group.group);
         }
         let id = self.openings.next_id();
@@ -89,7 +89,7 @@ impl Lifecycle {
         });
     }
 
-    /// What an engine was opened for; `None` if nobody needs it any more.
+    /// Ends an opening and returns its purpose, or `None` if the engine is no longer needed.
     pub(in crate::core) fn end_opening(&mut self, id: OpeningId) -> Option<Purpose> {
         self.openings.waits.end(id);
         let (group, purpose) = self.openings.under_way.remove(&id)?;
@@ -99,8 +99,8 @@ impl Lifecycle {
         Some(purpose)
     }
 
-    /// Whether a new replica may still take its place on this node, now that its engine is open. The one before it has stood
-    /// still since.
+    /// Whether a replacement replica may still be created now that its engine is open. Its predecessor has been stopped since the
+    /// opening started.
     pub(in crate::core) fn takes_place(
         &self,
         host: &Host,
@@ -124,7 +124,7 @@ impl Lifecycle {
         self.openings.under_way.values().any(|(of, _)| *of == group)
     }
 
-    /// Has the engine of a removed group delete what it has stored. The removal is recorded after that.
+    /// Starts a job in which the engine of a removed group deletes its data. The removal is recorded afterwards.
     pub(in crate::core) fn destroy_engine(&mut self, host: &mut Host, slot: Slot, reply: RemoveReply) {
         let cell = host.groups[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
         let id = self.openings.next_id();
@@ -181,7 +181,7 @@ impl Lifecycle {
         }
     }
 
-    /// The log failed: what was to follow can't be recorded any more.
+    /// Fails all pending creations and removals that wait for an engine. The log has failed, so they can no longer be recorded.
     pub(in crate::core) fn fail_openings(&mut self, host: &mut Host) {
         self.openings.waits = EngineWaits::default();
         for (group, purpose) in std::mem::take(&mut self.openings.under_way).into_values() {

@@ -1,25 +1,26 @@
-//! Replaces lost replicas of this node, without an operator: those whose log and vote the disk lost, and those that the
-//! node may have had without a record of them.
+//! Automatically replaces this node's lost replicas. That covers replicas whose log and vote the disk lost, and replicas that the
+//! node may have had but has no record of.
 //!
 //! 1. The node asks the group's leader for the highest replica id in use.
-//! 2. It removes the old replica and creates a new, empty one in one batch of its log: a crash leaves both records or
+//! 2. The node removes the old replica and creates a new, empty replica in the same log batch, so a crash leaves both records or
 //!    neither.
-//! 3. The new replica asks the leader for the old one's place, and has it when a configuration names it. It begins as a
-//!    learner, and is promoted when it has caught up, if the old one was a voter.
+//! 3. The new replica asks the leader to replace the old member with it. That is complete when a configuration contains the new
+//!    replica. It starts as a learner. If the old replica was a voter, it is promoted once it has caught up.
 //!
-//! Requests are repeated until there is nothing left to request. So whatever is lost, late or duplicated, whoever leads
-//! by then, and wherever a crash falls, the next request goes on from what is on disk.
+//! Requests are repeated until the replacement is complete. Each request continues from the state on disk, so the procedure
+//! tolerates lost, late and duplicated messages, leader changes, and a crash at any point.
 //!
-//! **No message creates a replica.** An answer does so only where this node's own replica is lost, by what its own disk
-//! says, and only the answer to the latest request.
+//! **A message alone never creates a replica.** A response leads to a new replica only if this node's own disk shows that its
+//! replica is lost, and only if it responds to the latest request.
 //!
-//! **No replica id is used for two logs.** An id matters to others once a configuration names it, and by then its
-//! replica was on this node's disk: the leader takes only ids above all that the group had, and step 2 is before step
-//! 3. If the disk loses that replica too, the next answer names a higher id. For it comes from a leader that a majority
-//! confirmed after the request, and so after the loss, and that has committed in its term: it has every committed
-//! configuration, and no other can be committed later. Answers to earlier requests have another token.
+//! **A replica id is never used for two logs.** An id matters to other nodes only once a configuration contains it. By then the
+//! replica has been on this node's disk, because the leader accepts only ids above all that the group has used, and step 2
+//! precedes step 3. If the disk loses that replica too, the next response leads to a higher id. The response comes from a leader
+//! that has committed an entry in its term, and that a quorum confirmed after the request, and therefore after the loss. Such a
+//! leader has every committed configuration, and no configuration that it lacks can be committed later. Responses to earlier
+//! requests carry a different token and are ignored.
 //!
-//! The leader's part is `replacement`.
+//! `replacement` implements the leader's side.
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -35,18 +36,18 @@ use rustc_hash::FxHashMap;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Requests sent with one heartbeat.
+/// Maximum number of requests sent per heartbeat.
 const REQUESTS_MAX: usize = 16;
-/// A request is repeated after 2, 4, 8, .. heartbeat intervals, up to 2 to this power.
+/// Maximum backoff exponent. A request is repeated after 2, 4, 8, ... heartbeat intervals, up to 2 to this power.
 const BACKOFF_MAX: u32 = 5;
-/// Every so many attempts all nodes are asked: the members that this one knows may all have been replaced.
+/// Every Nth attempt goes to all nodes, because the members that this node knows may all have been replaced.
 const ASK_ALL_EVERY: u32 = 4;
-/// Groups at a time of which this node may have lost a replica without a record.
+/// Maximum number of concurrent requests for replicas that this node may have lost without a record.
 const SOUGHT_MAX: usize = 1024;
-/// Attempts for one of them. The next message to the lost replica starts them anew.
+/// Maximum number of attempts for a replica of which there is no record. The next message to that replica starts a new request.
 const SOUGHT_ATTEMPTS_MAX: u32 = 8;
 
-/// A request for a group in which this node has lost its replica, or has a new one that is no member yet.
+/// A request for a group in which this node has lost its replica, or has a new replica that is not a member yet.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     token: u64,
@@ -54,19 +55,19 @@ struct Request {
     due: Instant,
 }
 
-/// The requests under way. None where nothing is lost.
+/// The requests in progress. Empty unless a replica is lost or not yet a member.
 #[derive(Debug, Default)]
 pub(super) struct Recreation {
     requests: FxHashMap<GroupId, Request>,
-    /// When each request is due. Only the time in the request itself counts.
+    /// When each request is due. An entry is stale unless it matches `Request::due`.
     due: BinaryHeap<Reverse<(Instant, GroupId)>>,
-    /// Requests so far, of all groups.
+    /// The number of requests started so far, over all groups.
     tokens: u64,
 }
 
 impl Lifecycle {
-    /// The id of the new replica, given the leader's answer, and the slot of the lost one. `None`: the answer is to an
-    /// earlier request, or nothing has to be replaced.
+    /// Returns the slot of the lost replica and the id of its replacement, given the leader's response. Returns `None` if the
+    /// response is for an earlier request, or if no replacement is needed or possible now.
     pub(in crate::core) fn next_replica(
         &self,
         host: &Host,
@@ -90,7 +91,7 @@ impl Lifecycle {
         self.lacks(host, group, slot, replica).then_some((slot, replica))
     }
 
-    /// Whether this node needs a new replica of a group, in the place of the one in `slot` if that is given.
+    /// Whether this node needs a new replica of a group. If `slot` is given, the new replica would replace the replica there.
     pub(in crate::core) fn lacks(&self, host: &Host, group: GroupId, slot: Option<Slot>, replica: ReplicaId) -> bool {
         if host.groups.index.get(&group).copied() != slot {
             return false;
@@ -101,23 +102,23 @@ impl Lifecycle {
         }
     }
 
-    /// Begins a request if the replica in a slot is lost, or new and no member yet.
+    /// Starts a request if the replica in `slot` is lost, or is new and not yet a member.
     pub(in crate::core) fn check_membership(&mut self, host: &mut Host, slot: Slot) {
         if host.unplaced_replica(slot).is_some() {
             self.begin_request(host, host.groups[slot].raft.group());
         }
     }
 
-    /// A peer sent a message to a replica that is not here. It may be one that this node lost; one that was removed is
-    /// on record.
+    /// Handles a peer's message to a replica that does not exist here. This node may have lost that replica. A replica that was
+    /// removed is different, because the log has a record of it.
     pub(in crate::core) fn handle_missing_replica(&mut self, host: &mut Host, group: GroupId, replica: ReplicaId) {
-        // A message for replica 0 says that this node is not a member.
+        // A message for replica 0 means that this node is not a member.
         if !self.may_have_lost_replicas || replica == ReplicaId(0) {
             return;
         }
         if let Some(wal) = host.log.wal.moved_to(group) {
-            // The replica should be on the core that its group moved to. If that core has lost all record of it, it
-            // redirects peers to this one.
+            // The replica belongs on the core to which its group moved. If that core has lost all record of it, that core
+            // redirects peers to this core.
             let mail = Mail::Missed { group, replica };
             host.cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail });
         } else if core_of(group, host.cx.config.cores) == host.cx.config.core {
@@ -125,9 +126,9 @@ impl Lifecycle {
         }
     }
 
-    /// Begins a request for a lost replica, on the core where it should be.
+    /// Starts a request for a lost replica, on the core where that replica belongs.
     pub(in crate::core) fn seek_missing_replica(&mut self, host: &mut Host, group: GroupId, replica: ReplicaId) {
-        // A replica that is here can't be created either.
+        // `may_create` is also false for a replica that exists here.
         let known = self.creating.contains(&group) || !host.log.wal.may_create(group, replica);
         let full = self.recreation.requests.len() >= host.groups.count() as usize + SOUGHT_MAX;
         if self.may_have_lost_replicas && !known && !full {
@@ -139,7 +140,7 @@ impl Lifecycle {
         let recreation = &mut self.recreation;
         if !recreation.requests.contains_key(&group) {
             recreation.tokens += 1;
-            // Unique among all cores and all starts of this node.
+            // The token is unique across all cores and all restarts of this node.
             let number = recreation.tokens * u64::from(host.cx.config.cores) + u64::from(host.cx.config.core.0);
             let token = host.cx.config.boot.wrapping_add(number);
             recreation.requests.insert(group, Request { token, attempts: 0, due: host.cx.now });
@@ -151,13 +152,13 @@ impl Lifecycle {
         self.recreation.requests.contains_key(&group)
     }
 
-    /// Ends the request for a group that leaves this core or has its new replica. A late answer must not count when it
-    /// is back.
+    /// Ends the request for a group that leaves this core or has its new replica. If the group returns, a late response must be
+    /// ignored.
     pub(in crate::core) fn forget_request(&mut self, group: GroupId) {
         self.recreation.requests.remove(&group);
     }
 
-    /// Sends the requests that are due, a bounded number a heartbeat.
+    /// Sends the requests that are due, up to a limit per heartbeat.
     pub(in crate::core) fn request_replacements(&mut self, host: &mut Host, now: Instant) {
         for _ in 0..REQUESTS_MAX {
             let Some(Reverse((at, group))) = self.recreation.due.peek().copied().filter(|due| due.0.0 <= now) else {
@@ -189,7 +190,8 @@ impl Lifecycle {
 }
 
 impl Host {
-    /// The replica that needs a place in its group, zero if it has yet to be created; `None` if none does.
+    /// The id of the replica in `slot` if it still has to become a member. Zero if its replacement has yet to be created, and
+    /// `None` if nothing is needed.
     pub(super) fn unplaced_replica(&self, slot: Slot) -> Option<ReplicaId> {
         let held = &self.groups[slot];
         let raft = &held.raft;
@@ -198,14 +200,15 @@ impl Host {
         } else if raft.limit() == DiskLoss::Amnesia {
             Some(ReplicaId(0))
         } else if held.imports && raft.configuration().is_empty() {
-            // It is an initial member of a new group. A leader that gave it a place would lead an older group.
+            // The replica is an initial member of a new, imported group. Any leader that added it would be leading an older
+            // group.
             None
         } else {
-            // It joined, and knows no committed configuration, or one that still has its predecessor. The change that
-            // names it may have been replaced by another leader's.
+            // A replica that joined may know no committed configuration, or one that still contains its predecessor. The change
+            // that adds the replica may have been overwritten by another leader.
             let committed = raft.committed_configuration().0;
             let before = committed.member_on(self.cx.config.node).is_some_and(|member| member.replica < raft.replica());
-            // Its state machine may have kept members from before this node was one.
+            // The state machine may have kept a configuration from before this node became a member.
             let early = raft.replica() > committed.highest_replica();
             (committed.is_empty() || before || early).then(|| raft.replica())
         }
@@ -228,7 +231,7 @@ mod tests {
     use crate::core::testing::{SentFrame, TestHost};
     use raftyard_raft::Configuration;
 
-    /// A replica that was created to join, and that no configuration names yet.
+    /// A replica that was created to join a group, and that no configuration contains yet.
     fn newcomer() -> (Lifecycle, TestHost) {
         let mut host = TestHost::new();
         host.add_replica(1, Configuration::joining());
@@ -242,12 +245,12 @@ mod tests {
     fn questions(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<ReplacementRequest> {
         let now = host.cx.now;
         lifecycle.request_replacements(host, now);
-        let read = |frame: SentFrame| ReplacementRequest::read(&frame.body).expect("it can be read");
+        let read = |frame: SentFrame| ReplacementRequest::read(&frame.body).expect("the frame is well-formed");
         host.sent().into_iter().map(read).collect()
     }
 
     #[test]
-    fn a_replica_without_a_place_asks_everybody_ever_more_seldom() {
+    fn new_replica_asks_all_peers_with_exponential_backoff() {
         let (mut lifecycle, mut host) = newcomer();
         let beat = host.cx.config.heartbeat_interval;
         let asked: Vec<u32> = (0..100)
@@ -261,9 +264,9 @@ mod tests {
         assert_eq!(asked, [0, 2, 6, 14, 30, 62, 94]);
     }
 
-    /// The machine of a lost replica is taken over, with the members that it knows.
+    /// The new replica inherits the lost replica's state machine, including the configuration stored in it.
     #[test]
-    fn a_replica_that_only_knows_members_from_before_it_asks_for_its_place() {
+    fn replica_with_a_configuration_older_than_itself_requests_membership() {
         let mut host = TestHost::with(|config| config.node = NodeId(9));
         let slot = host.add_group(1, &[2, 3], &[]);
         assert_eq!(host.unplaced_replica(slot), Some(ReplicaId(9)));
@@ -272,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_answer_to_the_last_question_makes_a_replica() {
+    fn only_a_response_to_the_latest_request_creates_a_replica() {
         let (mut lifecycle, mut host) = newcomer();
         let token = questions(&mut lifecycle, &mut host)[0].token;
         let next = |lifecycle: &Lifecycle, host: &TestHost, token, highest| {
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_makes_a_node_ask_for_a_replica_that_it_can_not_have_had() {
+    fn missing_replica_is_requested_only_if_the_node_may_have_lost_replicas() {
         for may_have_lost_replicas in [false, true] {
             let mut host = TestHost::new();
             host.connect(2);

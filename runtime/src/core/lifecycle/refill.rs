@@ -16,10 +16,10 @@ use crate::mail::RestartError;
 use raftyard_raft::{Body, Instant, LogIndex, Message};
 use std::collections::BTreeMap;
 
-/// A leader that still sends messages this many election timeouts after a replica fell silent has a majority without it.
-/// By then the witnesses, which cannot re-replicate it, have also named themselves.
+/// A leader that still sends messages this many election timeouts after a replica went silent has a quorum without that replica.
+/// By then the witnesses, which cannot re-replicate it, have also identified themselves.
 const SILENT_TIMEOUTS: u32 = 2;
-/// For how many election timeouts a restart waits for evidence.
+/// The number of election timeouts for which a restart waits for evidence.
 const WAIT_TIMEOUTS: u32 = 6;
 
 /// The restarts that wait for evidence. At most one per replica.

@@ -1,6 +1,6 @@
-//! The leader's part when another node has lost its replica of a group: it reports the highest replica id in use, and
-//! gives the new replica the old one's place. It remembers nothing beyond one round of heartbeats: a repeated request
-//! is answered by the configuration at that time. Why that is safe is told in `recreation`.
+//! The leader's side of replacing a replica that another node has lost. The leader reports the highest replica id in use, and
+//! replaces the old member with the new replica. It keeps no state beyond one round of heartbeats: a repeated request is handled
+//! according to the configuration at that time. See `recreation` for the safety argument.
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -10,7 +10,7 @@ use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationEntry, GroupId, Instant, Member, MemberChange, NodeId, ReadState, ReadTicket, Role};
 
-/// Requests that may wait for an answer; others will be repeated.
+/// Maximum number of requests that wait for a response. Further requests are dropped, and their senders repeat them.
 const PENDING_MAX: usize = 1024;
 
 /// A node that waits for the highest replica id in use.
@@ -20,7 +20,7 @@ pub(in crate::core) struct PendingRequest {
     group: GroupId,
     node: NodeId,
     token: u64,
-    /// Ready when a majority has confirmed this leader since the request came.
+    /// Ready once a quorum has confirmed this leader after the request arrived.
     ticket: ReadTicket,
 }
 
@@ -36,7 +36,7 @@ impl Lifecycle {
         host.update_with(slot, |host| self.take_replacement_request(host, now, slot, node, request));
     }
 
-    /// Returns whether the replica has anything to do for it.
+    /// Returns whether the request gave the replica any work to do.
     fn take_replacement_request(
         &mut self,
         host: &mut Host,
@@ -48,13 +48,13 @@ impl Lifecycle {
         let ReplacementRequest { group, token, newcomer } = *request;
         let held = &mut host.groups[slot];
         let configuration = held.raft.configuration();
-        // While the members change, the highest id is not certain. The request will be repeated.
+        // The highest id is not final during a membership change. The sender will repeat the request.
         let stable = !configuration.is_joint() && held.raft.configuration_index() <= held.raft.commit();
         let leads = held.runs() && held.raft.role() == Role::Leader;
         if host.cx.phase != Phase::Running || !leads || !stable {
             return false;
         }
-        // A node that was removed from the group gets no place in it again.
+        // A node that was removed from the group is not added back.
         let Some(member) = configuration.member_on(node).filter(|member| member.replica != newcomer) else {
             if newcomer.0 == 0 {
                 host.notify_lost_replica(slot, node);
@@ -72,7 +72,7 @@ impl Lifecycle {
         ticket.is_ok()
     }
 
-    /// Answers the requests since which a majority has confirmed this leader.
+    /// Responds to each pending request once a quorum has confirmed this leader after its arrival.
     pub(in crate::core) fn answer_replacements(&mut self, host: &mut Host) {
         let (groups, links) = (&host.groups, &mut host.links);
         self.replacements.retain(|pending| {
@@ -95,8 +95,8 @@ impl Lifecycle {
 }
 
 impl Host {
-    /// Replaces a lost member. A node has one replica of a group, so `newcomer` proves that the one before is lost for
-    /// ever. Returns whether the change of members began.
+    /// Replaces a lost member. A node has only one replica of a group, so `newcomer` proves that the previous replica is
+    /// permanently lost. Returns whether the membership change started.
     fn replace_member(&mut self, slot: Slot, lost: Member, newcomer: raftyard_raft::ReplicaId) -> bool {
         let raft = &mut self.groups[slot].raft;
         let group = raft.group();
@@ -124,30 +124,31 @@ mod tests {
     use crate::core::testing::TestHost;
     use raftyard_raft::{Body, LogIndex, ReplicaId};
 
-    /// Node 2 says that it lost its replica, and has `newcomer`. What the leader answers, and the ids of all members then.
+    /// Delivers a replacement request from `node` for `newcomer`. Returns the highest ids that the leader reports, and the
+    /// resulting member ids.
     fn ask(host: &mut TestHost, node: u64, newcomer: u64) -> (Vec<u64>, Vec<u64>) {
         let (mut lifecycle, now) = (Lifecycle::default(), host.cx.now);
         let request = ReplacementRequest { group: GroupId(1), token: 5, newcomer: ReplicaId(newcomer) };
         lifecycle.handle_replacement_request(host, now, NodeId(node), &request);
         lifecycle.answer_replacements(host);
-        let highest = |body: &[u8]| ReplacementAnswer::read(body).expect("it can be read").highest.0;
+        let highest = |body: &[u8]| ReplacementAnswer::read(body).expect("the frame is well-formed").highest.0;
         let told = host.sent().iter().map(|frame| highest(&frame.body)).collect();
         (told, host.groups[0].raft.configuration().members().iter().map(|member| member.replica.0).collect())
     }
 
     #[test]
-    fn a_node_that_lost_its_replica_is_told_which_ids_are_free_and_gets_its_place_back() {
+    fn leader_reports_the_highest_id_and_replaces_the_lost_member() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1], &[2]);
         host.connect(2);
         host.connect(3);
         assert_eq!(ask(&mut host, 2, 0), (vec![2], vec![1, 2]));
-        assert_eq!(ask(&mut host, 3, 9), (vec![], vec![1, 2]), "it had no place");
+        assert_eq!(ask(&mut host, 3, 9), (vec![], vec![1, 2]), "node 3 is not a member");
         assert_eq!(ask(&mut host, 2, 9), (vec![], vec![1, 9]));
     }
 
     #[test]
-    fn a_leader_says_nothing_of_ids_before_a_majority_has_confirmed_it() {
+    fn leader_reports_no_id_until_a_quorum_confirms_it() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         host.connect(2);

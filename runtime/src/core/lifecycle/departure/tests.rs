@@ -14,7 +14,7 @@ const OTHER: CoreId = CoreId(1);
 type Moved = oneshot::Receiver<Result<(), MoveError>>;
 type Proposed = oneshot::Receiver<Result<crate::mail::Applied, ProposeError>>;
 
-/// The first of two cores, and the leader of a group there.
+/// The first of two cores, which leads one group.
 fn host() -> (Lifecycle, TestHost) {
     let mut host = TestHost::with(|config| config.cores = 2);
     host.lead_group(GROUP.0, &[1], &[]);
@@ -28,14 +28,14 @@ fn ask(lifecycle: &mut Lifecycle, host: &mut TestHost, to: u16) -> Moved {
     answer
 }
 
-/// The group stands still, on its way to the other core.
+/// Starts a move to the other core and pauses the group.
 fn depart(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Moved {
     let answer = ask(lifecycle, host, OTHER.0);
     lifecycle.pause_to_move(host, GROUP, Vec::new());
     answer
 }
 
-/// `None`: it is for this core.
+/// Routes a proposal. Returns `None` if this core should handle it immediately.
 fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
     let (reply, answer) = oneshot::channel();
     let kept = lifecycle.route_mail(host, Mail::Propose { group: GROUP, data: Bytes::new(), reply });
@@ -43,7 +43,7 @@ fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
     kept.is_none().then_some(answer)
 }
 
-/// Delivers the answers to callers, and returns the messages to the other core since the last call.
+/// Delivers responses to callers, and returns the messages sent to the other core since the last call.
 fn messages(host: &mut TestHost) -> Vec<MoveMessage> {
     let body = |output| match output {
         Output::ToCore { mail: Mail::Core(message), .. } => Some(message.body),
@@ -53,7 +53,7 @@ fn messages(host: &mut TestHost) -> Vec<MoveMessage> {
 }
 
 #[test]
-fn a_group_moves_to_a_core_that_there_is_and_once_at_a_time() {
+fn move_is_rejected_for_an_unknown_core_or_during_another_move() {
     let (mut lifecycle, mut host) = host();
     let nowhere = MoveError::NoSuchCore { core: CoreId(2), cores: 2 };
     assert_eq!(ask(&mut lifecycle, &mut host, 2).try_recv(), Ok(Err(nowhere)));
@@ -64,7 +64,7 @@ fn a_group_moves_to_a_core_that_there_is_and_once_at_a_time() {
 }
 
 #[test]
-fn mail_waits_while_a_group_stands_still_and_is_served_here_if_it_stays() {
+fn requests_wait_for_a_paused_group_and_resume_if_the_move_is_aborted() {
     let (mut lifecycle, mut host) = host();
     assert!(propose(&mut lifecycle, &mut host).is_none());
     let moved = depart(&mut lifecycle, &mut host);
@@ -77,7 +77,7 @@ fn mail_waits_while_a_group_stands_still_and_is_served_here_if_it_stays() {
 }
 
 #[test]
-fn mail_waits_no_longer_than_a_proposal_may_take_and_not_in_any_number() {
+fn requests_for_a_paused_group_are_bounded_and_time_out() {
     let (mut lifecycle, mut host) = host();
     depart(&mut lifecycle, &mut host);
     let waiting: Vec<_> = (0..=MAILS_MAX).map(|_| propose(&mut lifecycle, &mut host).expect("it is taken")).collect();
@@ -98,7 +98,7 @@ fn mail_waits_no_longer_than_a_proposal_may_take_and_not_in_any_number() {
 }
 
 #[test]
-fn a_group_that_the_other_log_may_have_does_not_go_on_here() {
+fn fully_copied_group_does_not_resume_if_the_destination_is_lost() {
     for (step, goes_on) in [(MoveStep::Copying, true), (MoveStep::Copied, false), (MoveStep::Leaving, false)] {
         let (mut lifecycle, mut host) = host();
         let moved = depart(&mut lifecycle, &mut host);
@@ -109,12 +109,12 @@ fn a_group_that_the_other_log_may_have_does_not_go_on_here() {
         host.deliver();
         assert_eq!(host.groups[0].runs(), goes_on, "{step:?}");
         assert_eq!(moved.try_recv(), Ok(Err(Unavailable::WalFailed.into())));
-        assert_eq!(is_awaited(&waits), goes_on, "it is served, or told at once");
+        assert_eq!(is_awaited(&waits), goes_on, "the proposal is requeued or fails immediately");
     }
 }
 
 #[test]
-fn a_replica_without_a_place_asks_on_when_its_move_is_given_up() {
+fn replacement_request_resumes_after_an_aborted_move() {
     let mut host = TestHost::with(|config| config.cores = 2);
     host.add_replica(GROUP.0, Configuration::joining());
     let mut lifecycle = Lifecycle::default();

@@ -78,7 +78,7 @@ fn vote_and_restriction_at_the_end_of_the_copy_are_recorded() {
     assert_eq!((recorded.hard_state, recorded.limit), (hard_state, limit));
 }
 
-/// The source sends nothing more until it has an answer, so no further input would wake this core.
+/// The source sends nothing until it gets a response, so no further input would wake this core.
 #[test]
 fn core_does_not_sleep_while_a_part_of_a_copy_is_unrecorded() {
     let (mut lifecycle, mut host) = destination();

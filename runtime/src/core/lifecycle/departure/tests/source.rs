@@ -136,7 +136,7 @@ fn group_is_not_handed_to_a_core_that_failed_after_it_had_moved_in() {
     }
 }
 
-/// The destination deletes an abandoned copy. Once the copy is complete, it may be the one that counts.
+/// The destination deletes an abandoned copy. A complete copy may already be the authoritative one, so it must not be abandoned.
 #[test]
 fn failed_source_abandons_only_an_incomplete_copy() {
     for step in [MoveStep::Copying, MoveStep::Copied, MoveStep::Arrived, MoveStep::Leaving] {
