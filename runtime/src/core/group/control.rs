@@ -1,15 +1,15 @@
-//! Operators' requests to a group that are not answered yet: a change of members and a transfer of leadership. At most
-//! one of each, because the protocol accepts no more at a time. Several callers may wait for the same transfer.
+//! A group's pending operator requests: a membership change and a leadership transfer. There is at most one of each, because the
+//! protocol accepts only one at a time. Several callers may wait for the same transfer.
 
 use crate::mail::{
     Answer, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, NotProposed, Reply, TransferError, Unknown,
 };
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, Instant, LogPosition, Raft, ReplicaId, Role, Term};
 
-/// Callers that may wait for one transfer of leadership. Others are told that it is under way.
+/// Maximum number of callers that wait for one leadership transfer. Further callers get `TransferError::InProgress`.
 const CALLERS_MAX: usize = 1024;
 
-/// The reply to a change of members.
+/// The reply channel of a membership change.
 #[derive(Debug)]
 pub(in crate::core) enum ChangeReply {
     Changed(Reply<Result<Changed, ChangeError>>),
@@ -17,16 +17,16 @@ pub(in crate::core) enum ChangeReply {
     Forced(Reply<Result<Changed, ForceError>>),
 }
 
-/// How far a change of members is.
+/// The progress of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChangeStep {
-    /// Waits until the entry at this position is applied. That begins the change, and also completes it unless the new
+    /// Waits until the entry at this position is applied. That entry starts the change, and also completes it unless the new
     /// configuration is joint.
     Begin(LogPosition),
     /// Waits for the next configuration that is not joint, which completes the change.
     End,
-    /// Waits for the configuration of this term, which the forced election begins. Configurations of earlier terms may
-    /// still have to be applied.
+    /// Waits for the configuration entry of this term, which the forced election starts. Configurations from earlier terms may be
+    /// applied first.
     Forced(Term),
 }
 
@@ -40,13 +40,13 @@ struct Change {
 #[derive(Debug)]
 struct Transfer {
     to: ReplicaId,
-    /// When the last caller has waited for too long.
+    /// The deadline of the most recent caller.
     expires: Instant,
-    /// Everybody who asked for this transfer.
+    /// The callers that requested this transfer.
     replies: Vec<Reply<Result<(), TransferError>>>,
 }
 
-/// The requests that wait for an answer. Most groups have none.
+/// The pending requests. Most groups have none.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Control {
     change: Option<Change>,
@@ -63,7 +63,7 @@ impl Control {
         change.into_iter().chain(self.transfer.as_ref().map(|transfer| transfer.expires)).min()
     }
 
-    /// Keeps the reply to a change of members that begins with the entry at `position`.
+    /// Registers the caller of a membership change that starts with the entry at `position`.
     pub(in crate::core) fn await_change(
         &mut self,
         position: LogPosition,
@@ -74,8 +74,8 @@ impl Control {
         self.replace(Change { step: ChangeStep::Begin(position), expires, reply }, answers);
     }
 
-    /// Keeps the reply to a forced change of members. Its entry does not exist before the forced election, which begins
-    /// `term`, is won.
+    /// Registers the caller of a forced membership change. Its entry does not exist until the replica wins the forced election
+    /// for `term`.
     pub(in crate::core) fn await_force(
         &mut self,
         term: Term,
@@ -101,8 +101,8 @@ impl Control {
         reply: Reply<Result<(), TransferError>>,
         answers: &mut impl Extend<Answer>,
     ) {
-        // The protocol accepts a second transfer only to the same member. If an earlier one to another member is not
-        // answered, this replica led again before it knew who had taken over.
+        // The protocol accepts a second transfer only to the same member. If an earlier transfer to another member is still
+        // pending, this replica regained leadership before it learned who had taken over.
         match &mut self.transfer {
             Some(transfer) if transfer.to == to && transfer.replies.len() >= CALLERS_MAX => {
                 answers.extend([Answer::Transfer(reply, Err(TransferError::InProgress { to }))]);
@@ -119,7 +119,7 @@ impl Control {
         }
     }
 
-    /// Notes that an entry was applied. `held` is the change of members that it contains, if any.
+    /// Notes that an entry was applied. `held` is the membership change that the entry contains, if any.
     pub(super) fn handle_applied(
         &mut self,
         entry: &Entry,
@@ -149,14 +149,15 @@ impl Control {
         }
     }
 
-    /// A snapshot replaced entries, perhaps the one that a caller waits for. Its outcome can't be known any more.
+    /// Fails the pending change after a snapshot has replaced the log. The snapshot may cover its entry, so the outcome is
+    /// unknown.
     pub(super) fn forget_change(&mut self, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.take() {
             answers.extend([lost.reply.unknown(Unknown::LeaderChanged)]);
         }
     }
 
-    /// Answers a transfer of leadership if it has ended.
+    /// Responds to the callers of a leadership transfer if the transfer has ended.
     pub(in crate::core) fn check_transfer(&mut self, raft: &Raft, answers: &mut impl Extend<Answer>) {
         let Some(transfer) = &self.transfer else { return };
         let result = match (raft.role(), raft.transferee(), raft.leader()) {
@@ -164,13 +165,13 @@ impl Control {
             (Role::Leader, None, _) => Err(TransferError::TimedOut),
             (_, _, Some(leader)) if leader.replica == transfer.to => Ok(()),
             (_, _, Some(leader)) => Err(TransferError::LeaderChanged { leader: Some(leader.node) }),
-            // An election is under way; its winner decides the outcome.
+            // An election is in progress, and its winner determines the outcome.
             (_, _, None) => return,
         };
         answers.extend(self.transfer.take().expect("checked above").answer(result));
     }
 
-    /// Answers the requests that have expired.
+    /// Fails the requests that have expired.
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         if let Some(late) = self.change.take_if(|change| change.expires <= now) {
             answers.extend([late.reply.unknown(Unknown::TimedOut)]);
@@ -180,7 +181,7 @@ impl Control {
         }
     }
 
-    /// Answers all requests, because their outcome will not be known here.
+    /// Fails all requests, because this replica will not learn their outcome.
     pub(in crate::core) fn give_up(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.take() {
             answers.extend([lost.reply.unknown(why)]);
@@ -198,7 +199,7 @@ impl Transfer {
 }
 
 impl ChangeReply {
-    /// The answer to a change that was not begun.
+    /// The response for a change that was never started.
     pub(in crate::core) fn refused(self, why: NotChanged) -> Answer {
         match self {
             ChangeReply::Changed(reply) => Answer::Change(reply, Err(ChangeError::NotChanged(why))),
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_change_is_answered_at_its_end() {
+    fn joint_change_completes_when_the_final_configuration_is_applied() {
         let member = |n| Member { replica: ReplicaId(n), node: NodeId(n) };
         let before = Configuration::new(vec![member(1), member(2)]).expect("distinct nodes");
         let joint = before.changed(&[MemberChange::Remove(ReplicaId(2)), MemberChange::AddVoter(member(3))]);
@@ -263,7 +264,7 @@ mod tests {
         control.await_change(AT, Instant(100), ChangeReply::Changed(reply), &mut answers);
         control.handle_applied(&entry(5, 2, EntryKind::Configuration), Some(&change(&joint, false)), &mut answers);
         deliver(&mut answers);
-        assert!(is_awaited(&answer), "both halves still decide");
+        assert!(is_awaited(&answer), "the configuration is still joint");
         control.handle_applied(
             &entry(7, 2, EntryKind::Configuration),
             Some(&change(&joint.left(), false)),
@@ -275,11 +276,11 @@ mod tests {
     }
 
     #[test]
-    fn a_change_whose_entry_was_replaced_never_happens() {
+    fn overwritten_change_fails_as_superseded() {
         let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
         control.await_change(AT, Instant(100), ChangeReply::Changed(reply), &mut answers);
         control.handle_applied(&entry(4, 1, EntryKind::Command), None, &mut answers);
-        assert!(answers.is_empty(), "that was before it");
+        assert!(answers.is_empty(), "the entry precedes the change");
         let other = Configuration::joining();
         control.handle_applied(&entry(5, 3, EntryKind::Configuration), Some(&change(&other, false)), &mut answers);
         deliver(&mut answers);
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forced_change_is_answered_with_its_own_entry() {
+    fn forced_change_completes_with_the_entry_of_its_own_term() {
         let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
         control.await_force(Term(3), Instant(100), ChangeReply::Forced(reply), &mut answers);
         let members = change(&Configuration::joining(), true);
@@ -300,9 +301,9 @@ mod tests {
         assert_eq!(answer.try_recv(), Ok(Ok(Changed { index: LogIndex(7) })));
     }
 
-    /// Who loses the forced election follows the winner, and applies what that one's group decided.
+    /// A replica that loses the forced election follows the winner, and applies the entries that the winner commits.
     #[test]
-    fn a_change_that_another_leader_made_is_not_taken_for_the_forced_one() {
+    fn another_leaders_change_does_not_complete_a_forced_change() {
         for term in [3, 4] {
             let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
             control.await_force(Term(3), Instant(100), ChangeReply::Forced(reply), &mut answers);
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn all_who_asked_for_the_same_leader_hear_that_it_leads() {
+    fn all_callers_of_the_same_transfer_get_its_result() {
         let mut host = TestHost::new();
         let slot = host.lead_group(1, &[1, 2, 3], &[]);
         let (mut control, mut answers) = (Control::default(), Vec::new());
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn of_very_many_who_ask_for_the_same_leader_the_last_are_refused() {
+    fn callers_of_one_transfer_are_limited() {
         let (mut control, mut answers) = (Control::default(), Vec::new());
         let mut ask = || control.await_transfer(ReplicaId(2), Instant(10), oneshot::channel().0, &mut answers);
         (0..100_000).for_each(|_| ask());
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transfer_ends_when_somebody_else_leads() {
+    fn transfer_completes_when_a_new_leader_is_known() {
         let outcomes = [(2, Ok(())), (3, Err(TransferError::LeaderChanged { leader: Some(NodeId(3)) }))];
         for (leader, expected) in outcomes {
             let mut host = TestHost::new();
@@ -350,7 +351,7 @@ mod tests {
             let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
             control.await_transfer(ReplicaId(2), now.after(Duration::from_secs(9)), reply, &mut answers);
             control.check_transfer(&host.groups[slot].raft, &mut answers);
-            assert!(answers.is_empty(), "it is on its way");
+            assert!(answers.is_empty(), "the transfer is in progress");
             host.hear(slot, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
             control.check_transfer(&host.groups[slot].raft, &mut answers);
             deliver(&mut answers);
@@ -359,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_longest_is_told_first() {
+    fn requests_expire_in_deadline_order() {
         let (mut control, mut answers) = (Control::default(), Vec::new());
         let ((reply, changed), (other, transferred)) = (oneshot::channel(), oneshot::channel());
         control.await_change(AT, Instant(20), ChangeReply::Changed(reply), &mut answers);

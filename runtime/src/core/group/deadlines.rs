@@ -1,5 +1,5 @@
-//! The deadlines of a core's groups. Of each group only one entry of the heap is valid. Others are skipped when they
-//! come up, so postponing a deadline with every heartbeat costs nothing.
+//! The deadlines of a core's groups. Only one heap entry per group is valid. Stale entries are skipped when they reach the top,
+//! so postponing a deadline on every heartbeat costs nothing.
 
 use raftyard_raft::Instant;
 use std::cmp::Reverse;
@@ -46,7 +46,7 @@ impl Deadlines {
         None
     }
 
-    /// The earliest deadline, or that of an entry that is no longer valid. Waking up too early is harmless.
+    /// The earliest time in the heap. It may belong to a stale entry, but waking up too early is harmless.
     pub(in crate::core) fn next(&self) -> Option<Instant> {
         self.heap.peek().map(|&Reverse((at, _))| at)
     }

@@ -1,8 +1,8 @@
-//! The engine of a group, as its core sees it: what it was given, and what it said last.
+//! A core's view of a group's engine: the work that was submitted to it, and the state that it last reported.
 //!
-//! The engine itself stays in a cell that only jobs of the group's lane open, so whatever is asked of it happens in order:
-//! what is applied before a read or a snapshot is in them, and the next engine is opened when this one is closed. A core
-//! hands an entry out once; to the protocol it is applied then.
+//! The engine itself lives in a cell that only jobs on the group's lane may lock, so all calls to it run in order. A read or a
+//! snapshot therefore includes the entries submitted before it, and the next engine opens only after this engine is closed. The
+//! core submits each entry once. From the protocol's point of view, the entry is applied at that moment.
 
 use super::feed::feed;
 use super::machine::{Contained, MachineFailed, contain};
@@ -21,11 +21,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
-/// How often an engine may be given something before it has answered: once more than it works on, so that it never waits
-/// for its core.
+/// Maximum number of jobs in flight per engine: one running and one queued, so that the engine never waits for its core.
 const FED_MAX: u32 = 2;
 
-/// Where an engine is; empty when it failed or was closed.
+/// A shared cell that holds an engine. Empty after the engine has failed or was closed.
 #[derive(Clone, Default)]
 pub(in crate::core) struct EngineCell(Arc<Mutex<Option<Contained<dyn Engine>>>>);
 
@@ -40,7 +39,7 @@ impl EngineCell {
         matches!(self.0.try_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// Whether nobody else has it.
+    /// Whether this is the only reference to the cell.
     pub(in crate::core) fn is_alone(&self) -> bool {
         Arc::strong_count(&self.0) == 1
     }
@@ -49,7 +48,7 @@ impl EngineCell {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Calls the engine. One that fails is told so and closed at once, because nobody knows what it holds.
+    /// Calls the engine. If the call fails, the engine is notified and closed immediately, because its state is unknown.
     pub(in crate::core) fn call<T>(
         &self,
         call: impl FnOnce(&mut Contained<dyn Engine>) -> Result<T, MachineFailed>,
@@ -71,58 +70,58 @@ impl EngineCell {
 /// A core's side of an engine.
 pub(in crate::core) struct HostedEngine {
     pub(in crate::core) cell: EngineCell,
-    /// Where it was opened.
+    /// The core on which the engine was opened.
     pub(in crate::core) core: CoreId,
-    /// What it said last that it holds durably; `None` if it is in memory.
+    /// The durable position that the engine last reported, or `None` for an in-memory engine.
     pub(in crate::core) durable: Option<Base>,
-    /// Up to where it has applied the log.
+    /// The highest index that the engine has applied.
     pub(in crate::core) applied: LogIndex,
-    /// It is being replaced by a snapshot, and nothing that follows from that may be recorded.
+    /// Whether the engine is installing a snapshot. No consequence of the installation may be recorded until it finishes.
     pub(in crate::core) installing: bool,
-    /// How often it was given something and has not answered.
+    /// The number of jobs in flight.
     busy: u32,
-    /// The number of these jobs that it has completed.
+    /// The number of jobs that the engine has completed.
     completed: u64,
-    /// Since when it is given no new work, so that its group can move to another core.
+    /// When the engine stopped receiving new work, so that its group can move to another core.
     quiesced: Option<Instant>,
-    /// The leader and the term that it was last given.
+    /// The leader and term of which the engine was last notified.
     pub(super) leader: (Option<NodeId>, Term),
-    /// Reads that it was given, oldest first, and until when they wait. The caller may have been answered already.
+    /// Submitted reads with their deadlines, oldest first. The reply is `None` if the caller already has a response.
     reads: VecDeque<(Instant, Option<ReadReply>)>,
-    /// How many of them were not.
+    /// The number of entries in `reads` whose callers are still waiting.
     awaited: usize,
     snapshot: EngineSnapshot,
-    /// How long it took to produce its last snapshot.
+    /// How long the engine took to produce its last snapshot.
     snapshot_took: Duration,
-    /// The number of the outstanding job that tells the engine that its replica leads, and when that job was given.
+    /// The number and submission time of the outstanding job that notifies the engine that its replica leads.
     takeover: Option<(u64, Instant)>,
     /// How long the last such job took.
     takeover_took: Duration,
-    /// Whether to ask it what it holds durably, though there is nothing to apply.
+    /// Whether to query the engine's durable position even if there is nothing to apply.
     asks: bool,
 }
 
-/// A snapshot that somebody asked an engine for.
+/// The state of a snapshot that was requested from an engine.
 enum EngineSnapshot {
     Unwanted,
     Wanted,
-    /// It was asked at this time, and this is what will be in it.
+    /// The job was submitted at this time, and the snapshot will have this base.
     Begun(Instant, Base),
-    /// It had one, or none. Kept until whoever wanted it comes again.
+    /// The engine returned a snapshot, or none, at this time. The result is kept until the requester collects it.
     Made(Instant, Base, Option<Contained<dyn SnapshotSource + Send>>),
 }
 
-/// What an engine is given at a time.
+/// The input of one engine job.
 pub(in crate::core) struct Fodder {
     leader: Option<(Option<NodeId>, Term)>,
     entries: Vec<Entry>,
     queries: Vec<Bytes>,
-    /// Up to where the log is applied after these entries.
+    /// The applied index after these entries.
     applied: LogIndex,
     makes_snapshot: bool,
 }
 
-/// What it made of that.
+/// The result of one engine job.
 pub(in crate::core) struct Fed {
     entries: Vec<Entry>,
     responses: Responses,
@@ -178,7 +177,7 @@ impl HostedEngine {
         }
     }
 
-    /// Whether it has answered everything that it was given.
+    /// Whether the engine has completed all submitted work.
     pub(in crate::core) const fn is_idle(&self) -> bool {
         self.busy == 0 && !self.installing
     }
@@ -198,7 +197,7 @@ impl HostedEngine {
         snapshot.into_iter().chain(self.takeover.map(|_| self.takeover_took)).sum()
     }
 
-    /// Gives the engine no new work until [`resume`](Self::resume). Returns how long that has been the case.
+    /// Stops submitting new work until [`resume`](Self::resume). Returns how long the engine has been quiesced.
     pub(in crate::core) fn quiesce(&mut self, now: Instant) -> Duration {
         now.since(*self.quiesced.get_or_insert(now))
     }
@@ -225,7 +224,7 @@ impl HostedEngine {
         self.reads.iter().find(|(_, reply)| reply.is_some()).map(|(expires, _)| *expires)
     }
 
-    /// Answers the reads that have waited too long. The engine may still be at them.
+    /// Fails the reads that have timed out. The engine may still be executing them.
     pub(super) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         let late = self.reads.iter_mut().take_while(|(expires, _)| *expires <= now);
         for reply in late.filter_map(|(_, reply)| reply.take()) {
@@ -240,12 +239,12 @@ impl HostedEngine {
         self.awaited = 0;
     }
 
-    /// Has it say anew what it holds durably.
+    /// Requests a fresh report of the engine's durable position.
     pub(in crate::core) const fn ask(&mut self) {
         self.asks = true;
     }
 
-    /// Takes out a snapshot that nobody wants.
+    /// Cancels the snapshot request, and returns the snapshot if it was already produced.
     pub(in crate::core) fn drop_snapshot(&mut self) -> Option<Contained<dyn SnapshotSource + Send>> {
         match std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted) {
             EngineSnapshot::Made(_, _, source) => source,
@@ -253,7 +252,7 @@ impl HostedEngine {
         }
     }
 
-    /// Whether a snapshot is being made, or was a while ago at most.
+    /// Whether a snapshot is requested, in progress, or was produced less than `timeout` ago.
     pub(in crate::core) fn keeps_snapshot(&self, now: Instant, timeout: Duration) -> bool {
         match self.snapshot {
             EngineSnapshot::Unwanted => false,
@@ -262,8 +261,8 @@ impl HostedEngine {
         }
     }
 
-    /// The snapshot that it was asked for, if it has answered. Otherwise it is asked at the next poll, and this returns whether
-    /// that is new.
+    /// Returns the requested snapshot if the engine has produced it. Otherwise makes sure that one is requested, and returns
+    /// `Err(true)` if the request is new. A new request is submitted at the next poll.
     pub(super) fn take_snapshot(&mut self) -> Result<(Base, Option<Contained<dyn SnapshotSource + Send>>), bool> {
         match std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted) {
             EngineSnapshot::Made(_, base, source) => Ok((base, source)),
@@ -280,7 +279,7 @@ impl HostedEngine {
 }
 
 impl Replica {
-    /// Gives the engine what there is to do for it: committed entries, reads that these entries complete, a snapshot.
+    /// Submits pending work to the engine: committed entries, the reads that those entries unblock, and a snapshot request.
     pub(in crate::core) fn feed_engine(
         &mut self,
         now: Instant,
@@ -297,7 +296,7 @@ impl Replica {
         }
         reads.note_age(raft);
         if engine.busy >= FED_MAX || engine.quiesced.is_some() {
-            // What is left unsaid of the leader is found again at the next call.
+            // A leader change that was not submitted is detected again by the next call.
             return;
         }
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
@@ -340,7 +339,7 @@ impl Replica {
         engine.give(slot, lane, jobs, Fodder { leader, entries, queries, applied, makes_snapshot });
     }
 
-    /// Tells the state machine or the engine that its group has failed.
+    /// Notifies the state machine or the engine that its group has failed.
     pub(in crate::core) fn notify_fatal(&mut self, reason: &str, jobs: &Jobs) {
         let Some(engine) = &self.engine else {
             return drop(contain(|| {
@@ -349,14 +348,14 @@ impl Replica {
             }));
         };
         let (cell, failed) = (engine.cell.clone(), MachineFailed { reason: reason.to_owned(), at: None });
-        // If one of its own calls failed, it was told then, and is closed.
+        // If one of the engine's own calls failed, it was already notified and closed.
         jobs.give(Lane::of(self.raft.group()), move || {
             drop(cell.call(|_| Err::<(), _>(failed)));
             Outcome::Stirred
         });
     }
 
-    /// A snapshot has taken the place of the engine. `durable` is what it holds durably.
+    /// Called when the engine has installed a snapshot. `durable` is its new durable position.
     pub(in crate::core) fn end_installation(&mut self, durable: Option<Base>) {
         let applied = self.raft.base().position.index;
         if let Some(engine) = &mut self.engine {
@@ -364,7 +363,7 @@ impl Replica {
         }
     }
 
-    /// Answers what the engine has done. Returns when the oldest answered proposal would have expired.
+    /// Responds to the requests that an engine job has completed. Returns the deadline of the oldest proposal that was pending.
     pub(in crate::core) fn take_fed(
         &mut self,
         now: Instant,
@@ -381,7 +380,7 @@ impl Replica {
         }
         (engine.applied, engine.durable) = (applied, durable);
         for response in read {
-            let (_, reply) = engine.reads.pop_front().expect("it answers what it was asked");
+            let (_, reply) = engine.reads.pop_front().expect("each response belongs to a submitted read");
             if let Some(reply) = reply {
                 engine.awaited -= 1;
                 answers.extend([Answer::Read(reply, Ok(ReadAnswer { index: applied, response }))]);

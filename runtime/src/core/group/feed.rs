@@ -7,7 +7,7 @@ use raftyard_raft::{Configuration, ConfigurationEntry, Entries, Entry, EntryKind
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What takes committed entries.
+/// A consumer of committed entries.
 pub(super) trait Applies {
     fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
     fn take_members(&mut self, index: LogIndex, members: &Configuration, context: &Bytes) -> io::Result<()>;
@@ -35,8 +35,7 @@ impl Applies for dyn Engine + '_ {
     }
 }
 
-/// Passes entries to the state machine. It gets the commands in as few calls as possible: one for each run between two
-/// configurations.
+/// Passes entries to the state machine in as few calls as possible: one call for each run of commands between two configurations.
 pub(super) fn feed(
     machine: &mut (impl Applies + ?Sized),
     entries: Entries<'_>,

@@ -1,27 +1,27 @@
-//! How old the state of a replica may be, for reads that accept an old one within a bound.
+//! Tracks the age of a replica's state, for reads with bounded staleness.
 //!
-//! A replica knows its age only from its leader's answers: an answer says up to which index everything was committed
-//! when the question was asked. The time of the question is this node's own, so neither other clocks nor slow messages
-//! make a state look newer than it is. Heartbeats can't tell this: a coalesced one says who leads, and an individual one
-//! names only what this replica has acknowledged.
+//! A replica learns its age only from read-index responses. A response gives an index that covers everything committed at the
+//! time of the request. That time comes from this node's own clock, so neither clock skew nor slow messages can make the state
+//! look newer than it is. Heartbeats do not provide this information: a coalesced heartbeat only identifies the leader, and the
+//! commit index in an individual heartbeat is capped at what this replica has acknowledged.
 
 use super::reads::Wait;
 use raftyard_raft::{Instant, LogIndex, Raft, ReadError, ReadState, ReadTicket};
 use std::time::Duration;
 
-/// What a replica has learned of its age. Nothing before the first stale read.
+/// A replica's knowledge of its age. Empty until the first stale read.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Freshness {
-    /// Everything that was committed at this time has at most this index, and is in the state.
+    /// A time and an index that covers everything committed at that time. The replica has applied this index.
     held: Option<(Instant, LogIndex)>,
-    /// The same of a later time, or the same one. The state may lack some of it.
+    /// Like `held`, and at least as recent, but the replica may not have applied the index yet.
     known: Option<(Instant, LogIndex)>,
-    /// When the leader was last asked, while there is no answer yet.
+    /// The time and ticket of the read-index request in flight, if any.
     asked: Option<(Instant, ReadTicket)>,
 }
 
 impl Freshness {
-    /// Begins a read of a state that lacks nothing older than `staleness_max`.
+    /// Starts a read that must observe everything committed more than `staleness_max` ago.
     pub(in crate::core) fn begin_read(
         &mut self,
         raft: &mut Raft,
@@ -33,8 +33,8 @@ impl Freshness {
             && now.since(at) > staleness_max / 2
             && self.asked.is_none()
         {
-            // Asked this early, the leader answers before a reader has to wait for it. If there is none, this read may need
-            // none.
+            // Refresh early, so that the response arrives before a reader needs it. An error is ignored, because this read may
+            // succeed without a leader.
             let _ = self.ask(raft, now);
         }
         let known = [self.held, self.known].into_iter().flatten().find(|(at, _)| now.since(*at) <= staleness_max);
@@ -44,7 +44,7 @@ impl Freshness {
         match self.asked {
             None => self.ask(raft, now).map(Wait::Ticket),
             Some((at, ticket)) if now.since(at) <= staleness_max => Ok(Wait::Ticket(ticket)),
-            // The earlier question stands: its answer comes first, and is new enough for others.
+            // Keep tracking the earlier request. Its response arrives first, and is recent enough for other reads.
             Some(_) => raft.read_index(now).map(Wait::Ticket),
         }
     }

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_cores_name_the_same_groups_by_the_first_and_the_last() {
+    fn between_lists_an_inclusive_id_range_in_order() {
         let mut index = GroupIndex::default();
         for (slot, group) in [7, 2, 9, 4].into_iter().enumerate() {
             index.insert(GroupId(group), slot as Slot);
@@ -63,6 +63,6 @@ mod tests {
         let between = |first, last| index.between(GroupId(first), GroupId(last)).collect::<Vec<_>>();
         assert_eq!(between(2, 7), [(GroupId(2), 1), (GroupId(7), 0)]);
         assert_eq!(between(1, u64::MAX).len(), index.len());
-        assert_eq!(between(9, 2), [], "a peer may say anything");
+        assert_eq!(between(9, 2), [], "an inverted range from a peer is empty");
     }
 }

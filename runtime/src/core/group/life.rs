@@ -4,36 +4,36 @@ use crate::core::port::CoreId;
 use raftyard_raft::GroupId;
 use std::borrow::Cow;
 
-/// What a replica is doing on this core.
+/// The lifecycle state of a replica on this core.
 #[derive(Debug, Default)]
 pub(in crate::core) enum Life {
     #[default]
     Running,
-    /// Its state machine failed or could not be opened again, for this reason. It stays stopped until an operator
-    /// restarts it.
+    /// The state machine failed or could not be reopened, for this reason. The replica stays stopped until an operator restarts
+    /// it.
     Failed(String),
-    /// The disk lost part of its log. When that is recorded, it is opened again with what is left.
+    /// The disk lost part of the log. Once the loss is recorded, the replica is reopened with the remaining entries.
     Reopening,
-    /// It is paused for its move to another core. If the move fails, it continues here.
+    /// The replica is paused for a move to another core. If the move fails, it resumes here.
     Moving(MoveStep),
-    /// That core failed at a time when its log may already have held the group. The next start of the node finds out
-    /// which core has it.
+    /// This destination core failed when its log may already have contained the group. The next node restart determines which
+    /// core owns the group.
     Stranded(CoreId),
     /// The slot is free: its group was removed, replaced, or moved away.
     Vacant,
 }
 
-/// Names one move of a group away from a core. A group may fail or be given up amid a move and move again: what is still
-/// under way of an earlier move must not count for a later one.
+/// Identifies one move of a group away from a core. A move can fail or be aborted, and the group can then move again. Messages
+/// and reads that are still in flight from the earlier move must not affect the later move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core) struct MoveId {
     pub(in crate::core) group: GroupId,
-    /// The core that it leaves.
+    /// The source core.
     pub(in crate::core) from: CoreId,
     pub(in crate::core) number: u32,
 }
 
-/// How far the move of a paused group is.
+/// The progress of a paused group's move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::core) enum MoveStep {
     /// The rest of its log is being copied.
@@ -52,7 +52,7 @@ impl Life {
         matches!(self, Life::Running)
     }
 
-    /// How far the replica's move is, if it is paused for one.
+    /// The progress of the replica's move, if the replica is paused for one.
     pub(in crate::core) const fn moves(&self) -> Option<MoveStep> {
         match self {
             Life::Moving(step) => Some(*step),
@@ -60,7 +60,7 @@ impl Life {
         }
     }
 
-    /// Why the replica takes no part in its group, if that is a failure. Being moved is none, because it ends shortly.
+    /// Why the replica is not running, if the reason is a failure. A move is not a failure, because it ends shortly.
     pub(in crate::core) fn failure(&self) -> Option<Cow<'_, str>> {
         match self {
             Life::Running | Life::Moving(_) | Life::Vacant => None,
@@ -80,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_moves_takes_no_part_and_has_not_failed() {
+    fn moving_replica_is_neither_running_nor_failed() {
         let moves = Life::Moving(MoveStep::Copied);
         assert!(!moves.runs() && moves.failure().is_none());
     }
 
     #[test]
-    fn an_operator_is_told_what_to_do_with_a_group_that_stands_still_for_good() {
+    fn stranded_replica_reports_the_core_and_the_remedy() {
         let stranded = Life::Stranded(CoreId(3));
         let text = stranded.failure().expect("it does not run");
         assert!(!stranded.runs() && text.contains("core 3") && text.contains("restart the node"), "{text}");

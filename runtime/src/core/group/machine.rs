@@ -8,7 +8,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// A state machine panicked or returned an error, and can't be used any more.
+/// A state machine panicked or returned an error, and can no longer be used.
 #[derive(Debug)]
 pub(in crate::core) struct MachineFailed {
     pub(in crate::core) reason: String,
@@ -61,7 +61,7 @@ impl<T: ?Sized> Drop for Contained<T> {
     }
 }
 
-/// Stands in for a state machine that was dropped, until another one is opened. It is never called.
+/// A placeholder for a dropped state machine, until another is opened. It is never called.
 pub(in crate::core) struct Gone;
 
 impl StateMachine for Gone {
@@ -70,7 +70,8 @@ impl StateMachine for Gone {
     }
 }
 
-/// The state machine of a group: on its core, or an engine, with what that holds durably (`None` if it is in memory).
+/// A group's state machine. It either runs on the group's core, or is an engine together with its durable position (`None` for an
+/// in-memory engine).
 pub(in crate::core) enum Machine {
     OnCore(Contained<dyn StateMachine>),
     Engine(EngineCell, Option<Base>),
@@ -88,8 +89,8 @@ pub(in crate::core) fn options_of(machines: &dyn StateMachineFactory, group: Gro
 }
 
 impl Machine {
-    /// Opens the machine of a group. An engine goes into the cell, in the place of the one before it, which is closed
-    /// first: both may use the same files.
+    /// Opens the state machine of a group. An engine is stored in `cell`. The previous engine in the cell is closed first,
+    /// because both may use the same files.
     pub(in crate::core) fn open(
         machines: &dyn StateMachineFactory,
         group: GroupId,
@@ -109,7 +110,7 @@ impl Machine {
         Ok(Machine::Engine(cell, None))
     }
 
-    /// What it holds durably; `None` if it is in memory.
+    /// The state machine's durable position, or `None` if it is in memory.
     pub(in crate::core) fn durable(&mut self) -> Result<Option<Base>, MachineFailed> {
         match self {
             Machine::OnCore(machine) => contain(|| Ok(machine.durable())),
@@ -121,7 +122,7 @@ impl Machine {
         }
     }
 
-    /// Whether it says that it holds no data.
+    /// Whether the state machine reports that it holds no data.
     pub(in crate::core) fn is_empty(&self) -> Result<bool, MachineFailed> {
         match self {
             Machine::OnCore(machine) => contain(|| Ok(machine.is_empty())),
@@ -130,7 +131,7 @@ impl Machine {
         }
     }
 
-    /// Tells it what its replica begins with.
+    /// Notifies the state machine of the base and term with which its replica starts.
     pub(in crate::core) fn on_open(&mut self, base: &Base, term: Term) -> Result<(), MachineFailed> {
         match self {
             Machine::OnCore(machine) => contain(|| {
@@ -142,7 +143,7 @@ impl Machine {
         }
     }
 
-    /// Makes one of a whole snapshot. `None`: it takes none.
+    /// Restores the state machine from a complete snapshot. Returns `None` if it does not support snapshots.
     pub(in crate::core) fn restored(self, base: &Base, bytes: &[u8]) -> Result<Option<Machine>, MachineFailed> {
         match self {
             Machine::OnCore(mut machine) => {
@@ -173,19 +174,19 @@ impl Machine {
     }
 }
 
-/// A state machine, and the position of what it holds: `None` if it holds nothing durable.
+/// A state machine and the position of its state. `holds` is `None` if it has no durable state.
 pub(in crate::core) struct OpenedMachine {
     pub(in crate::core) machine: Machine,
     pub(in crate::core) holds: Option<Base>,
-    /// It holds data, though it has applied nothing.
+    /// Whether the state machine contains data although it has applied no entries.
     pub(in crate::core) preloaded: bool,
-    /// The disk lost part of the log, the state machine is ahead of what is left, and neither contains the members at
-    /// that position. The replica would act on an outdated configuration, so it counts as lost completely. The replica
-    /// that replaces it learns the members from the leader.
+    /// Set if the disk lost part of the log, the state machine is ahead of the remaining log, and neither contains the members at
+    /// the state machine's position. The replica would act on an outdated configuration, so it counts as completely lost. Its
+    /// replacement learns the members from the leader.
     pub(in crate::core) members_lost: bool,
 }
 
-/// Calls a state machine, and turns its error or panic into the reason why it can't be used any more.
+/// Calls a state machine, and converts an error or a panic into `MachineFailed`.
 pub(in crate::core) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),

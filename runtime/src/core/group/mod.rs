@@ -30,7 +30,7 @@ use std::ops::{Index, IndexMut, Range};
 pub(super) struct FailingEntry {
     pub(super) index: LogIndex,
     pub(super) times: u32,
-    /// The members that have said since the failure that they are witnesses, as bits by member index.
+    /// The members that have identified themselves as witnesses since the failure, as bits by member index.
     pub(super) witnesses: u32,
 }
 
@@ -38,7 +38,7 @@ pub(super) struct FailingEntry {
 #[derive(Default)]
 pub(super) struct Groups {
     table: Vec<Replica>,
-    /// Slots whose groups were removed. The removal is durable, and nothing refers to these slots any more.
+    /// Slots whose groups were removed. The removal is durable, and nothing still refers to these slots.
     pub(super) free: Vec<Slot>,
     pub(super) index: GroupIndex,
     /// Groups to poll at the end of the turn; each at most once.
@@ -46,13 +46,13 @@ pub(super) struct Groups {
     /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
     pub(super) postponed: VecDeque<Slot>,
     pub(super) deadlines: Deadlines,
-    /// Groups that have just failed, until the other parts of the core have dropped what they keep for them.
+    /// Groups that have just failed, and whose state the other components of the core have yet to drop.
     pub(super) failed: Vec<Slot>,
-    /// Groups whose engines make a snapshot, or made one that nobody has taken yet. Bounded by `snapshots_max`.
+    /// Groups whose engines are producing a snapshot, or have produced one that is still uncollected. Bounded by `snapshots_max`.
     pub(super) snapshots: Vec<Slot>,
-    /// Kept across restarts of a group, to recognise a failure that repeats. At most one a group.
+    /// Kept across restarts of a group, to recognise repeated failures. At most one entry per group.
     pub(super) failing: FxHashMap<GroupId, FailingEntry>,
-    /// Groups that were removed from this core, for those who look for them.
+    /// Groups that were removed from this core, kept for location queries.
     pub(super) removed: Removed,
     /// The last group that recorded anything, and the batch since which no other group has.
     pub(super) recorded: (Slot, BatchSeq),
@@ -106,12 +106,12 @@ impl Groups {
         let counts = (replica.reads_waiting(), replica.proposals());
         self.reads = self.reads + counts.0 - replica.reads_counted as usize;
         self.proposals = self.proposals + counts.1 - replica.proposals_counted as usize;
-        let counted = |count| u32::try_from(count).expect("a core takes fewer");
+        let counted = |count| u32::try_from(count).expect("fewer than 2^32 requests are pending");
         (replica.reads_counted, replica.proposals_counted) = (counted(counts.0), counted(counts.1));
     }
 
-    /// Puts a replica into an occupied slot, and returns the previous one. That one no longer counts in the totals. The
-    /// core's lists hold slots, so the new replica takes over the marks that say which lists the slot is on.
+    /// Puts a replica into an occupied slot, and returns the previous replica, which is subtracted from the totals. The core's
+    /// lists hold slots, so the new replica inherits the flags that record which lists the slot is on.
     pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
         let after = &mut self.table[slot as usize];
         let mut before = std::mem::replace(after, replica);
@@ -159,7 +159,7 @@ mod tests {
         (host.groups.log_bytes > 0, host.groups.reads, host.groups.proposals)
     }
 
-    /// Somebody waits for an entry that no majority has, and somebody for a read.
+    /// A leader with one uncommitted proposal and one pending read.
     fn busy_group(host: &mut TestHost) -> Slot {
         let slot = host.lead_group(1, &[1, 2], &[]);
         host.take_proposal(Instant(u64::MAX), slot, Bytes::from_static(b"x"), oneshot::channel().0);
@@ -170,21 +170,21 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_leaves_its_slot_takes_no_place_for_proposals_along() {
+    fn totals_exclude_a_replica_that_leaves_its_slot() {
         let mut host = TestHost::new();
         let slot = busy_group(&mut host);
         assert_eq!(sums(&host), (true, 1, 1));
         let fresh = host.nobody();
         let left = host.groups.exchange(slot, fresh);
         assert_eq!(sums(&host), (false, 0, 0));
-        // It comes back, or to another core, with all who wait.
+        // The replica returns to this core, or enters another core, with its pending requests.
         host.groups.exchange(slot, left);
         host.update(slot, |_, _| ());
         assert_eq!(sums(&host), (true, 1, 1));
     }
 
     #[test]
-    fn a_slot_stays_on_the_list_of_those_to_poll_once_whoever_has_it() {
+    fn slot_is_queued_for_polling_only_once_after_an_exchange() {
         let mut host = TestHost::new();
         let slot = busy_group(&mut host);
         let fresh = host.nobody();

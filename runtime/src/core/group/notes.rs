@@ -1,12 +1,12 @@
-//! What the other parts of the core keep for each replica.
+//! Per-replica state that belongs to other components of the core.
 
 use raftyard_raft::{Configuration, Instant, LogIndex, LogPosition, Term};
 use std::sync::Arc;
 
-/// What the log holds of a group.
+/// The state of a group in the on-disk log.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Kept {
-    /// The index after which its log begins.
+    /// The index that precedes the first entry of the log.
     pub(in crate::core) base: LogIndex,
     /// Approximate bytes of its entries in the log.
     pub(in crate::core) entry_bytes: u64,
@@ -18,22 +18,22 @@ pub(in crate::core) struct Kept {
     pub(in crate::core) reset_due: bool,
     /// Whether the group is on the list of logs to compact.
     pub(in crate::core) queued: bool,
-    /// The applied index when its state machine last had no snapshot to give; zero if it had one. It is asked again
-    /// when the log has grown by as much as is kept for peers that lag.
+    /// The applied index at which the state machine last declined to produce a snapshot, or zero if it produced one. It is asked
+    /// again once the log has grown by the number of entries that are retained for lagging peers.
     pub(in crate::core) refused_at: LogIndex,
 }
 
-/// What the core keeps for a group that it leads.
+/// The core's state for a group that it leads.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Led {
     /// When this replica became the leader; zero if it does not lead.
     pub(in crate::core) since: Instant,
-    /// Whether another node is the preferred leader, by the configuration whose entry has the index `members`.
+    /// Whether another node is the preferred leader, according to the configuration at index `members`.
     pub(in crate::core) misplaced: bool,
     pub(in crate::core) members: LogIndex,
-    /// The members that have said that they are witnesses, as bits by member index in that configuration.
+    /// The members that have identified themselves as witnesses, as bits by member index in the configuration at `members`.
     pub(in crate::core) witnesses: u32,
-    /// A witness may be one no more, so `misplaced` has to be decided again.
+    /// Set when a member may no longer be a witness, so `misplaced` must be recomputed.
     pub(in crate::core) stale: bool,
     /// Whether the group is on the list of misplaced leaders. It may be led by the right node by now.
     pub(in crate::core) listed: bool,
@@ -57,14 +57,14 @@ pub(in crate::core) struct Coalescing {
     pub(in crate::core) term: Term,
     /// Leader: the configuration that the bits below refer to, by member index.
     pub(in crate::core) members: Option<Arc<Configuration>>,
-    /// Leader: the members that were asked to coalesce and may believe that they are (`asked`), and those that have
+    /// Leader: the members that were asked to coalesce and may consider themselves coalesced (`asked`), and the members that have
     /// agreed (`seats`).
     pub(in crate::core) asked: u32,
     pub(in crate::core) seats: u32,
     /// Leader: the members that know that everything up to `last` is committed.
     pub(in crate::core) commit_known: u32,
     pub(in crate::core) last: LogIndex,
-    /// Leader: only answers to heartbeats sent after this time count as acknowledgements.
+    /// Leader: only responses to heartbeats sent after this time count as acknowledgements.
     pub(in crate::core) since: Instant,
     /// Leader: only agreements to requests with a higher number than this count.
     pub(in crate::core) after: u64,
@@ -73,7 +73,7 @@ pub(in crate::core) struct Coalescing {
     /// Follower: the session with the leader's core, and the number of the request that was agreed to.
     pub(in crate::core) session: usize,
     pub(in crate::core) number: u64,
-    /// The state of the sessions that the replica was last brought up to date with (`Heartbeats::news`).
+    /// The value of `Heartbeats::news` when heartbeats were last applied to the replica.
     pub(in crate::core) told: u64,
     pub(in crate::core) listed: Listed,
 }

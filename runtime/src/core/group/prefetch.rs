@@ -3,7 +3,7 @@
 use raftyard_raft::Viewer;
 use raftyard_storage::prefetch::prefetch;
 
-/// Prefetches each part that it is shown.
+/// A visitor that prefetches each part that it visits.
 pub(in crate::core) struct Prefetcher;
 
 impl Viewer for Prefetcher {

@@ -9,7 +9,7 @@ use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-/// Sends the answer to a read.
+/// The reply channel of a read.
 pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 
 /// What a read waits for.
@@ -33,7 +33,7 @@ struct WaitingRead {
 #[derive(Debug, Default)]
 pub(in crate::core) struct Reads {
     waiting: Vec<WaitingRead>,
-    /// Made with the first read that accepts an old state. Most groups have none.
+    /// Allocated on the first stale read. Most groups have none.
     pub(in crate::core) freshness: Option<Box<Freshness>>,
 }
 
@@ -43,7 +43,8 @@ impl Reads {
         self.waiting.len()
     }
 
-    /// Notes what the leader has told about the age of this replica. It forgets that when it loses its leader.
+    /// Records a leader's response about this replica's age. The protocol discards that response when the replica loses its
+    /// leader.
     pub(in crate::core) fn note_age(&mut self, raft: &Raft) {
         if let Some(freshness) = &mut self.freshness {
             freshness.take_answer(raft);
@@ -63,8 +64,8 @@ impl Reads {
         self.waiting.iter().map(|read| &read.query)
     }
 
-    /// Answers the reads that are confirmed and whose index is applied, and those that can't be confirmed any more.
-    /// Their cost is taken from `budget`. When that is used up, the rest waits.
+    /// Serves the reads that are confirmed and whose index is applied, and fails the reads that can no longer be confirmed. The
+    /// cost of each read is deducted from `budget`. Once the budget is exhausted, the remaining reads wait.
     ///
     /// # Errors
     /// The state machine panicked; the value is the panic's payload.
@@ -111,8 +112,8 @@ impl Reads {
         panicked.map_or(Ok(()), Err)
     }
 
-    /// Takes out the reads that the machine can answer once it has applied what it was given, and answers those that can't be
-    /// confirmed any more. Returns for each its query, when it expires, and its reply.
+    /// Removes and returns the reads that the engine can serve once it has applied the submitted entries, each as its query,
+    /// deadline and reply. Fails the reads that can no longer be confirmed.
     pub(super) fn take_ready(
         &mut self,
         raft: &Raft,
@@ -136,14 +137,14 @@ impl Reads {
         ready
     }
 
-    /// Answers reads that waited too long.
+    /// Fails the reads that have timed out.
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         // All reads wait equally long, so the oldest expires first.
         let late = self.waiting.iter().take_while(|read| read.expires <= now).count();
         answers.extend(self.waiting.drain(..late).map(|read| Answer::Read(read.reply, Err(ReadError::TimedOut))));
     }
 
-    /// Answers all reads, because they can't be served here any more.
+    /// Fails all reads, because this replica can no longer serve them.
     pub(in crate::core) fn give_up(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
         self.reject(why.into(), answers);
     }
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_waits_until_what_it_may_not_miss_is_applied() {
+    fn read_waits_until_its_index_is_applied() {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
         let slot = host.lead_group(1, &[1], &[]);
         let read = wait(&mut reads, Wait::Applied(LogIndex(2)), 100);
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_was_not_confirmed_ends_with_the_leadership() {
+    fn unconfirmed_read_fails_when_leadership_is_lost() {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
         let slot = host.lead_group(1, &[1, 2], &[]);
         host.hear(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
@@ -211,7 +212,7 @@ mod tests {
         reads
             .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
-        assert!(answers.is_empty(), "nobody has confirmed it");
+        assert!(answers.is_empty(), "the read is not confirmed yet");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         reads
             .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_panicked_is_asked_for_nothing_more_and_all_are_answered() {
+    fn state_machine_panic_fails_the_remaining_reads_without_further_calls() {
         struct Once(u32);
         impl StateMachine for Once {
             fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
@@ -286,7 +287,7 @@ mod tests {
                 .expect("no panic");
             (group.raft.applied().0, answers.len())
         });
-        assert_eq!(turns, [(3, 1), (5, 2), (6, 3), (6, 5)], "commands keep no read waiting for ever");
+        assert_eq!(turns, [(3, 1), (5, 2), (6, 3), (6, 5)], "commands do not starve reads");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Where the groups went of which this core had a replica, for those who still look for them here.
+//! Remembers the members of groups that were removed from this core, so that callers can be redirected.
 
 use crate::core::host::Host;
 use crate::mail::GroupLocation;
@@ -7,10 +7,10 @@ use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Removed groups whose members are remembered. Of earlier ones only the log knows, and it knows no members.
+/// Maximum number of removed groups whose members are remembered. For older removals only the log has a record, without members.
 const REMEMBERED_MAX: usize = 1 << 14;
 
-/// The groups that were removed since the node's start.
+/// The groups that were removed since the node started.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Removed {
     known: FxHashMap<GroupId, (ReplicaId, Arc<Configuration>)>,
@@ -34,7 +34,7 @@ impl Removed {
 }
 
 impl Host {
-    /// What this core knows of where a group is.
+    /// The location of a group, as far as this core knows it.
     pub(in crate::core) fn locate(&self, group: GroupId) -> GroupLocation {
         let here = self.cx.config.node;
         if self.groups.index.contains_key(&group) {
@@ -56,11 +56,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_so_many_groups_are_remembered_and_the_oldest_are_forgotten() {
+    fn oldest_removed_groups_are_forgotten_at_the_limit() {
         let mut removed = Removed::default();
         let (groups, members) = (1..=REMEMBERED_MAX as u64 + 2, Arc::new(Configuration::joining()));
         for group in groups.clone().map(GroupId) {
-            // It may come back, and be removed again.
+            // A group may be created and removed more than once.
             for replica in [1, 2].map(ReplicaId) {
                 removed.remember(group, replica, Arc::clone(&members));
             }

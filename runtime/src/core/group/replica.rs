@@ -1,4 +1,4 @@
-//! One group on its core: the replica, its state machine, and the callers that wait for its answers.
+//! One group on its core: the replica, its state machine, and its pending requests.
 
 use super::control::Control;
 use super::engine::HostedEngine;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-/// A proposal that is not answered yet.
+/// A proposal that is waiting for its result.
 #[derive(Debug)]
 pub(super) struct Pending {
     position: LogPosition,
@@ -40,15 +40,15 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) identity: GroupIdentity,
     /// Whether the replica was created for an import.
     pub(in crate::core) imports: bool,
-    /// Whether subscribers were told that the replica is no longer a member.
+    /// Whether subscribers were notified that the replica is no longer a member.
     pub(in crate::core) removal_reported: bool,
-    /// Whether the replica's own leader has told it so.
+    /// Whether the replica's own leader has notified it of its removal.
     pub(in crate::core) removed_by_leader: bool,
-    /// Its state machine, if that runs on this core.
+    /// The state machine, if it runs on this core.
     pub(super) machine: Contained<dyn StateMachine>,
-    /// Its engine, if it has one instead, which runs elsewhere.
+    /// The engine, if the group uses one instead. An engine runs outside the core.
     pub(in crate::core) engine: Option<Box<HostedEngine>>,
-    /// It has neither, because this node is a witness of the group.
+    /// Whether this node is a witness of the group. A witness has neither a state machine nor an engine.
     pub(in crate::core) is_witness: bool,
     /// Invariant: indexes rise from front to back.
     pub(super) pending: VecDeque<Pending>,
@@ -64,7 +64,7 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) watched: bool,
     /// How much of its share of this turn the group has used, in units.
     pub(in crate::core) taken: u16,
-    /// Whether it is on the core's list of replicas that wait for room to campaign.
+    /// Whether it is on the core's list of replicas that wait for their turn to campaign.
     pub(in crate::core) waits_to_campaign: bool,
     /// The last batch of the log with a record of this group.
     pub(in crate::core) last_batch: BatchSeq,
@@ -75,11 +75,11 @@ pub(in crate::core) struct Replica {
     /// The numbers of waiting reads and proposals when they were last added to the core's totals.
     pub(super) reads_counted: u32,
     pub(super) proposals_counted: u32,
-    /// What the log holds of the group.
+    /// The group's state in the on-disk log.
     pub(in crate::core) kept: Kept,
-    /// Settings of its own, if it has any.
+    /// Per-group options, if any.
     pub(in crate::core) options: Option<Box<GroupOptions>>,
-    /// What the core keeps while this replica leads.
+    /// The core's state for this replica while it leads.
     pub(in crate::core) led: Led,
     /// How the group's heartbeats are coalesced.
     pub(in crate::core) coalescing: Coalescing,
@@ -131,7 +131,7 @@ impl Replica {
         }
     }
 
-    /// Its priority in the protocol, where 1 is left to the first leader of a new group.
+    /// The replica's election priority in the protocol. Priority 1 is reserved for the first leader of a new group.
     pub(in crate::core) fn election_priority(&self) -> u8 {
         let given = self.options.as_ref().map_or(0, |options| options.election_priority);
         if given == 0 { 0 } else { given.saturating_add(1) }
@@ -142,7 +142,7 @@ impl Replica {
         self.life.runs()
     }
 
-    /// Prefetches what the replica points to into the processor's caches: see [`Raft::show_parts`].
+    /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::show_parts`].
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.show_parts(&Prefetcher);
         prefetch(&*self.machine);
@@ -166,8 +166,8 @@ impl Replica {
         self.raft.has_output() || self.reads.len() > 0 || self.control.is_some()
     }
 
-    /// Answers the waiting proposals of a leader that stepped down without being replaced. No other leader is there to
-    /// decide about their entries, so the callers had better ask the next one.
+    /// Fails the pending proposals of a leader that stepped down without a successor. No other leader exists to commit or
+    /// overwrite their entries, so the callers should turn to the next leader instead of waiting.
     pub(in crate::core) fn check_leadership(&mut self, answers: &mut impl Extend<Answer>) {
         let led = self.led.since != Instant(0) && self.raft.role() != Role::Leader;
         if led && self.raft.leader().is_none() && self.raft.term() == self.notified_leader.1 {
@@ -202,7 +202,7 @@ impl Replica {
         self.control.get_or_insert_default()
     }
 
-    /// Whether an operator waits for a change of members or a transfer of leadership.
+    /// Whether an operator is waiting for a membership change or a leadership transfer.
     pub(in crate::core) fn is_controlled(&self) -> bool {
         self.control.is_some()
     }
@@ -223,7 +223,7 @@ impl Replica {
         proposal.into_iter().chain(self.reads.next_expiry()).chain(control).chain(engine).min()
     }
 
-    /// Answers the requests that have expired.
+    /// Fails the requests that have expired.
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         while let Some(late) = self.pending.pop_front_if(|front| front.expires <= now) {
             answers.extend([Answer::Propose(late.reply, Err(ProposeError::Unknown(Unknown::TimedOut)))]);
@@ -237,7 +237,7 @@ impl Replica {
         }
     }
 
-    /// Answers all waiting requests, because their outcome will not be known here.
+    /// Fails all pending requests, because this replica will not learn their outcome.
     pub(in crate::core) fn give_up(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         self.give_up_proposals(why, answers);
         self.reads.give_up(why.into(), answers);
@@ -249,17 +249,17 @@ impl Replica {
         }
     }
 
-    /// Answers the waiting proposals, because their outcome will not be known here soon.
+    /// Fails the pending proposals, because this replica will not learn their outcome soon.
     pub(in crate::core) fn give_up_proposals(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         answers.extend(self.pending.drain(..).map(|lost| Answer::Propose(lost.reply, Err(ProposeError::Unknown(why)))));
     }
 
-    /// Applies the next committed entries, if there are any, and answers every request that this completes. Returns
-    /// when the oldest of the answered proposals would have expired. Their [cost](StateMachine::cost_estimator) is taken
-    /// from `budget`. If that is used up already, the group goes on only if its work costs nothing.
+    /// Applies the next committed entries, if any, and responds to the requests that they complete. If entries were applied,
+    /// returns the deadline of the oldest proposal that was pending. The [cost](StateMachine::cost_estimator) of the work is
+    /// deducted from `budget`. If the budget is already exhausted, the group proceeds only if its work has no cost.
     ///
     /// # Errors
-    /// The state machine panicked. Its state is unknown, so the group must not be used any more.
+    /// The state machine panicked. Its state is unknown, so the group must no longer be used.
     pub(in crate::core) fn apply(
         &mut self,
         bytes_max: usize,
@@ -350,15 +350,14 @@ impl Replica {
         })
     }
 
-    /// The leader and its term, if the state machine was last notified of others.
+    /// The current leader and term, if they differ from those of which the state machine was last notified.
     pub(super) fn changed_leader(&self) -> Option<(Option<NodeId>, Term)> {
         let leader = self.raft.leader().map(|leader| leader.node);
         let known = (leader, if leader.is_some() { self.raft.term() } else { self.notified_leader.1 });
         (known != self.notified_leader).then_some(known)
     }
 
-    /// Prepares a replica that moved here from another core to run. What it recorded about the old core's log and lists
-    /// is void.
+    /// Prepares a replica that moved here from another core. Resets the state that refers to the old core's log and lists.
     pub(in crate::core) fn arrive(&mut self) {
         self.life = Life::Running;
         self.departs = false;
@@ -367,7 +366,7 @@ impl Replica {
         self.last_batch = BatchSeq(0);
         self.kept.queued = false;
         if let Some(engine) = &mut self.engine {
-            // Whoever wanted it is on the other core.
+            // The requester of the snapshot stayed on the other core.
             engine.drop_snapshot();
             engine.resume();
         }
@@ -378,8 +377,8 @@ impl Replica {
         self.machine = Contained::new(Box::new(Gone));
     }
 
-    /// Has the state machine delete what it has stored, because the replica is removed. `fresh` opens another one, if this
-    /// one failed and can't be used any more.
+    /// Makes the state machine delete its data, because the replica is being removed. If the state machine has failed and is
+    /// unusable, `fresh` opens another instance for the deletion.
     pub(in crate::core) fn destroy_machine(
         &mut self,
         fresh: Option<impl FnOnce() -> Box<dyn StateMachine>>,
@@ -395,10 +394,10 @@ impl Replica {
         contain(|| machine.release().destroy())
     }
 
-    /// What the state machine holds durably, as far as it has said; `None` if it is kept in memory.
+    /// The durable position that the state machine last reported, or `None` if it is in memory.
     pub(in crate::core) fn durable(&self) -> Result<Option<Base>, MachineFailed> {
         if self.is_witness {
-            // Nobody will miss here what is applied.
+            // A witness has no state to lose, so every applied entry counts as durable.
             return Ok(Some(self.raft.base_at(self.raft.applied()).unwrap_or_else(|| self.raft.base())));
         }
         match &self.engine {
@@ -407,8 +406,8 @@ impl Replica {
         }
     }
 
-    /// A snapshot of the state machine, which includes every entry applied so far; `base` is the last of them. An engine
-    /// makes one by and by: it has to be asked for again after each turn until then.
+    /// Takes a snapshot that includes every entry applied so far. `base` is the last of those entries. An engine produces its
+    /// snapshot asynchronously, so the caller must call again after each turn until it is ready.
     pub(in crate::core) fn snapshot(&mut self, base: Base) -> Result<Snapshot, MachineFailed> {
         let Some(engine) = &mut self.engine else {
             let source = contain(|| Ok(self.machine.snapshot().map(Contained::new)))?;
@@ -431,9 +430,8 @@ impl Replica {
         contain(|| Ok(self.machine.restore().map(Contained::new)))
     }
 
-    /// Replaces the state machine by one that holds a complete snapshot. The entries of waiting proposals up to the
-    /// snapshot's position were either committed or replaced. The snapshot does not say which, so their outcome is
-    /// unknown.
+    /// Replaces the state machine with one that holds a complete snapshot. The entries of pending proposals up to the snapshot's
+    /// position were either committed or overwritten. The snapshot does not show which, so their outcome is unknown.
     pub(in crate::core) fn install(
         &mut self,
         sink: Contained<dyn SnapshotSink>,
@@ -445,7 +443,7 @@ impl Replica {
         Ok(())
     }
 
-    /// A snapshot takes the place of the log up to there.
+    /// Updates pending requests and leader notifications after a snapshot has replaced the log up to `base`.
     pub(in crate::core) fn begin_after(&mut self, base: &Base, answers: &mut impl Extend<Answer>) {
         self.notified_leader = (None, Term(0));
         if let Some(engine) = &mut self.engine {
@@ -500,9 +498,9 @@ impl Replica {
 
 /// A snapshot of a state machine, and the last entry that is in it.
 pub(in crate::core) enum Snapshot {
-    /// There is none now.
+    /// The state machine cannot provide a snapshot now.
     None,
-    /// It is being made. `begins`: the engine is asked at the next poll.
+    /// The engine is producing the snapshot. If `begins` is set, the request is new and is submitted at the next poll.
     Later {
         begins: bool,
     },
@@ -510,7 +508,7 @@ pub(in crate::core) enum Snapshot {
     OfEngine(Base, Contained<dyn SnapshotSource + Send>),
 }
 
-/// Answers every request that these applied entries complete. Returns when the oldest of the proposals would have expired.
+/// Responds to every request that these applied entries complete. Returns the deadline of the oldest proposal that was pending.
 pub(super) fn complete(
     pending: &mut VecDeque<Pending>,
     control: &mut Option<Box<Control>>,
@@ -529,7 +527,7 @@ pub(super) fn complete(
     oldest
 }
 
-/// Answers the proposals whose entries were applied.
+/// Responds to the proposals whose entries were applied.
 fn answer_applied(
     pending: &mut VecDeque<Pending>,
     entries: Entries<'_>,
@@ -566,7 +564,7 @@ mod tests {
         answer
     }
 
-    /// Node 2 leads from term 2 on, and its log has another entry in the place of the first proposal.
+    /// Node 2 becomes leader in term 2, and overwrites the first proposal with another entry.
     fn overtake(host: &mut TestHost) {
         let entry =
             Entry { term: Term(2), index: LogIndex(2), kind: EntryKind::Command, data: Bytes::from_static(b"2") };
@@ -577,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn each_proposal_gets_the_answer_to_itself() {
+    fn each_proposal_gets_its_own_response() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1], &[]);
         let answers = [&b"a"[..], b"b", b"c"].map(|data| (data, propose(&mut host, data)));
@@ -589,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_is_only_called_lost_when_another_entry_is_committed_in_its_place() {
+    fn proposal_is_superseded_only_when_another_entry_commits_at_its_index() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         let [first, second] = [b"1", b"3"].map(|data| propose(&mut host, data));
@@ -600,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_gave_up_by_itself_lets_nobody_wait() {
+    fn leader_that_steps_down_fails_its_pending_proposals() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         host.groups[0].led.since = Instant(1);
@@ -613,7 +611,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_snapshot_covers_nobody_learns_the_outcome() {
+    fn proposal_covered_by_a_snapshot_has_an_unknown_outcome() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         let [covered, later] = [b"1", b"2"].map(|data| propose(&mut host, data));
@@ -621,7 +619,8 @@ mod tests {
         let position = LogPosition { index: LogIndex(2), term: Term(1) };
         let base = Base { position, configuration, configuration_index: LogIndex(0) };
         host.update(0, |held, cx| {
-            held.install(Contained::new(Box::new(Memory::default())), &base, &mut cx.outputs).expect("it is whole");
+            held.install(Contained::new(Box::new(Memory::default())), &base, &mut cx.outputs)
+                .expect("the snapshot is valid");
         });
         host.deliver();
         assert_eq!(covered.try_recv(), Ok(Err(ProposeError::Unknown(Unknown::LeaderChanged))));

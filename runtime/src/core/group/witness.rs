@@ -1,5 +1,5 @@
-//! The state machine of a witness: none. Its replica votes and keeps the log like any other, so the group goes on when one of two
-//! members with data is away, and nothing that was acknowledged is missing afterwards.
+//! The no-op state machine of a witness. A witness votes and stores the log like any other replica. The group therefore stays
+//! available when one of its two data-bearing members is down, and loses no acknowledged entry.
 
 use crate::group::{Commands, Responses, SnapshotSink, StateMachine};
 use raftyard_raft::Base;
