@@ -1,10 +1,13 @@
-//! Compaction: applied entries are given up, except those that lagging peers may need, once the machine holds them
-//! durably: on a disk of its own, or as a snapshot in the log.
+//! Log compaction. Applied entries are discarded once the state machine holds them durably, either in its own storage or as a
+//! snapshot in the log. Entries that lagging peers may need are retained.
 //!
-//! Entries leave memory as soon as the record that gives them up is in the batch; nobody waits for that. Recovery does
-//! not miss them, for it reads the disk alone: until the record is durable the log begins where it did, and the entries
-//! are there, because the log frees no bytes before what made them garbage is durable. Nor does the running replica:
-//! they are applied. And a snapshot counts only by a record that stands behind all of its chunks.
+//! Entries leave memory as soon as the compaction record is in the batch, without waiting for it to be durable. That is safe for
+//! three reasons:
+//!
+//! - Recovery reads only the disk. Until the record is durable, the log keeps its old base and its entries, because the log frees
+//!   no bytes before the record that made them garbage is durable.
+//! - The running replica has already applied the entries.
+//! - A snapshot takes effect only through a record that follows all of its chunks.
 
 use super::saving::CompactionRequest;
 use crate::core::config::CoreConfig;
@@ -20,9 +23,9 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
 use raftyard_storage::wal::{BatchSeq, StateChange};
 
-/// Groups whose logs are checked or compacted in one turn.
+/// Maximum number of groups whose logs are checked or compacted per turn.
 const COMPACTIONS_MAX: u32 = 256;
-/// Requests to compact a log that may wait.
+/// Maximum number of pending compaction requests.
 const REQUESTS_MAX: usize = 1024;
 /// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
 const HELD_BYTES_MIN: u64 = 1 << 20;
@@ -48,7 +51,7 @@ impl Snapshots {
         floor <= host.groups[slot].kept.base
     }
 
-    /// Compacts logs, as far as the batch has room.
+    /// Compacts logs until the batch is full.
     pub(in crate::core) fn compact_logs(&mut self, host: &mut Host) {
         if host.log.wal.is_full() && host.groups.count() > 0 {
             for _ in 0..host.groups.count().min(COMPACTIONS_MAX) {
@@ -76,7 +79,7 @@ impl Snapshots {
         }
     }
 
-    /// Compacts a log, or begins to save a snapshot for that. Returns false if it has to wait.
+    /// Compacts a log, or starts saving the snapshot that compaction needs. Returns false if the compaction has to wait.
     fn compact_log(&mut self, host: &mut Host, slot: Slot) -> bool {
         let group = &host.groups[slot];
         let applied = group.raft.applied();
@@ -104,9 +107,9 @@ impl Snapshots {
         true
     }
 
-    /// Records that a group's log begins later. Its machine holds everything up to `held` durably, or in the snapshot
-    /// that this record names. If a caller requested it, the log begins at `at_least` or later. `None`: there was
-    /// nothing to record.
+    /// Records a new base for a group's log. The state machine holds everything up to `held` durably, either in its own storage
+    /// or in `snapshot`, which the same record makes current. If a caller requested the compaction, the new base is at least
+    /// `at_least`. Returns `None` if there was nothing to record.
     pub(super) fn compact_entries(
         &mut self,
         host: &mut Host,
@@ -120,7 +123,7 @@ impl Snapshots {
         let retained = if keeps { u64::MAX } else { host.groups[slot].retained(&host.cx.config, full) };
         let floor = self.witness_floor(host, slot).unwrap_or(held);
         let Replica { raft, kept, .. } = &mut host.groups[slot];
-        assert!(held <= raft.applied() && held <= raft.durable(), "only what is applied and durable is given up");
+        assert!(held <= raft.applied() && held <= raft.durable(), "only applied and durable entries are compacted");
         let last = raft.last().index;
         let index = LogIndex(held.0.saturating_sub(retained)).min(floor);
         let index = index.max(at_least).max(kept.base).min(held.max(kept.base));
@@ -179,7 +182,7 @@ impl Snapshots {
             }
             Ok(Some(durable)) if index > durable.position.index => {
                 if let Some(engine) = &mut host.groups[slot].engine {
-                    // It may have more by now, which it says to whoever asks next.
+                    // The engine's durable position may have advanced. Refresh it for the next request.
                     engine.ask();
                     host.poll_again(slot);
                 }
@@ -192,7 +195,7 @@ impl Snapshots {
         }
     }
 
-    /// Serves requests to compact, as far as the batch has room. One that needs a snapshot waits for that.
+    /// Serves compaction requests until the batch is full. A request that needs a snapshot waits for it to be saved.
     fn serve_requests(&mut self, host: &mut Host) {
         for _ in 0..self.requests.len() {
             if !host.log.wal.has_room_for(0) {
@@ -227,7 +230,7 @@ impl Snapshots {
             return self.requests.push_back(request);
         }
         if held < index {
-            // A machine in memory: its snapshot must be in the log first.
+            // The state machine is in memory, so its snapshot must be saved in the log first.
             self.begin_saving(host, slot, Some(request));
             return;
         }
@@ -238,7 +241,7 @@ impl Snapshots {
     }
 }
 
-/// What a log keeps for lagging peers.
+/// How much of a log is retained for lagging peers.
 struct Retention {
     bytes: u64,
     entries: u64,
@@ -273,8 +276,8 @@ impl Replica {
         }
     }
 
-    /// Whether it is time to compact the log: when it holds twice what is kept for lagging peers, and more beyond that
-    /// than the snapshot takes that has to be written for it. On a full disk, when anything would be gained.
+    /// Whether the log is due for compaction. It must hold more than twice the amount retained for lagging peers, and the gain
+    /// must exceed the size of the snapshot that has to be written. On a full disk, any net gain is enough.
     #[inline]
     pub(super) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let kept = &self.kept;
@@ -294,7 +297,7 @@ impl Replica {
             || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
     }
 
-    /// Whether the machine had no snapshot to give a short while ago.
+    /// Whether the state machine recently declined to produce a snapshot.
     fn is_refused(&self, config: &CoreConfig) -> bool {
         if self.kept.refused_at == LogIndex(0) {
             return false;
@@ -315,11 +318,11 @@ impl Replica {
 }
 
 impl Kept {
-    /// The log, which ends at `last`, begins at `base` now.
+    /// Advances the base of a log that ends at `last`, and scales `entry_bytes` accordingly.
     fn begin(&mut self, base: LogIndex, last: LogIndex) {
         let (before, after) = (last.0 - self.base.0, last.0 - base.0);
         let bytes = u128::from(self.entry_bytes) * u128::from(after) / u128::from(before.max(1));
-        self.entry_bytes = u64::try_from(bytes).expect("no more than before");
+        self.entry_bytes = u64::try_from(bytes).expect("the log does not grow by compaction");
         self.base = base;
     }
 }
@@ -331,7 +334,7 @@ mod tests {
     use bytes::Bytes;
     use raftyard_raft::Instant;
 
-    /// A leader that keeps ten entries for peers that lag, and has so many.
+    /// A leader whose log has `entries` entries, and that retains ten for lagging peers.
     fn leader(entries: u64) -> (Snapshots, TestHost) {
         let mut host = TestHost::with(|config| config.retain_entries = 10);
         host.lead_group(1, &[1], &[]);
@@ -339,7 +342,7 @@ mod tests {
             host.take_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"0123456789"), oneshot::channel().0);
         }
         host.settle(0);
-        // What the end of a turn counts.
+        // Normally the end of a turn updates this.
         host.groups[0].kept.entry_bytes = entries * 100;
         (Snapshots::new(1), host)
     }
@@ -354,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_cut_when_it_is_twice_as_long_as_peers_may_need_and_keeps_that() {
+    fn log_is_compacted_to_the_retention_when_it_exceeds_twice_that() {
         for (entries, base) in [(20, 0), (21, 11), (100, 90)] {
             let (mut snapshots, mut host) = leader(entries);
             assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(base), "{entries} entries");
@@ -362,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_not_cut_for_less_than_its_snapshot_takes() {
+    fn log_is_not_compacted_if_its_snapshot_is_larger_than_the_gain() {
         let (mut snapshots, mut host) = leader(100);
         let position = LogPosition::default();
         host.groups[0].kept.snapshot = Some((position, 1_000_000));
@@ -370,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_has_no_snapshot_now_is_asked_again_after_as_many_entries_as_are_kept() {
+    fn declined_snapshot_is_retried_after_the_retained_number_of_entries() {
         let (mut snapshots, mut host) = leader(100);
         host.groups[0].kept.refused_at = LogIndex(91);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));

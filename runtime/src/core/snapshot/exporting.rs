@@ -26,8 +26,7 @@ const NO_LINK: LinkId = LinkId::accepted(u64::MAX >> 1);
 
 type ExportReply = Reply<Result<Exported, SnapshotError>>;
 
-/// The number of an export holds its core above this many bits, so that it matches no export of the core that the group
-/// moves to.
+/// An export number stores the core id above this many bits, so that it cannot match an export on a core that the group moves to.
 const CORE_SHIFT: u32 = 47;
 
 impl Exported {
@@ -103,16 +102,16 @@ impl Export {
 /// A step of an import whose caller waits for the reply.
 pub(in crate::core) struct Import {
     reply: Reply<Result<bool, SnapshotError>>,
-    /// How many bytes have to be taken for it.
+    /// The number of bytes that must be written before this step completes.
     wanted: u64,
-    /// The state is in its place. The answer comes when that is durable.
+    /// Whether the state is installed. The reply is sent once the installation is durable.
     installed: bool,
-    /// The batch with the record of that, or a later one.
+    /// The batch that records the installation, or a later batch.
     recorded_in: Option<BatchSeq>,
     asked_at: Instant,
 }
 
-/// The imports of a core that wait for an answer, at most one a group.
+/// The import steps of a core that await a reply. At most one per group.
 pub(in crate::core) type Imports = BTreeMap<GroupId, Import>;
 
 impl Snapshots {
@@ -270,7 +269,7 @@ impl Snapshots {
         let is_new = raft.configuration().is_empty() && raft.last() == LogPosition::default();
         if let ImportStep::Begin(base) = &step {
             if is_new {
-                // An earlier attempt comes to nothing.
+                // Abort any earlier attempt.
                 self.end_receiving_of(host, slot);
             } else if raft.base().position != base.position {
                 return host.cx.answer(Answer::Import(reply, Err(SnapshotError::HasState)));
@@ -280,7 +279,7 @@ impl Snapshots {
         let wanted = match (&step, received) {
             (ImportStep::Piece(piece), Some((bytes, _))) => bytes + piece.len() as u64,
             (ImportStep::Begin(_), _) | (ImportStep::End, Some(_)) => u64::MAX,
-            // Somebody may have begun anew, and waits for an answer.
+            // Leave `imports` alone: another caller may have restarted the import and be waiting for a reply.
             (_, None) => return host.cx.answer(Answer::Import(reply, Err(SnapshotError::Interrupted))),
         };
         if let Some(before) =
@@ -294,7 +293,7 @@ impl Snapshots {
                 let (to, term) = (host.groups[slot].raft.replica(), base.position.term);
                 let begin = SnapshotBegin { transfer, group, from: ReplicaId(0), to, term, base };
                 if !is_new {
-                    // It was imported before, and that may not be durable yet.
+                    // The state was already imported, but may not be durable yet.
                     return host.answer_import(group, Said::Done);
                 }
                 match self.begin_receiving(host, now, NO_LINK, sender, &begin) {
@@ -321,7 +320,7 @@ impl Snapshots {
 }
 
 impl Host {
-    /// What is said to the sender of an imported snapshot.
+    /// Handles a transfer status that is addressed to the caller of an import.
     pub(super) fn answer_import(&mut self, group: GroupId, said: Said) {
         let Some(import) = self.cx.imports.get_mut(&group) else { return };
         match said {
@@ -341,7 +340,7 @@ impl Host {
         }
     }
 
-    /// Answers those whose group holds its first state durably.
+    /// Completes the imports whose initial state is durable.
     pub(super) fn finish_imports(&mut self) {
         if self.cx.imports.is_empty() {
             return;
@@ -357,7 +356,7 @@ impl Host {
                 }
                 Some(held) if held.kept.reset_due => {}
                 Some(held) => {
-                    // The group may go on recording all the time.
+                    // Remember the batch, because the group may keep writing and `last_batch` might then never be durable.
                     let import = self.cx.imports.get_mut(&group).expect("it was found there");
                     if *import.recorded_in.get_or_insert(held.last_batch) <= released {
                         self.end_import(group, Ok(true));
@@ -382,9 +381,9 @@ impl Host {
         }
     }
 
-    /// Answers all who give groups a state, because the core stops or its log failed.
+    /// Fails all pending imports, because the core is stopping or its log failed.
     pub(super) fn end_imports(&mut self, why: Unavailable) {
-        debug_assert!(self.cx.phase != Phase::Running, "others end one by one");
+        debug_assert!(self.cx.phase != Phase::Running, "a running core ends its imports individually");
         for group in self.cx.imports.keys().copied().collect::<Vec<_>>() {
             self.end_import(group, Err(why.into()));
         }

@@ -27,7 +27,7 @@ use stalls::Stalls;
 use std::collections::VecDeque;
 use witness::Floors;
 
-/// Snapshot transfers, saves and restores under way, and logs to compact.
+/// The snapshot transfers, saves and restores in progress, and the logs to compact.
 pub(super) struct Snapshots {
     sending: Sending,
     receiving: Receiving,
@@ -42,11 +42,11 @@ pub(super) struct Snapshots {
     compactions: VecDeque<Slot>,
     /// The slot that was last checked because the disk is full.
     compact_hand: Slot,
-    /// Requests to compact a log that wait. Bounded by `REQUESTS_MAX`.
+    /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
-    /// Replicas whose snapshots the disk failed to read. They are read again.
+    /// Replicas whose snapshots could not be read from disk. The reads are retried.
     refused: Vec<Restoring>,
-    /// Replicas that wait for the snapshots of their machines, by the read under way.
+    /// Replicas that wait for their state machine's snapshot, keyed by the read in flight.
     restoring: FxHashMap<FetchId, Restoring>,
 }
 
@@ -74,7 +74,7 @@ impl Snapshots {
         transfers.chain(self.receiving.next_deadline(&host.cx)).chain(self.next_retry(host)).min()
     }
 
-    /// Whether something waits for room in the log.
+    /// Whether a snapshot is waiting for space in the log.
     pub(super) fn has_work(&self) -> bool {
         self.saving.iter().any(Saving::has_work) || self.receiving.wants_room()
     }
@@ -95,7 +95,7 @@ impl Snapshots {
         taken.into_iter().map(mail).collect()
     }
 
-    /// Drops everything of a group that leaves this core.
+    /// Drops all snapshot state of a group that leaves this core.
     pub(super) fn forget(&mut self, host: &mut Host, slot: Slot) {
         self.end_exports(host, SnapshotError::Interrupted, |of| of == slot);
         self.drop_snapshots(host, slot);

@@ -58,30 +58,30 @@ pub(super) struct Incoming {
     /// Bytes that were acknowledged to the sender.
     told: u64,
     checksum: u32,
-    /// For a machine in memory: how much of the snapshot is in the log.
+    /// For an in-memory state machine: the progress of writing the snapshot to the log.
     log: Option<InLog>,
-    /// For a machine with a disk of its own: the batch that records the members.
+    /// For a state machine with its own storage: the batch that records the members.
     members_in: Option<BatchSeq>,
     /// The last chunk was received.
     complete: bool,
-    /// This node is a witness: it takes the position and the members, and waits for no chunk.
+    /// Whether this node is a witness. A witness takes only the position and the members, and waits for no chunks.
     without_data: bool,
     progress_at: Instant,
 }
 
-/// How much of it is in the log.
+/// The progress of writing a snapshot to the log.
 #[derive(Debug)]
 struct InLog {
-    /// Chunks to be recorded. Bounded by what may be sent ahead.
+    /// Chunks that have yet to be recorded. Bounded by the sender's window.
     waiting: VecDeque<Bytes>,
     /// Bytes recorded.
     recorded: u64,
-    /// How many of them belong to the envelope.
+    /// How many of the recorded bytes belong to the envelope.
     envelope_bytes: u64,
 }
 
 impl InLog {
-    /// Bytes of the machine that are recorded.
+    /// The number of recorded bytes, excluding the envelope.
     fn taken(&self) -> u64 {
         self.recorded.saturating_sub(self.envelope_bytes)
     }
@@ -118,13 +118,13 @@ struct Installing {
     sender: Sender,
     begin: SnapshotBegin,
     bytes: u64,
-    /// What the replica had applied before.
+    /// The replica's applied index before the installation.
     applied: LogIndex,
     /// When the sender was last notified that the installation is still in progress.
     reminded_at: Instant,
 }
 
-/// A snapshot has taken the place of a replica's state machine, which had applied entries up to `before`.
+/// Reports that a snapshot has replaced a replica's state machine, which had applied entries up to `before`.
 fn note_installed(host: &mut Host, slot: Slot, sender: Sender, begin: &SnapshotBegin, before: LogIndex) {
     host.cx.counters.snapshots_installed += 1;
     let (group, from, index) = (begin.group, sender.node, begin.base.position.index);
@@ -133,7 +133,7 @@ fn note_installed(host: &mut Host, slot: Slot, sender: Sender, begin: &SnapshotB
     host.note_applied(slot);
 }
 
-/// The final answer to a transfer that ended.
+/// The final response to a transfer that has ended.
 struct FinalAnswer {
     sender: Sender,
     begin: SnapshotBegin,
@@ -141,25 +141,25 @@ struct FinalAnswer {
     at: Instant,
 }
 
-/// Final answers that are kept, to be sent again if one is lost.
+/// Maximum number of final responses that are kept for retransmission.
 const FINAL_ANSWERS_MAX: usize = 64;
 
 /// The snapshots that are being received.
 #[derive(Default)]
 pub(super) struct Receiving {
-    /// Bounded by `snapshots_max`; at most one a group.
+    /// Bounded by `snapshots_max`. At most one per group.
     incoming: Vec<Incoming>,
-    /// At most one a group.
+    /// At most one per group.
     installing: Vec<Installing>,
     reservations: Reservations,
     /// Shared with imports.
     budget: Budget,
-    /// Final answers, kept until their senders have given up. Bounded by `FINAL_ANSWERS_MAX`.
+    /// Final responses, kept until their senders would have timed out. Bounded by `FINAL_ANSWERS_MAX`.
     final_answers: Vec<FinalAnswer>,
 }
 
 impl Receiving {
-    /// Whether something waits for room in a batch.
+    /// Whether a transfer is waiting for space in a batch.
     pub(in crate::core) fn wants_room(&self) -> bool {
         let unrecorded = |incoming: &Incoming| incoming.log.as_ref().is_some_and(|log| !log.waiting.is_empty());
         self.incoming.iter().any(|incoming| unrecorded(incoming) || incoming.needs_members())
@@ -183,12 +183,12 @@ impl Receiving {
         self.incoming.push(incoming);
     }
 
-    /// How much of a snapshot has come, and its checksum.
+    /// The number of bytes received so far in a transfer, and their checksum.
     pub(super) fn received(&self, link: LinkId, transfer: TransferId) -> Option<(u64, u32)> {
         self.find(link, transfer).map(|place| (self.incoming[place].received, self.incoming[place].checksum))
     }
 
-    /// A connection ended.
+    /// Detaches transfers and slot requests from a connection that has closed.
     pub(super) fn note_broken(&mut self, link: LinkId) {
         self.reservations.cancel(link, None);
         for incoming in self.incoming.iter_mut().filter(|incoming| incoming.link == Some(link)) {
@@ -212,7 +212,7 @@ fn reminder_interval(config: &CoreConfig) -> Duration {
 }
 
 impl Snapshots {
-    /// Sends the final answer to a transfer, and keeps it in case the sender can't be reached now.
+    /// Sends the final response to a transfer, and keeps it in case the sender is unreachable now.
     fn send_final_answer(&mut self, host: &mut Host, sender: Sender, begin: SnapshotBegin, said: Said) {
         host.send_snapshot_answer(sender, begin.group, &SnapshotAnswer { transfer: begin.transfer, said });
         let answered = &mut self.receiving.final_answers;
@@ -222,8 +222,8 @@ impl Snapshots {
         answered.push(FinalAnswer { sender, begin, said, at: host.cx.now });
     }
 
-    /// Repeats the answers to a core that can be reached again. They may have been lost, and the protocol's own with
-    /// them: without them the transfers would time out.
+    /// Resends responses to a core that is reachable again. The responses, and the accompanying Raft replies, may have been lost,
+    /// and the transfers would time out without them.
     pub(in crate::core) fn answer_again(&mut self, host: &mut Host, now: Instant, node: NodeId, core: Option<CoreId>) {
         if planted(Bug::AnsweredOnce) {
             return;
@@ -249,7 +249,7 @@ impl Snapshots {
                 let held = &host.groups[slot];
                 held.runs() && held.raft.replica() == begin.to && held.raft.term() == begin.term
             });
-            // The disk may have lost the snapshot since. The protocol would take it for present again, with an empty
+            // The disk may have lost the snapshot since. The protocol would then treat it as installed, with an empty state
             // machine.
             let has_it = here.is_none_or(|slot| has(&host.groups[slot].raft, begin.base.position));
             let said = if said == Said::Done && !has_it { Said::Failed } else { said };
@@ -290,7 +290,7 @@ impl Snapshots {
         self.send_final_answer(host, sender, begin, Said::Failed);
     }
 
-    /// Drops what was received of a snapshot. The machine and its log stay as they were.
+    /// Drops a partially received snapshot. The state machine and its log are unchanged.
     fn end_receiving(&mut self, host: &mut Host, place: usize) -> Incoming {
         let incoming = self.receiving.incoming.swap_remove(place);
         host.log.wal.abandon_snapshot(incoming.begin.group);

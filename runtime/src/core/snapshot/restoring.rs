@@ -1,4 +1,4 @@
-//! Opens the machine of a replica: as its own disk has it, or from the snapshot in the log.
+//! Opens a replica's state machine, either from its own storage or from the snapshot in the log.
 
 use super::saving::{is_empty_envelope, open_envelope, read_members};
 use crate::core::context::Phase;
@@ -13,13 +13,13 @@ use raftyard_raft::{Base, ConfigurationEntry, DiskLoss, Instant, LogIndex, LogPo
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
 use std::sync::Arc;
 
-/// A replica whose machine's snapshot is being read from the log.
+/// A replica whose snapshot is being read from the log.
 #[derive(Debug)]
 pub(super) struct Restoring {
     slot: Slot,
     recovered: RecoveredGroup,
     bytes: Vec<u8>,
-    /// How often the disk failed to read.
+    /// The number of failed reads so far.
     refusals: u32,
 }
 
@@ -27,13 +27,13 @@ pub(super) struct Restoring {
 pub(in crate::core) enum ChunkOutcome {
     /// More chunks are being read, or the replica is gone.
     Taken,
-    /// That was the last chunk: the replica is to be opened with the whole snapshot.
+    /// The last chunk was read. The caller opens the replica with the complete snapshot.
     Last(Slot, Box<RecoveredGroup>, Vec<u8>),
-    /// The disk can't read it: the replica stays stopped.
+    /// The snapshot cannot be read from disk, so the replica stays stopped.
     Refused(Slot),
 }
 
-/// After so many failed reads the group stays stopped: some five seconds.
+/// Maximum number of retries of a failed read, which take about five seconds. After that the group stays stopped.
 const REFUSALS_MAX: u32 = 50;
 
 /// The reason why a replica's state machine cannot be opened.
@@ -50,7 +50,7 @@ pub enum MachineError {
     Machine(String),
 }
 
-/// Completes a machine that was just opened, and tells it what its replica begins with.
+/// Finishes opening a state machine, and notifies it of the base and term with which its replica starts.
 pub(in crate::core) fn open_machine_with(
     machine: Machine,
     group: &RecoveredGroup,
@@ -66,13 +66,13 @@ pub(in crate::core) fn open_machine_with(
     Ok(opened)
 }
 
-/// What a log begins after.
+/// The base of a recovered log: the position and members that precede its first entry.
 fn log_base(group: &RecoveredGroup) -> Base {
     let (configuration, configuration_index) = (Arc::clone(&group.configuration), group.configuration_index);
     Base { position: group.base, configuration, configuration_index }
 }
 
-/// A machine in memory is restored from the snapshot in the log.
+/// Determines the position and members of a state machine. An in-memory state machine is restored from the snapshot in the log.
 fn complete_machine(
     mut machine: Machine,
     group: &RecoveredGroup,
@@ -80,17 +80,17 @@ fn complete_machine(
 ) -> Result<OpenedMachine, MachineError> {
     let failed = |failed: MachineFailed| MachineError::Machine(failed.reason);
     if let Machine::None = machine {
-        // A witness lacks nothing of what its log no longer has.
+        // A witness has no state, so it never needs the entries that were compacted.
         let holds = Some(log_base(group));
         return Ok(OpenedMachine { machine, holds, preloaded: false, members_lost: false });
     }
     if let Some(mut holds) = machine.durable().map_err(failed)? {
         let mut members_lost = false;
-        // A machine that keeps the position of its last command may have applied members after it.
+        // A state machine that stores the position of its last command may have applied a configuration after that position.
         if holds.configuration.is_empty() || holds.configuration_index > holds.position.index {
             let saved = group.snapshot.zip(snapshot).and_then(|((position, _), bytes)| read_members(position, bytes));
-            // If its node went down amid an installation the machine is ahead of its log, and only this snapshot has
-            // the members there.
+            // If the node crashed during an installation, the state machine is ahead of its log, and only this snapshot has the
+            // members at that position.
             let saved = saved.filter(|saved| saved.position == holds.position && !planted(Bug::MembersOfOldLog));
             (holds.configuration, holds.configuration_index) = match saved {
                 Some(saved) => (saved.configuration, saved.configuration_index),
@@ -104,7 +104,7 @@ fn complete_machine(
         }
         return Ok(OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost });
     }
-    // The log of one that was a witness has the members of a snapshot, and no state.
+    // The log of a former witness contains the members of a snapshot, but no state.
     let (Some((position, _)), Some(bytes)) = (group.snapshot, snapshot.filter(|bytes| !is_empty_envelope(bytes)))
     else {
         return Ok(OpenedMachine { machine, holds: None, preloaded: false, members_lost: false });
@@ -114,11 +114,11 @@ fn complete_machine(
     Ok(OpenedMachine { machine, holds: Some(base), preloaded: false, members_lost: false })
 }
 
-/// Why a replica can't go on with the state machine that was opened: its own storage was lost, damaged, or is an older
-/// copy.
+/// Why a replica cannot continue with the state machine that was opened. The state machine's storage was lost, is corrupt, or is
+/// an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::core) enum Misfit {
-    /// What it lacks is no longer in this log. The other members have it.
+    /// The state machine needs entries that this log has compacted. The other members have the data.
     #[error(
         "its state machine holds entries up to {applied}, but the log starts after {base}. Restore a copy of the \
          state machine's files that includes all entries up to {base}, and restart the group. If no such copy exists, \
@@ -126,23 +126,23 @@ pub(in crate::core) enum Misfit {
          this node"
     )]
     Behind { applied: LogIndex, base: LogIndex },
-    /// It has applied nothing, and is not empty.
+    /// The state machine has applied nothing, but is not empty.
     #[error("its state machine holds data that did not come from the log: delete that data and restart the group")]
     Preloaded,
-    /// No log has such a position.
+    /// The reported position cannot occur in any log.
     #[error("its state machine reports an invalid position: index {}, term {}", .0.index, .0.term)]
     Impossible(LogPosition),
 }
 
-/// Checks a state machine that was opened against the log.
+/// Checks that a newly opened state machine is consistent with the log.
 pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), Misfit> {
     let base = group.base.index;
     if opened.preloaded {
         return Err(Misfit::Preloaded);
     }
     let Some(holds) = &opened.holds else {
-        // A log without a snapshot that begins later was that of a witness. So was one with only the members of a snapshot,
-        // which compaction and transfers would take for the state.
+        // A compacted log without a snapshot belonged to a witness. So did a log whose snapshot contains only members. Compaction
+        // and transfers would mistake such a snapshot for the state.
         let base = group.snapshot.map_or(base, |(position, _)| position.index.max(base));
         return if base > LogIndex(0) { Err(Misfit::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
     };
@@ -150,7 +150,7 @@ pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup)
     if (applied == LogIndex(0)) != (term == Term(0)) {
         Err(Misfit::Impossible(holds.position))
     } else if applied < base {
-        // Its members are unknown, if the log alone had them.
+        // Checked before `is_valid`: the members at this position are unknown if only the log had them.
         Err(Misfit::Behind { applied, base })
     } else if holds.is_valid(Term::MAX) {
         Ok(())
@@ -159,7 +159,7 @@ pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup)
     }
 }
 
-/// The members at `index`, as far as the log has them, for a machine that has applied no change of members.
+/// The members at `index` according to the log. Used for a state machine that has applied no membership change.
 fn members_at(group: &RecoveredGroup, index: LogIndex) -> (Arc<raftyard_raft::Configuration>, LogIndex) {
     let changed = group.configurations.iter().rev().find(|(at, _)| *at <= index);
     let changed = changed.and_then(|(at, data)| Some((ConfigurationEntry::decode(data).ok()?.configuration, *at)));
@@ -170,7 +170,7 @@ fn members_at(group: &RecoveredGroup, index: LogIndex) -> (Arc<raftyard_raft::Co
 }
 
 impl Snapshots {
-    /// Begins to read the snapshot of a machine from the log, to open the replica with it.
+    /// Starts reading a snapshot from the log, in order to reopen the replica with it.
     pub(in crate::core) fn begin_restoring(&mut self, host: &mut Host, slot: Slot, recovered: RecoveredGroup) {
         self.read_on(host, Restoring { slot, recovered, bytes: Vec::new(), refusals: 0 });
     }
@@ -209,7 +209,7 @@ impl Snapshots {
                 host.groups[slot].life = Life::Failed(error.to_string());
                 return ChunkOutcome::Refused(slot);
             }
-            // The disk lost the snapshot, and with it the beginning of the log. The peers have everything.
+            // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
             _ => {
                 host.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
                 return ChunkOutcome::Taken;
@@ -236,7 +236,7 @@ impl Snapshots {
         std::mem::take(&mut self.refused).into_iter().for_each(|restoring| self.read_on(host, restoring));
     }
 
-    /// When a disk that is full or failed to read is tried again.
+    /// When to retry after a full disk or a failed read.
     pub(super) fn next_retry(&self, host: &Host) -> Option<Instant> {
         let full = host.cx.phase == Phase::Running && host.log.wal.is_full();
         let refused = matches!(host.cx.phase, Phase::Running | Phase::Stopping)
@@ -254,7 +254,7 @@ mod tests {
     use crate::group::{Commands, Responses, StateMachine};
     use raftyard_raft::{Base, Configuration, GroupId, LogPosition, Member, NodeId, ReplicaId, Term};
 
-    /// A machine with a disk of its own, which tells its position and nothing of its members.
+    /// A state machine with its own storage that reports its position but not its members.
     struct OnDisk(u64);
 
     impl StateMachine for OnDisk {
@@ -283,7 +283,8 @@ mod tests {
         Arc::new(Configuration::new(members).expect("distinct nodes"))
     }
 
-    /// What the log has of a group that began with two members, with a snapshot at index 7 of which three know.
+    /// The recovered log of a group that started with two members, and the base of its snapshot at index 7, which has three
+    /// members.
     fn logged() -> (RecoveredGroup, Base) {
         let mut group = RecoveredGroup::created(GroupId(1), ReplicaId(1), members(2));
         group.snapshot = Some((at(7), 0));
@@ -291,12 +292,12 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_in_memory_holds_what_the_log_kept_of_it() {
+    fn in_memory_state_machine_is_restored_from_the_logs_snapshot() {
         let (group, base) = logged();
         let mut bytes = envelope(&base).to_vec();
         bytes.extend_from_slice(b"state");
-        let opened = open(Memory::default(), &group, Some(&bytes)).expect("it is whole");
-        let Machine::OnCore(mut machine) = opened.machine else { panic!("it is no engine") };
+        let opened = open(Memory::default(), &group, Some(&bytes)).expect("the snapshot is valid");
+        let Machine::OnCore(mut machine) = opened.machine else { panic!("expected a state machine on the core") };
         assert_eq!(&machine.read(&bytes::Bytes::new())[..], b"state");
         assert_eq!(opened.holds.expect("it holds something").configuration, members(3));
         let unreadable = open(Memory::default(), &group, Some(b"?")).err();
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_ahead_of_its_log_goes_by_the_members_that_came_with_its_snapshot() {
+    fn state_machine_ahead_of_its_log_uses_the_members_of_its_snapshot() {
         let (group, base) = logged();
         let open = |holds| open(OnDisk(holds), &group, Some(&empty_envelope(&base)));
         let members_of = |holds| open(holds).expect("it opens").holds.expect("it holds something").configuration;
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_can_not_know_its_members_counts_as_lost() {
+    fn replica_with_unknown_members_counts_as_lost() {
         let (mut group, _) = logged();
         let lost = |group: &RecoveredGroup, holds| open(OnDisk(holds), group, None).expect("it opens").members_lost;
         assert!(!lost(&group, 9), "its log has lost nothing");
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_lacks_what_the_log_has_no_more_is_told_from_one_that_can_not_be() {
+    fn outdated_state_machine_is_distinguished_from_an_invalid_position() {
         let mut group = RecoveredGroup::created(GroupId(1), ReplicaId(1), Arc::new(Configuration::joining()));
         (group.base, group.last, group.configuration_index) = (at(40), at(50), LogIndex(30));
         let fit = |index, term| {

@@ -1,5 +1,5 @@
-//! Saves snapshots of machines in memory in the log: a bounded number at a time, and of bytes a turn. They count from
-//! the record that names them, which comes behind their last chunk.
+//! Saves snapshots of in-memory state machines in the log. Both the number of concurrent saves and the bytes written per turn are
+//! bounded. A snapshot takes effect with the state record that refers to it, which follows its last chunk.
 
 use super::streams::EngineSource;
 use crate::core::group::deadlines::Slot;
@@ -15,12 +15,12 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, LogPosition, ReplicaId};
 use std::sync::Arc;
 
-/// Bytes of snapshots recorded in one turn. They share the batch with callers' proposals.
+/// Maximum number of snapshot bytes recorded per turn. They share the batch with proposals.
 pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
-/// Bytes of the largest chunk, in the log and on the wire.
+/// Maximum size of a chunk, in the log and on the wire.
 pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
 const VERSION: u8 = 1;
-/// The version of an envelope without a machine's bytes behind it.
+/// The version byte of an envelope that is not followed by state machine data.
 const EMPTY: u8 = 2;
 
 /// A request to compact a log.
@@ -40,11 +40,11 @@ pub(super) struct Saving {
     /// The position of the last entry that is in the snapshot.
     position: LogPosition,
     source: Contained<dyn SnapshotSource>,
-    /// It is an engine's, which says when it has more.
+    /// Whether the source belongs to an engine, which wakes the core when it has more data.
     of_engine: bool,
-    /// It is reading, and will say so.
+    /// Whether the save is waiting for the engine to read more data.
     waits: bool,
-    /// Bytes that were read from the machine and are not recorded yet.
+    /// Bytes that were read from the state machine and are not recorded yet.
     rest: Bytes,
     /// Bytes recorded.
     offset: u64,
@@ -54,15 +54,15 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    /// Whether the next turn could record more of it.
+    /// Whether the next turn could record more of the snapshot.
     pub(super) const fn has_work(&self) -> bool {
         !self.waits
     }
 }
 
 impl Snapshots {
-    /// Begins to save a snapshot of a machine in memory; the request is answered when that is durable. Returns false if
-    /// it has to wait.
+    /// Starts saving a snapshot of an in-memory state machine. `request` is completed when the snapshot is durable. Returns false
+    /// if the save has to wait.
     pub(super) fn begin_saving(&mut self, host: &mut Host, slot: Slot, request: Option<CompactionRequest>) -> bool {
         if let Some(saving) = self.saving.iter_mut().find(|saving| saving.slot == slot) {
             match request {
@@ -81,7 +81,7 @@ impl Snapshots {
         }
         let group = &mut host.groups[slot];
         let Some(base) = group.raft.base_at(group.raft.applied()) else {
-            // A replica that joined may not have applied yet who the members are. It will.
+            // A replica that joined may not have applied a configuration yet. It will do so later.
             host.refuse(request, CompactError::NoSnapshot);
             return true;
         };
@@ -114,7 +114,8 @@ impl Snapshots {
                 if host.groups[slot].kept.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
                     || request.as_ref().is_some_and(|request| request.index > base.position.index) =>
             {
-                // The log got a later one meanwhile, or somebody else wanted this one before more was applied.
+                // Either the log has a snapshot by now that is at least as new, or this snapshot was taken for an earlier request
+                // and is too old.
                 host.cx.jobs.discard(id, source);
                 self.requests.extend(request);
                 return false;
@@ -140,7 +141,7 @@ impl Snapshots {
         true
     }
 
-    /// Records more of each snapshot, as far as the batch has room.
+    /// Records more of each snapshot until the batch is full.
     pub(super) fn save_snapshots(&mut self, host: &mut Host) {
         let mut budget = TURN_BYTES_MAX;
         for mut saving in std::mem::take(&mut self.saving) {
@@ -163,12 +164,12 @@ impl Snapshots {
         }
     }
 
-    /// Every chunk is recorded: the snapshot counts from this record on, and the log begins later.
+    /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.
     fn name_snapshot(&mut self, host: &mut Host, saving: Saving) {
         let Saving { slot, position, offset, requests, .. } = saving;
         let at_least = requests.iter().map(|request| request.index).max().unwrap_or_default();
         let seq = self.compact_entries(host, slot, position.index, Some((position, offset)), at_least);
-        let seq = seq.expect("a snapshot is recorded at least");
+        let seq = seq.expect("a record with a snapshot is always written");
         for request in requests {
             host.log.durable.push(seq, Waiting::Compacted(request.reply));
         }
@@ -182,7 +183,8 @@ impl Host {
         }
     }
 
-    /// Records the next chunks. Returns true if all are recorded, and there is room for the record that names them.
+    /// Records the next chunks. Returns true if all chunks are recorded and the batch has space for the record that makes them
+    /// current.
     fn save(&mut self, saving: &mut Saving, budget: &mut usize) -> Result<bool, MachineFailed> {
         let chunk_bytes_max = self.chunk_bytes_max();
         saving.waits = false;
@@ -209,7 +211,7 @@ impl Host {
         Ok(false)
     }
 
-    /// Gives up a snapshot that is being saved in the log.
+    /// Aborts a snapshot that is being saved in the log.
     pub(super) fn end_saving(&mut self, saving: Saving, why: CompactError) {
         self.log.wal.abandon_snapshot(saving.group);
         for request in saving.requests {
@@ -217,20 +219,19 @@ impl Host {
         }
     }
 
-    /// Bytes of the largest chunk of a snapshot: no larger than the largest command, for which batches and frames have
-    /// room.
+    /// Maximum size of a snapshot chunk. It does not exceed the maximum command size, so it always fits into a batch and a frame.
     pub(super) fn chunk_bytes_max(&self) -> usize {
         CHUNK_BYTES_MAX.min(self.cx.config.entry_bytes_max)
     }
 }
 
-/// What stands before a machine's own bytes in the log: a version, and the members at the snapshot's position. The log
-/// may lose the entries there and keep the snapshot.
+/// The header that precedes a state machine's snapshot data in the log: a version, and the members at the snapshot's position.
+/// The members are stored here because the log may lose its entries at that position but keep the snapshot.
 pub(super) fn envelope(base: &Base) -> Bytes {
     encode_envelope(VERSION, base)
 }
 
-/// The envelope for a machine with a disk of its own, whose bytes are not in the log.
+/// The envelope for a state machine with its own storage, whose data is not in the log.
 pub(super) fn empty_envelope(base: &Base) -> Bytes {
     encode_envelope(EMPTY, base)
 }
@@ -251,14 +252,14 @@ fn encode_envelope(version: u8, base: &Base) -> Bytes {
     bytes.into()
 }
 
-/// Reads the envelope of the snapshot at `position`. Returns the members there and the machine's own bytes; `None` if
-/// it has none, or this version can't read it.
+/// Decodes the envelope of the snapshot at `position`. Returns the snapshot's base and the state machine's data. Returns `None`
+/// if the snapshot has no data or this version cannot decode it.
 pub(super) fn open_envelope(position: LogPosition, bytes: &[u8]) -> Option<(Base, &[u8])> {
     let (&[version], bytes) = bytes.split_first_chunk::<1>()?;
     if version == VERSION { decode_envelope(position, bytes) } else { None }
 }
 
-/// Reads the members from the envelope of the snapshot at `position`, with or without a machine's bytes behind it.
+/// Decodes the members from the envelope of the snapshot at `position`, whether or not state machine data follows.
 pub(super) fn read_members(position: LogPosition, bytes: &[u8]) -> Option<Base> {
     let (&[version], bytes) = bytes.split_first_chunk::<1>()?;
     if matches!(version, VERSION | EMPTY) { Some(decode_envelope(position, bytes)?.0) } else { None }
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_asks_for_a_shorter_log_waits_until_its_snapshot_is_durable() {
+    fn compaction_request_waits_until_its_snapshot_is_durable() {
         let (mut snapshots, mut host) = leader(|_| Memory::default());
         let answer = compact(&mut snapshots, &mut host, 2);
         assert!(is_awaited(&answer));
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_keeps_all_that_no_snapshot_holds() {
+    fn compaction_is_rejected_for_entries_that_no_snapshot_covers() {
         struct NoSnapshots;
         impl StateMachine for NoSnapshots {
             fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
@@ -324,15 +325,15 @@ mod tests {
     }
 
     #[test]
-    fn the_snapshot_in_a_log_tells_who_the_members_were_and_half_of_it_nothing() {
+    fn envelope_round_trips_and_a_truncated_envelope_is_rejected() {
         let (_, host) = leader(|_| Memory::default());
         let base = host.groups[0].raft.base_at(LogIndex(2)).expect("it is applied");
         let mut bytes = envelope(&base).to_vec();
         let len = bytes.len();
         bytes.extend_from_slice(b"state");
-        let (read, state) = open_envelope(base.position, &bytes).expect("it was written so");
+        let (read, state) = open_envelope(base.position, &bytes).expect("the envelope is valid");
         assert_eq!((&read.configuration, state), (&base.configuration, &b"state"[..]));
         assert!((0..len).all(|cut| open_envelope(base.position, &bytes[..cut]).is_none()));
-        assert!(open_envelope(base.position, &empty_envelope(&base)).is_none(), "its machine has a disk of its own");
+        assert!(open_envelope(base.position, &empty_envelope(&base)).is_none(), "an empty envelope has no data");
     }
 }

@@ -4,8 +4,8 @@
 //! A transfer resumes on the next connection if its connection breaks. A peer that no longer knows the transfer rejects
 //! it, and the transfer starts again from scratch.
 //!
-//! A peer must never wait for a snapshot that will not come. After any failure the protocol is notified, so that it
-//! asks for another snapshot. The pause before that grows with each failure.
+//! A peer must never wait for a snapshot that will not arrive. After any failure the protocol is notified, so that it requests
+//! another snapshot. The delay before that notification grows with each failure.
 
 mod frames;
 mod holding;
@@ -36,7 +36,7 @@ use requests::Request;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// How many of the largest chunks may be sent ahead of the peer's acknowledgements.
+/// The send window: the number of maximum-size chunks that may be unacknowledged.
 pub(super) const WINDOW_CHUNKS: u64 = 4;
 /// A silent peer that has all chunks may take this many times `snapshot_timeout` to install the snapshot.
 pub(super) const INSTALL_TIMEOUTS: u32 = 10;
@@ -44,7 +44,7 @@ pub(super) const INSTALL_TIMEOUTS: u32 = 10;
 /// transfer by at most `INSTALL_TIMEOUTS` timeouts.
 pub(super) const REMINDERS: u32 = 4;
 const REMINDERS_MAX: u32 = REMINDERS * INSTALL_TIMEOUTS;
-/// Peers that need a snapshot and are checked in one turn.
+/// Maximum number of peers in need of a snapshot that are checked per turn.
 const CHECKED_MAX: usize = 16;
 /// The pause after a failed transfer. Consecutive failures double it, at most `BACKOFF_MAX` times, or
 /// `BUSY_BACKOFF_MAX` times if the peer was only busy.
@@ -59,7 +59,7 @@ struct Wanted {
     term: Term,
 }
 
-/// A peer of a group that this core leads, and the term in which it does.
+/// A peer in a group that this core leads, together with the leader's term.
 #[derive(Clone, Copy, Debug)]
 struct Receiver {
     slot: Slot,
@@ -80,12 +80,12 @@ struct Outgoing {
     begin: SnapshotBegin,
     /// `None` while the connection is down.
     link: Option<LinkId>,
-    /// Held until the peer installs the snapshot. Also without a connection: the transfer would time out while it waits for
-    /// another permit, and begin anew.
+    /// Held until the peer installs the snapshot, even while the connection is down. Otherwise the transfer would time out while
+    /// it waits for another permit, and restart from scratch.
     permit: Option<Permit>,
     source: Contained<dyn SnapshotSource>,
     share: Share,
-    /// Bytes that were read from the machine and are not sent yet.
+    /// Bytes that were read from the state machine and are not sent yet.
     rest: Bytes,
     /// The chunks that the peer has not acknowledged, and the offset of the first of them.
     unacked: VecDeque<Bytes>,
@@ -96,9 +96,9 @@ struct Outgoing {
     ended: bool,
     /// When the transfer last made progress.
     progress_at: Instant,
-    /// How often the peer said that it is still installing the snapshot.
+    /// How many times the peer has reported that it is still installing the snapshot.
     reminders: u32,
-    /// How often `snapshot_timeout` has passed since, while the peer seemed to install the snapshot.
+    /// How many times `snapshot_timeout` has elapsed since `progress_at` while the peer appeared to be installing the snapshot.
     patience: u32,
 }
 
@@ -145,14 +145,13 @@ impl Outgoing {
         SnapshotEnd { transfer: self.begin.transfer, bytes: self.sent, checksum: self.checksum }
     }
 
-    /// When to give the transfer up, unless it makes progress or the peer seems to install the snapshot.
+    /// When the transfer is aborted, unless it makes progress or the peer appears to be installing the snapshot.
     fn deadline(&self, timeout: Duration) -> Instant {
         self.progress_at.after(timeout * (1 + self.patience))
     }
 }
 
-/// When to notify the protocol that a peer may have no snapshot. This has no effect if the peer has
-/// caught up.
+/// A scheduled notification to the protocol that a peer may lack its snapshot. It has no effect if the peer has caught up.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) struct Due {
     receiver: Receiver,
@@ -184,7 +183,7 @@ pub(super) struct Sending {
 
 impl Sending {
     pub(in crate::core) fn new(seed: u64) -> Sending {
-        // An answer from before a restart must match no transfer.
+        // A response to a transfer from before a restart must not match a new transfer.
         let next = seed.rotate_left(17) | 1;
         Sending {
             wanted: BTreeMap::new(),
@@ -293,7 +292,8 @@ impl Snapshots {
         }
     }
 
-    /// A node can't be reached. It may have lost snapshots that it acknowledged, so the protocol is notified soon.
+    /// Called when a node becomes unreachable. It may have lost snapshots that it acknowledged, so the protocol is notified
+    /// sooner.
     pub(in crate::core) fn retry_soon(&mut self, now: Instant, node: NodeId) {
         for due in self.sending.due.iter_mut().filter(|due| due.receiver.node == node) {
             due.at = due.at.min(now.after(RETRY_PAUSE));
@@ -330,8 +330,8 @@ impl Snapshots {
         self.end_stalled_receiving(host, now);
     }
 
-    /// A state machine failed amid a snapshot. Returns whether its group ran: one that is paused for a move may go on,
-    /// and fails then.
+    /// Handles a state machine failure during snapshot work. Returns whether the group was running. A group that is paused for a
+    /// move is not failed now. It may resume, and fails then.
     pub(super) fn fail(&mut self, host: &mut Host, slot: Slot, failed: MachineFailed) -> bool {
         let ran = host.fail_replica(slot, failed);
         if ran {
@@ -367,14 +367,14 @@ impl Snapshots {
         host.end_imports(why);
     }
 
-    /// A peer has a snapshot.
+    /// Completes a transfer after the peer has received the snapshot.
     fn finish_sending(&mut self, host: &mut Host, out: &Outgoing) {
         let receiver = out.receiver;
         host.cx.counters.snapshots_sent += 1;
         let group = host.groups[receiver.slot].raft.group();
         host.cx.report(Event::SnapshotSent { group, to: receiver.node });
         self.sending.failures.remove(&(receiver.slot, receiver.to));
-        // The peer may lose it before it is durable there, and the protocol's answer may be lost.
+        // The peer may lose the snapshot before it is durable, and the peer's Raft reply may be lost.
         if !planted(Bug::SnapshotForgotten) {
             let catching_up =
                 Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
@@ -386,7 +386,7 @@ impl Snapshots {
         }
     }
 
-    /// A transfer failed. The protocol tries again after a while, if the peer still needs a snapshot.
+    /// Handles a failed transfer. After a backoff, the protocol requests another snapshot if the peer still needs one.
     fn fail_sending(&mut self, host: &mut Host, receiver: Receiver, now: Instant, backoff_max: u32) {
         host.cx.counters.snapshots_failed += 1;
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
@@ -397,9 +397,9 @@ impl Snapshots {
 }
 
 impl Host {
-    /// Whether a peer seems to install a snapshot: it was sent everything, and its core answers no heartbeats, though the
-    /// connection stands. If the transfer began anew, the log would not be kept for what the peer has just taken, and
-    /// everything would be sent again and again.
+    /// Whether a peer appears to be installing a snapshot: it was sent all chunks, and its core has stopped responding to
+    /// heartbeats although the connection is up. Restarting the transfer would release the entries that follow the snapshot that
+    /// the peer has just received, so snapshots would be sent over and over.
     fn installs(&self, out: &Outgoing, now: Instant) -> bool {
         let raft = &self.groups[out.receiver.slot].raft;
         let acked = raft.peers().find(|peer| peer.member.replica == out.receiver.to).map(|peer| peer.acked);
@@ -413,7 +413,7 @@ impl Host {
         peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
     }
 
-    /// Whether the replica still leads the term in which the peer needed a snapshot.
+    /// Whether the replica is still the leader in the term in which the peer needed a snapshot.
     fn leads(&self, receiver: Receiver) -> bool {
         let raft = &self.groups[receiver.slot].raft;
         raft.role() == Role::Leader && raft.term() == receiver.term

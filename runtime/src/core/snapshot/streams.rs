@@ -1,5 +1,5 @@
-//! Snapshots of engines, which are read and written where that may block. The rest of the core sees a source that has no
-//! chunk ready at times, and a sink that takes pieces and says later how much of them it has written.
+//! Reads and writes engine snapshots in jobs, where blocking is allowed. The rest of the core sees a source that sometimes has no
+//! chunk ready, and a sink that accepts chunks immediately and reports later how many bytes it has written.
 
 use crate::core::group::deadlines::Slot;
 use crate::core::group::engine::EngineCell;
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Chunks that are read ahead.
+/// The number of chunks that one job reads ahead.
 const CHUNKS_AHEAD: usize = 4;
 
 fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -29,7 +29,7 @@ pub(super) struct EngineSource {
 }
 
 struct Reading {
-    /// Away while a job reads.
+    /// `None` while a job is reading from it.
     source: Option<Contained<dyn SnapshotSource + Send>>,
     ready: VecDeque<Bytes>,
     ended: bool,
@@ -42,7 +42,7 @@ impl EngineSource {
         EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)) }
     }
 
-    /// Reads ahead, and then puts the source back.
+    /// Reads ahead, and then returns the source to `state`.
     fn read(state: &Mutex<Reading>, mut source: Contained<dyn SnapshotSource + Send>, bytes_max: usize) {
         for _ in 0..CHUNKS_AHEAD {
             let next = contain(|| source.next(bytes_max));
@@ -103,14 +103,14 @@ impl Drop for EngineSource {
     }
 }
 
-/// What assembles a snapshot that is received.
+/// Assembles an incoming snapshot.
 pub(super) enum Sink {
     OnCore(Contained<dyn SnapshotSink>),
     OfEngine(EngineWriter),
 }
 
 impl Sink {
-    /// The sink for a replica's next state machine; `None` if it takes no snapshots.
+    /// The sink for a replica's next state machine, or `None` if the state machine does not restore snapshots.
     pub(super) fn of(replica: &mut Replica, jobs: &Jobs) -> Result<Option<Sink>, MachineFailed> {
         match &replica.engine {
             Some(engine) => Ok(Some(Sink::OfEngine(EngineWriter::new(&engine.cell, replica.raft.group(), jobs)))),
@@ -128,7 +128,7 @@ impl Sink {
         }
     }
 
-    /// Whether the engine has said that it takes no snapshots.
+    /// Whether the engine has reported that it does not restore snapshots.
     pub(super) fn is_refused(&self) -> bool {
         matches!(self, Sink::OfEngine(writer) if lock(&writer.state).refused)
     }
@@ -140,10 +140,10 @@ impl Sink {
         writing.failed.is_none() && !writing.refused && (writing.busy || writing.sink.is_none())
     }
 
-    /// How many of the bytes that it was given are written.
+    /// How many of the `given` bytes have been written.
     ///
     /// # Errors
-    /// One of them can't be.
+    /// The engine failed to open the sink or to write a chunk.
     pub(super) fn written(&self, given: u64) -> Result<u64, MachineFailed> {
         match self {
             Sink::OnCore(_) => Ok(given),
@@ -152,7 +152,7 @@ impl Sink {
     }
 }
 
-/// Writes a snapshot into what will be the next engine of a group.
+/// Writes a snapshot into the sink that will become the group's next engine.
 pub(super) struct EngineWriter {
     lane: Lane,
     jobs: Jobs,
@@ -164,10 +164,10 @@ pub(super) struct EngineWriter {
 struct Writing {
     sink: Option<Contained<dyn EngineSink>>,
     waiting: VecDeque<Bytes>,
-    /// A job is to write what waits.
+    /// Whether a job is queued or running to write the chunks in `waiting`.
     busy: bool,
     written: u64,
-    /// The engine takes no snapshots.
+    /// Whether the engine does not restore snapshots.
     refused: bool,
     failed: Option<String>,
 }
@@ -209,7 +209,7 @@ impl EngineWriter {
         }
     }
 
-    /// Makes an engine of what was written, in the place of the one before it.
+    /// Turns the written snapshot into an engine, which replaces the previous engine.
     pub(super) fn install(self, slot: Slot, base: Base) {
         let (cell, state) = (self.cell.clone(), Arc::clone(&self.state));
         self.jobs.give(self.lane, move || {
@@ -251,7 +251,7 @@ impl Writing {
 }
 
 impl Drop for EngineWriter {
-    /// What was written of a snapshot that came to nothing is dropped behind all that is still being written.
+    /// Drops the sink of an aborted snapshot in a job, after any write that is still in progress.
     fn drop(&mut self) {
         // A hung engine must not keep these chunks in memory.
         lock(&self.state).waiting.clear();

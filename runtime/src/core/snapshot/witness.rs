@@ -1,4 +1,4 @@
-//! Keeps the log of a witness for the voters with data that lag.
+//! Retains a witness's log for lagging voters that store data.
 //!
 //! A witness has no snapshot to give. If it is the only node left with the newest entries, a lagging voter can catch up
 //! only from the witness's log. A witness therefore compacts only up to the *floor*: the index that every voter with

@@ -105,7 +105,7 @@ impl Snapshots {
             host.cx.counters.messages_without_group += 1;
             return Err(Said::Failed);
         };
-        // A snapshot of an earlier leader must not end the transfer of a later one.
+        // A snapshot from an earlier leader must not end a later leader's transfer.
         let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
         let newest = terms.max().max(Some(host.groups[slot].raft.term()));
         if !imported && self.receiving.has_from(slot, host.cx.config.node) {
@@ -181,7 +181,7 @@ impl Snapshots {
         }
     }
 
-    /// Returns whether the replica's machine is in memory, and its sink.
+    /// Returns whether the replica's state machine is in memory, and a sink for the snapshot.
     fn open_sink(&mut self, host: &mut Host, slot: Slot) -> Result<(bool, Sink), Said> {
         let group = &mut host.groups[slot];
         let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &host.cx.jobs)?)));

@@ -25,7 +25,7 @@ impl Snapshots {
         }
         let bytes_max = WINDOW_CHUNKS * CHUNK_BYTES_MAX as u64;
         let ahead = incoming.received - incoming.taken().unwrap_or(incoming.received);
-        // An import has no window: it sends a piece of any size and waits until that piece is acknowledged.
+        // An import has no window. It sends any amount of data at once, and waits until all of it is acknowledged.
         let in_window = ahead < bytes_max || incoming.sender.node == host.cx.config.node;
         let fits = (1..=CHUNK_BYTES_MAX).contains(&data.len()) && in_window;
         if chunk.offset > incoming.received || incoming.complete || !fits {
@@ -72,7 +72,7 @@ impl Snapshots {
         }
     }
 
-    /// Records chunks, as far as the batch has room, and installs the snapshots that are complete.
+    /// Records chunks until the batch is full, and installs the snapshots that are complete.
     pub(in crate::core) fn receive_snapshots(&mut self, host: &mut Host) {
         self.stalls.update(host);
         let mut budget = TURN_BYTES_MAX;

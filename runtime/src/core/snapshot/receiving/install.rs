@@ -14,14 +14,15 @@ use raftyard_raft::{Base, Instant};
 use raftyard_storage::wal::StateChange;
 
 impl Snapshots {
-    /// Records the members in snapshots of machines with a disk of their own, as snapshots without a machine's bytes.
+    /// Records the members of incoming snapshots for state machines with their own storage. The log stores them as a snapshot
+    /// with no state machine data.
     pub(super) fn record_members(&mut self, host: &mut Host) {
         while host.log.wal.has_room_for(0)
             && let Some(place) = self.receiving.incoming.iter().position(Incoming::needs_members)
         {
             let Incoming { slot, begin, .. } = &self.receiving.incoming[place];
             let (slot, group, replica, position) = (*slot, begin.group, begin.to, begin.base.position);
-            // If the same snapshot came before and was not installed, the log has them already.
+            // If the same snapshot arrived before and was not installed, the log already has the members.
             if host.groups[slot].kept.snapshot.is_none_or(|(known, _)| known != position) {
                 let envelope = empty_envelope(&begin.base);
                 let snapshot = Some((position, envelope.len() as u64));
@@ -34,7 +35,7 @@ impl Snapshots {
         }
     }
 
-    /// A snapshot is complete: the protocol takes it in place of its log, or does not need it any more.
+    /// Offers a complete snapshot to the protocol, and installs it unless the protocol no longer needs it.
     pub(super) fn install(&mut self, host: &mut Host, incoming: Incoming) {
         let Incoming { slot, sender, begin, sink, log, received: bytes, .. } = incoming;
         let position = begin.base.position;
@@ -78,7 +79,7 @@ impl Snapshots {
         self.send_final_answer(host, sender, begin, Said::Done);
     }
 
-    /// An engine was replaced by a snapshot, or failed at that. `result` is what it holds durably.
+    /// Handles the end of an engine's snapshot installation. On success, `result` is the engine's durable position.
     pub(in crate::core) fn engine_installed(
         &mut self,
         host: &mut Host,

@@ -193,7 +193,7 @@ impl Snapshots {
                 reservations.ticket = ticket;
                 return;
             };
-            // A sender waits briefly for a slot of its own, and then up to one timeout for its engine.
+            // A sender waits briefly for a sending slot on its side, and then up to one timeout for its engine.
             let lifetime = if entry.request.is_some() { timeout + timeout / 4 } else { RETRY_WAIT };
             entry.reserved = Some((permit, now.after(lifetime)));
             entry.report_state(host);

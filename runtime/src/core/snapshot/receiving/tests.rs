@@ -6,7 +6,7 @@ use raftyard_raft::Base;
 use raftyard_raft::{Configuration, GroupId, ReplicaId, Term};
 use std::sync::Arc;
 
-/// A follower of node 2, and a snapshot for it.
+/// A core with `groups` followers and one slot for incoming snapshots, connected to nodes 2 and 3.
 fn follower(groups: u64) -> (Snapshots, TestHost) {
     let mut host = TestHost::with(|config| config.snapshots_max = 1);
     for group in 1..=groups {
@@ -34,7 +34,7 @@ fn piece(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, offset: u
     snapshots.handle_snapshot_chunk(host, now, link, SnapshotChunk { transfer, offset }, piece);
 }
 
-/// The last piece came. What the sender is told at last, and what the machine holds.
+/// Ends the transfer. Returns the final responses to the sender, and the contents of the state machine.
 fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8]) -> (Vec<Said>, Bytes) {
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(whole));
     snapshots.handle_snapshot_end(host, now, link, &SnapshotEnd { transfer, bytes: whole.len() as u64, checksum });
@@ -50,17 +50,17 @@ fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8
 
 fn said(host: &mut TestHost) -> Vec<Said> {
     let answers = host.sent().into_iter().filter(|frame| frame.kind == FrameKind::SnapshotAnswer);
-    answers.map(|frame| SnapshotAnswer::read(&frame.body).expect("it can be read").said).collect()
+    answers.map(|frame| SnapshotAnswer::read(&frame.body).expect("the frame is well-formed").said).collect()
 }
 
 #[test]
-fn a_whole_snapshot_takes_the_place_of_the_machine() {
+fn complete_snapshot_replaces_the_state_machine() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     snapshots.receive_snapshots(&mut host);
     assert_eq!(said(&mut host), [Said::Taken(3)]);
-    // The sender could not know that, and says it once more.
+    // The sender has not seen the acknowledgement, and resends the chunk.
     piece(&mut snapshots, &mut host, link, 0, b"one");
     piece(&mut snapshots, &mut host, link, 3, b"two");
     let (said, held) = end(&mut snapshots, &mut host, link, b"onetwo");
@@ -78,7 +78,7 @@ fn a_sender_may_have_larger_chunks_than_this_node() {
 }
 
 #[test]
-fn what_was_damaged_on_the_way_changes_nothing() {
+fn snapshot_with_a_wrong_checksum_is_not_installed() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
@@ -88,7 +88,7 @@ fn what_was_damaged_on_the_way_changes_nothing() {
 }
 
 #[test]
-fn a_late_leader_ends_nothing_that_comes_from_the_next() {
+fn snapshot_from_an_earlier_term_does_not_abort_the_current_transfer() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 5);
     begin(&mut snapshots, &mut host, 1, 3, 4);
@@ -98,11 +98,11 @@ fn a_late_leader_ends_nothing_that_comes_from_the_next() {
 }
 
 #[test]
-fn a_sender_is_told_when_its_snapshot_comes_to_nothing() {
+fn sender_is_notified_when_its_snapshot_is_not_installed() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
-    // The group stops: the disk lost something, or its machine failed.
+    // The group stops, as it would after a data loss or a state machine failure.
     snapshots.drop_snapshots(&mut host, 0);
     assert_eq!(said(&mut host), [Said::Failed]);
     let mut host = TestHost::new();
@@ -118,7 +118,7 @@ fn a_sender_is_told_when_its_snapshot_comes_to_nothing() {
 }
 
 #[test]
-fn the_last_word_is_kept_for_as_long_as_a_sender_waits_for_it() {
+fn final_response_is_kept_until_the_sender_would_time_out() {
     let (mut snapshots, mut host) = (Snapshots::new(1), TestHost::new());
     host.add_group(1, &[1, 2, 3], &[]);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
@@ -131,19 +131,19 @@ fn the_last_word_is_kept_for_as_long_as_a_sender_waits_for_it() {
 }
 
 #[test]
-fn whoever_comes_when_all_places_are_taken_is_told_to_come_again() {
+fn sender_is_rejected_as_busy_unless_a_disconnected_transfer_can_be_evicted() {
     let (mut snapshots, mut host) = follower(2);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     begin(&mut snapshots, &mut host, 2, 3, 1);
     assert_eq!(said(&mut host), [Said::Busy]);
     snapshots.handle_transfers_down(link);
     begin(&mut snapshots, &mut host, 2, 3, 1);
-    assert_eq!(said(&mut host), [Said::Failed], "whose connection broke, has no place before others");
+    assert_eq!(said(&mut host), [Said::Failed], "the disconnected transfer is evicted");
     assert!(snapshots.is_receiving(1));
 }
 
 #[test]
-fn a_transfer_goes_on_over_the_next_connection() {
+fn transfer_resumes_on_a_new_connection() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");

@@ -62,7 +62,7 @@ impl Host {
                         self.end_transfer(link, &out.end());
                         break;
                     }
-                    // The machine has no chunk ready now.
+                    // The state machine has no chunk ready yet.
                     Some(chunk) if chunk.is_empty() => break,
                     Some(chunk) => out.rest = chunk,
                 }

@@ -5,7 +5,7 @@ use raftyard_raft::{Body, GroupId};
 
 const PIECE: u64 = 64 << 10;
 
-/// The leader of a group with so many bytes, and a learner that needs a snapshot.
+/// A leader whose state machine holds about `bytes` bytes, with a learner that needs a snapshot.
 fn leader(bytes: usize) -> (Snapshots, TestHost) {
     let mut host = TestHost::with(|config| config.retain_entries = 2);
     host.lead_group(1, &[1], &[2]);
@@ -23,12 +23,13 @@ fn leader(bytes: usize) -> (Snapshots, TestHost) {
     (snapshots, host)
 }
 
-/// What is sent now: transfers that begin, and bytes.
+/// Runs one sending step. Returns the transfers that were started or resumed, and the number of payload bytes sent.
 fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64) {
     snapshots.send_snapshots(host);
     let sent = host.sent();
     let begun = sent.iter().filter(|frame| frame.kind == FrameKind::SnapshotBegin);
-    let begun = begun.map(|frame| SnapshotBegin::read(&frame.body).expect("it can be read").transfer).collect();
+    let begun =
+        begun.map(|frame| SnapshotBegin::read(&frame.body).expect("the frame is well-formed").transfer).collect();
     (begun, sent.iter().map(|frame| frame.payload.len() as u64).sum())
 }
 
@@ -38,7 +39,7 @@ fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, 
 }
 
 #[test]
-fn a_peer_that_takes_no_snapshot_is_offered_one_ever_more_seldom() {
+fn rejected_snapshot_is_retried_with_exponential_backoff() {
     let busy = [200, 400, 800, 1600, 1600, 1600, 1600, 1600];
     let failed = [200, 400, 800, 1600, 3200, 6400, 12_800, 12_800];
     for (said, expected) in [(Said::Busy, busy), (Said::Failed, failed)] {
@@ -59,7 +60,7 @@ fn a_peer_that_takes_no_snapshot_is_offered_one_ever_more_seldom() {
 }
 
 #[test]
-fn only_so_much_is_sent_ahead_of_what_the_peer_has_taken() {
+fn unacknowledged_bytes_are_limited_by_the_window() {
     let (mut snapshots, mut host) = leader(1_000_000);
     let (begun, bytes) = send(&mut snapshots, &mut host);
     assert_eq!(bytes, WINDOW_CHUNKS * PIECE);
@@ -71,30 +72,30 @@ fn only_so_much_is_sent_ahead_of_what_the_peer_has_taken() {
 }
 
 #[test]
-fn a_broken_connection_costs_what_was_on_its_way() {
+fn only_unacknowledged_chunks_are_resent_after_a_reconnect() {
     let (mut snapshots, mut host) = leader(1_000_000);
     let (begun, _) = send(&mut snapshots, &mut host);
     answer(&mut snapshots, &mut host, begun[0], Said::Taken(2 * PIECE));
-    let link = snapshots.sending.outgoing[0].link.expect("it stands");
+    let link = snapshots.sending.outgoing[0].link.expect("the connection is up");
     snapshots.handle_transfers_down(link);
-    // The next one stands at once. Two chunks were on their way, and there is room for two more.
+    // The next connection is up immediately. Two chunks were in flight, and the window allows two more.
     assert_eq!(send(&mut snapshots, &mut host), (begun, 4 * PIECE));
     assert_eq!(host.cx.counters.snapshots_resumed, 1);
 }
 
 #[test]
-fn a_transfer_goes_on_after_a_broken_connection_though_others_wait_for_its_permit() {
+fn transfer_keeps_its_permit_across_a_reconnect() {
     let (mut snapshots, mut host) = leader(1_000_000);
     host.cx.config.snapshots_out = crate::core::Permits::new(1);
     let (begun, _) = send(&mut snapshots, &mut host);
-    let link = snapshots.sending.outgoing[0].link.expect("it stands");
+    let link = snapshots.sending.outgoing[0].link.expect("the connection is up");
     snapshots.handle_transfers_down(link);
     let _of_another_core = host.cx.config.snapshots_out.take();
     assert_eq!(send(&mut snapshots, &mut host).0, begun);
 }
 
 #[test]
-fn a_core_sends_so_many_bytes_in_a_second() {
+fn sending_respects_the_rate_limit() {
     let (mut snapshots, mut host) = leader(1_000_000);
     host.cx.config.snapshot_bytes_per_second = 10 * PIECE;
     let (begun, first) = send(&mut snapshots, &mut host);
@@ -106,7 +107,7 @@ fn a_core_sends_so_many_bytes_in_a_second() {
 }
 
 #[test]
-fn a_snapshot_that_moves_no_more_is_given_up_and_said_so() {
+fn stalled_transfer_is_aborted_and_the_peer_is_notified() {
     let (mut snapshots, mut host) = leader(1_000_000);
     send(&mut snapshots, &mut host);
     let timeout = host.cx.config.snapshot_timeout;
@@ -117,7 +118,7 @@ fn a_snapshot_that_moves_no_more_is_given_up_and_said_so() {
 }
 
 #[test]
-fn a_peer_that_was_sent_everything_has_time_to_install_it() {
+fn peer_with_all_chunks_gets_extra_time_to_install() {
     let (mut snapshots, mut host) = leader(100_000);
     let (begun, bytes) = send(&mut snapshots, &mut host);
     assert!(bytes < WINDOW_CHUNKS * PIECE, "it was sent at once");
@@ -125,7 +126,7 @@ fn a_peer_that_was_sent_everything_has_time_to_install_it() {
     for _ in 1..INSTALL_TIMEOUTS {
         let now = host.pass(timeout);
         snapshots.handle_transfer_deadline(&mut host, now);
-        assert!(host.sent().is_empty() && snapshots.keeps_log(&host, 0), "its log goes on from there");
+        assert!(host.sent().is_empty() && snapshots.keeps_log(&host, 0), "the log is held for the peer");
         assert!(snapshots.sending.next_deadline(&host.cx) > Some(now));
     }
     answer(&mut snapshots, &mut host, begun[0], Said::Done);
@@ -133,7 +134,7 @@ fn a_peer_that_was_sent_everything_has_time_to_install_it() {
 }
 
 #[test]
-fn a_peer_that_takes_long_to_install_a_snapshot_keeps_no_other_from_one() {
+fn slow_installation_does_not_block_other_transfers() {
     let (mut snapshots, mut host) = leader(100_000);
     host.cx.config.snapshots_max = 1;
     host.connect(3);
@@ -153,7 +154,7 @@ fn a_peer_that_takes_long_to_install_a_snapshot_keeps_no_other_from_one() {
 }
 
 #[test]
-fn a_peer_that_installs_nothing_or_takes_for_ever_is_sent_another() {
+fn transfer_is_aborted_if_the_peer_is_not_installing_or_never_finishes() {
     for (speaks, expected) in [(true, 1), (false, INSTALL_TIMEOUTS)] {
         let (mut snapshots, mut host) = leader(100_000);
         send(&mut snapshots, &mut host);
@@ -171,7 +172,7 @@ fn a_peer_that_installs_nothing_or_takes_for_ever_is_sent_another() {
 }
 
 #[test]
-fn a_transfer_ends_when_the_protocol_hears_that_its_peer_goes_on() {
+fn transfer_ends_when_the_peer_acknowledges_an_append() {
     let (mut snapshots, mut host) = leader(500_000);
     send(&mut snapshots, &mut host);
     let last = host.groups[0].raft.last().index;
@@ -182,7 +183,7 @@ fn a_transfer_ends_when_the_protocol_hears_that_its_peer_goes_on() {
 }
 
 #[test]
-fn the_log_is_kept_for_who_took_a_snapshot_as_long_as_it_catches_up() {
+fn log_is_held_after_a_snapshot_only_while_the_peer_catches_up() {
     let (mut snapshots, mut host) = leader(500_000);
     let (begun, _) = send(&mut snapshots, &mut host);
     assert!(snapshots.keeps_log(&host, 0));
@@ -194,5 +195,5 @@ fn the_log_is_kept_for_who_took_a_snapshot_as_long_as_it_catches_up() {
         snapshots.handle_transfer_deadline(&mut host, now);
         kept
     });
-    assert_eq!(kept, [true, true, false], "it takes nothing of what came behind the snapshot");
+    assert_eq!(kept, [true, true, false], "the peer accepts no entries after the snapshot");
 }
