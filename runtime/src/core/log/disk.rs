@@ -1,5 +1,5 @@
-//! Everything that a core does with its log besides recording: reading back entries that are only on disk, handling
-//! what the disk lost, and coping with a full disk.
+//! A core's log operations other than writing: reading back entries that are only on disk, evicting entries from memory, and
+//! handling data loss and a full disk.
 
 use super::durable::Waiting;
 use crate::core::group::deadlines::Slot;
@@ -11,11 +11,11 @@ use raftyard_storage::wal::{BatchSeq, FetchError, FetchId, Fetched, FetchedData,
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
-/// Groups visited in one turn to free memory.
+/// Maximum number of groups visited per turn to free memory.
 const EVICTIONS_MAX: u32 = 256;
-/// Applied entries of one group that stay in memory, for peers that lag behind.
+/// Maximum number of applied entries per group that stay in memory for lagging peers.
 const ENTRIES_KEPT: u64 = 1 << 16;
-/// How often a full disk is asked for space, and a failed read is repeated.
+/// The interval at which a full disk is probed for space, and a failed read is retried.
 pub(in crate::core) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Entries that are being read for a replica.
@@ -41,16 +41,16 @@ pub(in crate::core) enum Entries {
 pub(super) struct Evicting {
     /// The slot that was visited last.
     hand: Slot,
-    /// For groups with unapplied entries: their commit index, and since when it has not moved.
+    /// For groups with unapplied entries: their commit index (applied index for an engine), and when it last changed.
     stuck: FxHashMap<Slot, (LogIndex, Instant)>,
 }
 
-/// What the disk lost of a replica, although the replica may have acknowledged it.
+/// The part of a replica's data that the disk lost, although the replica may have acknowledged it.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::core) enum Loss {
     /// The entries from this index on.
     From(LogIndex),
-    /// Everything that it has acknowledged, its votes included.
+    /// Everything that the replica has acknowledged, including its votes.
     Everything,
 }
 
@@ -110,14 +110,14 @@ impl Host {
         }
     }
 
-    /// Marks a replica that is being opened as lost completely. If the batch has no room for the record, the next start
+    /// Marks a replica that is being opened as completely lost. If the batch has no space for the record, the next restart
     /// detects the same loss again.
     pub(in crate::core) fn record_unknown_members(&mut self, group: &mut RecoveredGroup) -> BatchSeq {
         group.limit = DiskLoss::Amnesia;
         if self.log.wal.has_room() { self.log.wal.record_amnesia(group.group, group.replica).0 } else { BatchSeq(0) }
     }
 
-    /// Records losses, as far as the batch has room.
+    /// Records pending losses until the batch is full.
     pub(in crate::core) fn record_losses(&mut self) {
         while self.log.wal.has_room_for(0)
             && let Some((slot, group, replica, loss)) = self.log.losses.pop()
@@ -163,16 +163,15 @@ impl Host {
         }
     }
 
-    /// Evicts the durable but unapplied entries of a group whose commit index has not moved for an election time-out, or
-    /// whose engine has taken nothing for so long.
-    /// Entries that are about to be applied stay, because they would have to be read again at once.
+    /// Evicts the durable but unapplied entries of a group whose commit index has not advanced for an election timeout, or whose
+    /// engine has accepted no entries for that long. Entries that are about to be applied stay, because they would have to be
+    /// read back immediately.
     ///
-    /// A core whose memory is full takes neither proposals nor appends. If entries could be evicted only after a
-    /// majority had them, full cores would wait for each other forever, and a group without a majority would block all
-    /// other groups of its core.
+    /// A core whose memory is full accepts neither proposals nor appends. If entries could be evicted only after a quorum had
+    /// them, full cores would deadlock, and a group without a quorum would block all other groups on its core.
     fn evict_stuck(&mut self, slot: Slot) {
         let Replica { raft, engine, .. } = &mut self.groups[slot];
-        // What an engine is too slow for stays committed, and is read again when it has time.
+        // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
         let (now, commit) = (self.cx.now, if engine.is_some() { raft.applied() } else { raft.commit() });
         if raft.last().index == raft.applied() || planted(Bug::UncommittedStay) {
             self.log.evicting.stuck.remove(&slot);
@@ -192,7 +191,7 @@ impl Host {
         }
     }
 
-    /// Repeats the reads that the disk failed to serve.
+    /// Retries the reads that failed with an I/O error.
     pub(in crate::core) fn fetch_again(&mut self) {
         for (group, Fetching { slot, replica, fetch }) in std::mem::take(&mut self.log.refused) {
             let held = &self.groups[slot];
@@ -210,7 +209,7 @@ mod tests {
     use bytes::Bytes;
     use raftyard_raft::Body;
 
-    /// Its log takes more memory than it may, and no majority has the entries.
+    /// A leader whose uncommitted entries exceed the memory limit.
     fn full_host() -> TestHost {
         let mut host = TestHost::with(|config| config.log_bytes_max = 10_000);
         host.lead_group(1, &[1, 2], &[]);
@@ -222,7 +221,7 @@ mod tests {
         host
     }
 
-    /// What the disk was asked for comes.
+    /// Issues the pending disk reads and delivers their results.
     fn read(host: &mut TestHost) {
         host.poll_fetches(0);
         host.write();
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_no_majority_takes_leave_memory_after_a_while() {
+    fn uncommitted_entries_are_evicted_after_an_election_timeout() {
         let mut host = full_host();
         let timeout = host.cx.settings.election_timeout_min;
         host.evict();
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_left_memory_come_back_to_be_applied() {
+    fn evicted_entries_are_read_back_to_be_applied() {
         let mut host = full_host();
         host.groups[0].raft.evict_unapplied();
         host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
@@ -257,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_disk_lost_of_a_replica_that_left_is_not_missed_by_the_next() {
+    fn loss_is_not_attributed_to_the_next_replica_in_the_slot() {
         for stays in [true, false] {
             let mut host = full_host();
             host.groups[0].raft.evict_unapplied();

@@ -11,7 +11,7 @@ use raftyard_raft::{Body, Configuration, GroupId, Message, NodeId, Receipt, Repl
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;
 
-/// Sends the answer to a compaction request.
+/// The reply channel of a compaction request.
 pub(in crate::core) type CompactReply = Reply<Result<(), CompactError>>;
 
 /// A message without entries that must not be sent before its batch is durable.
@@ -32,14 +32,14 @@ impl HeldMessage {
     }
 }
 
-/// Who is notified when a group is created.
+/// The party that is notified when a group is created.
 #[derive(Debug)]
 pub(in crate::core) enum Requester {
-    /// Nobody: the core re-creates a replica by itself.
+    /// No caller is waiting, because the core is re-creating a replica automatically.
     Core,
-    /// The caller of a request for this group alone.
+    /// The caller of a request for this single group.
     Alone(Reply<Result<(), CreateGroupError>>),
-    /// The call with this number, which creates many groups.
+    /// The bulk creation call with this number.
     Call(u64),
 }
 
@@ -51,13 +51,13 @@ pub(in crate::core) struct Creation {
     pub(in crate::core) configuration: Configuration,
     /// The identity to store ([`GroupIdentity::stored`](crate::identity::GroupIdentity::stored)).
     pub(in crate::core) identity: u64,
-    /// Whether it campaigns at once.
+    /// Whether the replica campaigns immediately.
     pub(in crate::core) preferred: bool,
     /// Opened before anything is recorded, so that a recorded group can always be opened.
     pub(in crate::core) machine: OpenedMachine,
     /// The slot of the replica that this one replaces. The group index no longer refers to it.
     pub(in crate::core) replaces: Option<Slot>,
-    /// Who is notified.
+    /// The party to notify.
     pub(in crate::core) requester: Requester,
 }
 
@@ -67,7 +67,7 @@ impl std::fmt::Debug for Creation {
     }
 }
 
-/// What continues when its batch is durable.
+/// An action that runs when its batch is durable.
 #[derive(Debug)]
 pub(in crate::core) enum Waiting {
     /// A replica is notified that its records are durable.
@@ -76,7 +76,7 @@ pub(in crate::core) enum Waiting {
     Message(Slot, HeldMessage),
     /// The replica of a new group is opened.
     Creation(Box<Creation>),
-    /// A replica is opened again with what the disk has left of it.
+    /// A replica is reopened with the data that remains on disk.
     Reopening(Slot, Box<RecoveredGroup>),
     /// The removal of a group is confirmed.
     Removal(Slot, Reply<Result<(), RemoveError>>),
@@ -84,23 +84,23 @@ pub(in crate::core) enum Waiting {
     Compacted(CompactReply),
     /// The handshake with a peer continues, because its identity is recorded.
     Peer(LinkId),
-    /// A group has begun to move to this core.
+    /// A group has started to move to this core.
     Arrival(MoveId),
-    /// This core's log holds all of a group that moves here.
+    /// This core's log holds the complete copy of a group that is moving here.
     MovedIn(MoveId),
     /// This core's log records that a group has left it.
     MovedOut(GroupId),
 }
 
-/// Everything that waits, in the order of the batches.
+/// The waiting actions, in batch order.
 #[derive(Debug, Default)]
 pub(in crate::core) struct DurableQueue {
     waiting: VecDeque<(BatchSeq, Waiting)>,
 }
 
 impl DurableQueue {
-    /// Adds `what`, to continue when batch `seq` is durable. If something in the queue waits for a later batch, `what`
-    /// waits for that one too, so that the queue keeps its order.
+    /// Queues `what` until batch `seq` is durable. If an earlier item waits for a later batch, `what` waits for that batch too,
+    /// so that the queue stays in order.
     pub(in crate::core) fn push(&mut self, seq: BatchSeq, what: Waiting) {
         let seq = self.waiting.back().map_or(seq, |&(last, _)| last.max(seq));
         self.waiting.push_back((seq, what));
@@ -129,7 +129,7 @@ impl DurableQueue {
         self.waiting.iter().any(|(_, what)| of(what))
     }
 
-    /// Removes everything. For a log that failed, because it will release no more batches.
+    /// Removes all items. Used when the log has failed and will release no further batches.
     pub(in crate::core) fn drain(&mut self) -> impl Iterator<Item = Waiting> + '_ {
         self.waiting.drain(..).map(|(_, what)| what)
     }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_told_before_its_batch_is_durable() {
+    fn nothing_is_released_before_its_batch_is_durable() {
         let mut queue = DurableQueue::default();
         queue.push(BatchSeq(5), waiting(1));
         queue.push(BatchSeq(6), waiting(2));
@@ -160,17 +160,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_durable_before_overtakes_nothing_that_waits() {
+    fn item_of_an_older_batch_does_not_overtake_earlier_items() {
         let mut queue = DurableQueue::default();
         queue.push(BatchSeq(5), waiting(1));
-        // What it speaks of is in an older batch.
+        // This item depends only on an older batch.
         queue.push(BatchSeq(3), waiting(2));
         assert!(released(&mut queue, 4).is_empty());
         assert_eq!(released(&mut queue, 5), [1, 2].map(LinkId::accepted));
     }
 
     #[test]
-    fn a_replica_may_not_leave_while_its_answers_wait() {
+    fn queue_holds_a_slot_until_its_message_is_released() {
         let (mut queue, body) = (DurableQueue::default(), Body::VoteAnswer { granted: true });
         let (from, to, term, node) = (ReplicaId(1), ReplicaId(2), Term(1), NodeId(2));
         queue.push(BatchSeq(5), Waiting::Message(3, HeldMessage { group: GroupId(1), from, to, term, body, node }));

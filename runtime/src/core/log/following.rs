@@ -46,7 +46,7 @@ impl Following {
         }
     }
 
-    /// Continues the waiting requests. Returns those whose replicas have stopped or moved, for the core to route again.
+    /// Continues the waiting requests. Returns the requests whose replicas have stopped or moved, for the core to route again.
     pub(in crate::core) fn advance(&mut self, host: &mut Host) -> Vec<Mail> {
         let mut returned = Vec::new();
         for (query, pin, ticket) in std::mem::take(&mut self.unconfirmed) {

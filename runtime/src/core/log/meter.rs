@@ -1,14 +1,14 @@
-//! Measures a log by the times of the core's inputs. Nothing that the core does depends on it.
+//! Measures a log, using the timestamps of the core's inputs. The core's behaviour does not depend on these measurements.
 
 use crate::health::{DiskHealth, WriteLatency};
 use raftyard_raft::Instant;
 use raftyard_storage::wal::{BatchSeq, Wal};
 use std::collections::VecDeque;
 
-/// What a log has written, and how long that took.
+/// The write volume and write latency of a log.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Meter {
-    /// The batches under way, and when each was submitted. The log's depth limits them.
+    /// The batches in flight, and when each was submitted. Bounded by the log's queue depth.
     pending: VecDeque<(BatchSeq, Instant)>,
     writes: WriteLatency,
     entries: u64,
@@ -23,7 +23,7 @@ impl Meter {
 
     /// Notes which batches were submitted, and which became durable, in this turn.
     pub(in crate::core) fn note_turn(&mut self, wal: &Wal, now: Instant) {
-        // A full disk is not a slow one.
+        // Time spent waiting for disk space does not count as write latency.
         if wal.awaits_room() {
             return self.pending.clear();
         }

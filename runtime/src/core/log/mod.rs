@@ -1,4 +1,4 @@
-//! The log of a core: what waits for it to become durable, what is read back from it, and how its entries leave memory.
+//! A core's log: actions that wait for durability, reads from disk, and eviction of entries from memory.
 
 pub(super) mod disk;
 pub(super) mod durable;
@@ -15,14 +15,14 @@ use raftyard_storage::wal::{FetchId, Wal};
 use readers::Readers;
 use rustc_hash::FxHashMap;
 
-/// The log of a core, and the operations under way on it.
+/// The log of a core, and the operations in progress on it.
 pub(super) struct Log {
     pub(super) wal: Wal,
     pub(super) durable: DurableQueue,
     pub(super) meter: Meter,
-    /// Reads under way, and the replicas that requested them.
+    /// Reads in flight, and the replicas that requested them.
     fetching: FxHashMap<FetchId, Fetching>,
-    /// Reads that the disk failed to serve. They are repeated after a while.
+    /// Reads that failed with an I/O error. They are retried after a delay.
     pub(super) refused: Vec<(GroupId, Fetching)>,
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
@@ -30,7 +30,7 @@ pub(super) struct Log {
     readers: Readers,
     /// When to ask a full disk for space again.
     pub(super) retry_at: Instant,
-    /// When to write another batch behind the newest one, which proves that that one is durable.
+    /// When to write a further batch after the newest batch, to prove that the newest batch was durable.
     pub(super) seal_at: Option<Instant>,
 }
 

@@ -1,7 +1,7 @@
-//! Callers who read a group's log: its committed entries, and those that are committed next.
+//! Serves callers that read a group's committed entries or wait for new ones.
 //!
-//! However many they are, they must not delay the groups of their core: a turn serves only so many of them, and the disk
-//! reads only for so many at a time. The others wait, up to a limit.
+//! Readers must not delay the groups on their core, however many there are. Each turn therefore serves a bounded number of
+//! readers, and a bounded number of disk reads is in flight. Other readers wait in a bounded queue.
 
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
@@ -13,13 +13,14 @@ use raftyard_storage::wal::{FetchError, FetchId, FetchedData};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// Bytes of entries in one answer, so that no answer takes long.
+/// Maximum size of the entries in one response, so that no response takes long to build.
 pub(in crate::core) const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// Callers who wait for an entry that is not committed, or for others to be served.
+/// Maximum number of requests that wait, either for an entry to be committed or for their turn.
 const WAITING_MAX: usize = 1 << 16;
-/// Callers for whom the disk reads at a time. It also reads for replicas, which apply and send these entries.
+/// Maximum number of disk reads in flight for callers. The disk also serves replicas, which read entries to apply and send them.
 const READING_MAX: usize = 64;
-/// Answers, and entries in them, that callers get while a turn takes its inputs, and as many again at its end.
+/// Maximum number of responses plus the entries in them. The limit applies once while a turn handles its inputs, and once more at
+/// the end of the turn.
 const SERVED_MAX: usize = 1 << 13;
 
 /// A request for committed entries.
@@ -34,40 +35,40 @@ pub(in crate::core) struct Query {
     pub(in crate::core) reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
 }
 
-/// The requests that are not answered.
+/// The pending requests.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Those who can be served as soon as a turn has room for them.
+    /// Requests that can be served as soon as a turn has capacity.
     due: VecDeque<Query>,
-    /// Those whose entries are on disk alone, while it reads for others.
+    /// Requests that need a disk read and wait because `READING_MAX` reads are in flight.
     queued: VecDeque<Query>,
-    /// Those whose entries are being read from disk.
+    /// Requests whose entries are being read from disk.
     reading: FxHashMap<FetchId, Query>,
-    /// Those whose first entry is not committed yet.
+    /// Requests whose first entry is not committed yet.
     waiting: FxHashMap<GroupId, Vec<Query>>,
     waiting_count: usize,
-    /// Answers, and entries in them, that count towards `SERVED_MAX`.
+    /// The number of responses and entries that count towards `SERVED_MAX`.
     served: usize,
-    /// Whether this turn has looked for callers who left. That takes long when very many wait.
+    /// Whether this turn has already scanned for cancelled requests. The scan is slow when many requests wait.
     swept: bool,
 }
 
 /// Where the entries of a request are.
 enum Found {
     Here(Vec<LogEntry>),
-    /// On disk alone, up to this one at most.
+    /// Only on disk. Read at most up to this index.
     OnDisk(LogIndex),
     NotYet,
-    /// Nobody has looked: this turn has served enough.
+    /// Not looked up, because this turn has reached `SERVED_MAX`.
     Unknown,
 }
 
 impl Readers {
-    /// Whether too many wait already.
+    /// Whether the limit on waiting requests is reached.
     fn is_full(&mut self) -> bool {
         let others = self.due.len() + self.queued.len();
         if self.waiting_count + others >= WAITING_MAX && !std::mem::replace(&mut self.swept, true) {
-            // Whoever left is noticed only now.
+            // Cancelled requests are detected only here.
             self.waiting.retain(|_, waiting| {
                 waiting.retain(|query| !query.reply.is_closed());
                 !waiting.is_empty()
@@ -77,13 +78,13 @@ impl Readers {
         self.waiting_count + others >= WAITING_MAX
     }
 
-    /// Keeps a caller until there is another entry.
+    /// Parks a request until its first entry is available.
     fn keep(&mut self, query: Query) {
         self.waiting_count += 1;
         self.waiting.entry(query.group).or_default().push(query);
     }
 
-    /// The entries of a group up to `applied` can be read.
+    /// Wakes a group's requests whose first entry is at or below `applied`.
     fn wake(&mut self, group: GroupId, applied: LogIndex) {
         let Some(waiting) = self.waiting.get_mut(&group) else { return };
         let before = waiting.len();
@@ -100,13 +101,13 @@ impl Readers {
         waiting
     }
 
-    /// Whether nobody has read, or wanted to, since the last turn. Most cores have no readers.
+    /// Whether no request was served or queued since the last turn. Most cores have no readers.
     #[inline]
     fn is_idle(&self) -> bool {
         self.served == 0 && !self.swept && self.due.is_empty() && self.queued.is_empty()
     }
 
-    /// Whether anybody can be served now.
+    /// Whether any request can be served now.
     #[inline]
     fn has_work(&self) -> bool {
         !self.due.is_empty() || (!self.queued.is_empty() && self.reading.len() < READING_MAX)
@@ -160,18 +161,18 @@ impl Host {
         self.log.readers.is_idle()
     }
 
-    /// Whether callers wait who can be served now.
+    /// Whether any waiting request can be served now.
     #[inline]
     pub(in crate::core) fn has_readers(&self) -> bool {
         self.log.readers.has_work()
     }
 
-    /// A turn has taken its inputs, or ends: callers may be served again.
+    /// Resets the serving budget. Called after a turn has handled its inputs, and at the end of the turn.
     pub(in crate::core) fn renew_readers(&mut self) {
         (self.log.readers.served, self.log.readers.swept) = (0, false);
     }
 
-    /// The next request that waited to be served. Its group may be on its way to another core by now, or there.
+    /// The next request that is ready to be served. Its group may be moving, or have moved, to another core by now.
     pub(in crate::core) fn next_reader(&mut self) -> Option<Mail> {
         let readers = &mut self.log.readers;
         if readers.served >= SERVED_MAX || !readers.has_work() {
@@ -188,7 +189,7 @@ impl Host {
             return Err(EntriesError::Compacted { first: base.next() });
         }
         if query.first > last {
-            // Nobody waits for entries that were not asked for.
+            // An empty range returns immediately instead of waiting.
             return Ok(if query.first > query.last { Found::Here(Vec::new()) } else { Found::NotYet });
         }
         if query.first < raft.first_in_memory() {
@@ -205,7 +206,7 @@ impl Host {
         Ok(Found::Here(entries.map(|(_, entry)| LogEntry::of(entry)).collect()))
     }
 
-    /// Takes what was read for a caller, if anybody asked for it.
+    /// Handles a completed disk read if it belongs to a reader. Any other read is returned to the caller.
     pub(super) fn take_entries_for_reader(&mut self, id: FetchId, result: Result<FetchedData, FetchError>) -> Entries {
         let Some(query) = self.log.readers.reading.remove(&id) else { return Entries::Others(id, result) };
         let group = query.group;
@@ -226,7 +227,7 @@ impl Host {
         }
     }
 
-    /// A replica has applied more: the callers who waited for that are served at the end of the turn.
+    /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
     #[inline]
     pub(in crate::core) fn note_applied(&mut self, slot: Slot) {
         if !self.log.readers.waiting.is_empty() {
@@ -235,12 +236,12 @@ impl Host {
         }
     }
 
-    /// Gives back the callers who wait for entries of a group that leaves.
+    /// Removes and returns the requests that wait for entries of a group that leaves this core.
     pub(in crate::core) fn take_readers(&mut self, group: GroupId) -> impl Iterator<Item = Mail> + use<> {
         self.log.readers.take_waiting(group).into_iter().map(Mail::from)
     }
 
-    /// Answers the callers who wait for entries of a group that stops.
+    /// Fails the requests that wait for entries of a group that stops.
     pub(in crate::core) fn give_up_readers(&mut self, group: GroupId, why: Unknown) {
         if self.log.readers.waiting.is_empty() {
             return;
@@ -250,7 +251,7 @@ impl Host {
         }
     }
 
-    /// Answers all callers, because the log failed.
+    /// Fails all requests, because the log failed.
     pub(in crate::core) fn fail_readers(&mut self) {
         let Readers { due, queued, reading, waiting, .. } = std::mem::take(&mut self.log.readers);
         let others = reading.into_values().chain(waiting.into_values().flatten());
@@ -285,7 +286,7 @@ mod tests {
         answer.iter().map(|entry| entry.index.0).collect()
     }
 
-    /// The leader of a group of one, which begins its term with an entry and writes so many more.
+    /// The leader of a single-voter group, whose log has the initial entry of its term and `commands` commands.
     fn written(commands: u64) -> TestHost {
         let mut host = TestHost::new();
         host.lead_group(1, &[1], &[]);
@@ -300,7 +301,7 @@ mod tests {
         serve(host);
     }
 
-    /// The end of a turn, as far as readers are concerned.
+    /// Runs the part of the end of a turn that serves readers.
     fn serve(host: &mut TestHost) {
         host.renew_readers();
         while let Some(Mail::Entries { group, first, last, bytes_max, wait, reply }) = host.next_reader() {
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_answered_by_size_and_never_with_nothing() {
+    fn response_is_limited_by_size_but_has_at_least_one_available_entry() {
         let mut host = written(4);
         assert_eq!(read(&mut host, 1, u64::MAX, usize::MAX), [1, 2, 3, 4, 5]);
         assert_eq!(read(&mut host, 2, 3, usize::MAX), [2, 3]);
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_told_of_the_next_entry_or_that_there_will_be_none() {
+    fn waiting_reader_gets_the_next_entry_or_fails_when_the_group_is_removed() {
         let mut host = written(1);
         let (next, later) = (ask(&mut host, 3, 9, usize::MAX, true), ask(&mut host, 5, 9, usize::MAX, true));
         assert!(is_awaited(&next));
@@ -340,21 +341,21 @@ mod tests {
     }
 
     #[test]
-    fn those_who_left_make_room_for_others() {
+    fn cancelled_requests_free_capacity_for_new_readers() {
         let mut host = written(1);
         let ask = |host: &mut TestHost| ask(host, 9, 9, 0, true);
         let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| ask(&mut host)).collect();
         let refused = ask(&mut host).try_recv().expect("answered");
         assert!(matches!(refused, Err(EntriesError::Unavailable(Unavailable::Overloaded(_)))), "{refused:?}");
         waiting.truncate(10);
-        assert!(ask(&mut host).try_recv().is_ok_and(|answer| answer.is_err()), "nobody looks twice in a turn");
+        assert!(ask(&mut host).try_recv().is_ok_and(|answer| answer.is_err()), "only one scan runs per turn");
         serve(&mut host);
         assert!(is_awaited(&ask(&mut host)));
         assert!(waiting.iter().all(is_awaited));
         assert_eq!(host.log.readers.waiting_count, 11);
     }
 
-    /// What the disk was asked for comes.
+    /// Completes the pending disk reads and delivers their results.
     fn read_disk(host: &mut TestHost) {
         host.write();
         while let Some(fetched) = host.log.wal.poll_fetched() {
@@ -364,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_reads_a_group_that_is_paused_to_move_waits_for_it() {
+    fn reader_of_a_paused_group_is_rerouted_instead_of_failed() {
         let mut host = written(4);
         host.groups[0].raft.evict(LogIndex(5));
         let answer = ask(&mut host, 1, 5, usize::MAX, false);
@@ -376,12 +377,12 @@ mod tests {
         host.pause(0, MoveStep::Copying);
         read_disk(&mut host);
         assert!(is_awaited(&answer), "it has not failed");
-        // The core knows where requests for such a group belong.
+        // The request is returned to the core, which routes requests for moving groups.
         assert!(matches!(host.next_reader(), Some(Mail::Entries { first: LogIndex(1), .. })));
     }
 
     #[test]
-    fn the_disk_reads_for_so_many_at_a_time_and_so_many_wait() {
+    fn disk_reads_and_waiting_readers_are_bounded() {
         let mut host = written(4);
         host.groups[0].raft.evict(LogIndex(5));
         let waiting: Vec<_> = (0..READING_MAX + WAITING_MAX).map(|_| ask(&mut host, 2, 2, 0, false)).collect();
@@ -396,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_serves_only_so_many_and_the_next_goes_on() {
+    fn readers_beyond_the_turn_limit_are_served_in_the_next_turn() {
         let mut host = written(1);
         let waiting: Vec<_> = (0..SERVED_MAX).map(|_| ask(&mut host, 3, 9, usize::MAX, true)).collect();
         write(&mut host);
@@ -406,7 +407,7 @@ mod tests {
         assert!(host.has_readers());
         serve(&mut host);
         assert_eq!((served(&waiting), host.has_readers()), (SERVED_MAX, false));
-        // Those who don't wait for an entry are no exception.
+        // The limit also applies to requests that do not wait for an entry.
         let asked: Vec<_> = (0..SERVED_MAX).map(|_| ask(&mut host, 3, 3, 0, false)).collect();
         assert_eq!(served(&asked), SERVED_MAX / 2);
         serve(&mut host);
