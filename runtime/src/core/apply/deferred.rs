@@ -1,4 +1,4 @@
-//! Requests that wait a bounded time for news about a state machine: the apply status of a group, a leadership transfer to
+//! Requests that wait a bounded time for information from a state machine: the apply status of a group, a leadership transfer to
 //! a lagging follower, and a compaction beyond the last durable position that the engine reported.
 
 use super::backlog::Mark;
@@ -78,7 +78,7 @@ impl Host {
         }
     }
 
-    /// Answers the status requests that are complete or have expired. Called in each turn.
+    /// Responds to the status requests that are complete or have expired. Called in each turn.
     #[inline]
     pub(in crate::core) fn answer_apply_statuses(&mut self) {
         if self.watch.status_requests.is_empty() {

@@ -1,8 +1,8 @@
 //! Asks state machines again for their durable position, so that a log is compacted after a late fsync even if its group
 //! receives no further request.
 //!
-//! A state machine is asked only while the answer could free space: its log is due for compaction, or the disk is full.
-//! Idle groups with short logs cost nothing.
+//! A state machine is asked only when the result could free space: its log is due for compaction, or the disk is full. Idle
+//! groups with short logs cost nothing.
 
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
@@ -44,7 +44,7 @@ impl DurabilityChecks {
                 host.poll_again(slot);
             }
         }
-        // On a full disk the compaction itself visits every group, but it can only see an engine's last answer.
+        // On a full disk, compaction visits every group anyway, but it sees only the position that an engine last reported.
         if host.log.wal.is_full() && host.cx.has_engines() {
             for _ in 0..host.groups.count().min(RECHECKED_MAX) {
                 self.hand = (self.hand + 1) % host.groups.count();

@@ -17,7 +17,7 @@ const ASK_AFTER: u32 = 2;
 /// The number of heartbeat intervals within which a new leader has received the reports of its lagging followers.
 const REPORTED_AFTER: u32 = 3;
 
-/// What a leader knows about the state machines of its group.
+/// A leader's view of the state machines in its group.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
     /// The last report of each lagging follower, and when it arrived or the follower was last asked.
@@ -102,7 +102,7 @@ impl Host {
         }
     }
 
-    /// Tells the target of a transfer how far a busy leader has applied, so that the target need not do better.
+    /// Reports a busy leader's applied index to the target of a transfer, so that the target only has to catch up that far.
     pub(super) fn report_to_transferee(&mut self, slot: Slot, backlog: &Backlog) {
         let (raft, state) = (&self.groups[slot].raft, backlog.state());
         let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
@@ -124,8 +124,8 @@ impl Host {
             && !self.links.supports(member.node, ApplyReport::WIRE_VERSION)
     }
 
-    /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the
-    /// group if a transfer has begun.
+    /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the group
+    /// if a transfer was started.
     pub(super) fn hand_over_if_stalled(&mut self, slot: Slot, watched: &mut Watched) -> Option<GroupId> {
         let (now, Watched { backlog, leading, .. }) = (self.cx.now, watched);
         if !backlog.is_overdue(self.stall_timeout()) {
@@ -146,7 +146,7 @@ impl Host {
             leading.next_attempt = now.after(self.cx.settings.election_timeout_min);
             return None;
         };
-        // The report tells the successor that a late takeover is better than none.
+        // The report signals to the successor that it should take over even if it is late.
         self.send_report(slot, ApplyState::Stalled, to.node, false);
         self.update(slot, |held, _| held.raft.transfer_leadership(now, to.replica)).ok()?;
         tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");

@@ -49,15 +49,15 @@ pub(super) struct ApplyWatch {
     outbox: BTreeMap<(NodeId, CoreId), Vec<u8>>,
 }
 
-/// What is known about one watched replica.
+/// The apply state of one watched replica.
 #[derive(Default)]
 struct Watched {
     backlog: Backlog,
-    /// Follower: the last report, if that said that the replica lags, with the leader's term and the time.
+    /// Follower: the last report if it was a report of lag, with the leader's term and the time.
     reported: Option<(ApplyState, Term, Instant)>,
     /// Follower: until when the leader counts as stalled.
     leader_stalled_until: Instant,
-    /// Follower: the term in which it began to leave an election to the others, and when.
+    /// Follower: the term in which it started to abstain from campaigning, and when.
     abstains: Option<(Term, Instant)>,
     leading: Leading,
 }
@@ -110,7 +110,7 @@ impl Host {
         }
     }
 
-    /// Samples the watched replicas. Returns the groups whose leadership transfers have begun.
+    /// Samples the watched replicas. Returns the groups for which a leadership transfer was started.
     pub(super) fn sample_replicas(&mut self) -> Vec<GroupId> {
         let (now, mut handed_over) = (self.cx.now, Vec::new());
         self.watch.takeovers.retain(|_, takeover| !takeover.has_expired(now));

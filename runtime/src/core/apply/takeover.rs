@@ -1,9 +1,9 @@
 //! Keeps a follower from becoming the leader before its state machine is ready.
 //!
-//! The leader's knowledge can be out of date, and an idle engine may be unable to get a thread, so the follower has the
-//! last word. It delays a `TimeoutNow` message until its state machine has proved that it is responsive and has caught up.
-//! To Raft this is the same as a slow network. A lagging follower also delays its own campaigns, but only for a bounded
-//! time: a group must never stay without a leader because all its replicas lag.
+//! The leader's knowledge can be out of date, and an idle engine may be unable to get a thread, so the follower makes the final
+//! decision. It delays a `TimeoutNow` message until its state machine has proved that it is responsive and has caught up. To Raft
+//! this is the same as a slow network. A lagging follower also delays its own campaigns, but only for a bounded time: a group
+//! must never stay without a leader because all its replicas lag.
 
 use super::backlog::{LAG_DIVISOR, Mark};
 use crate::apply::ApplyState;
