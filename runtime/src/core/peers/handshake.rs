@@ -1,4 +1,4 @@
-//! Checks who a peer is, before anything that it sends is believed.
+//! Verifies a peer's identity before any of its messages are accepted.
 
 use crate::core::host::Host;
 use crate::core::log::durable::Waiting;
@@ -9,21 +9,21 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::starts::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
-/// Bytes of the largest handshake frame.
+/// Maximum size of a handshake frame.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 
-/// Bytes of the largest frame from a peer that was let in. It holds the largest entry that any node can be configured for:
-/// a log may have entries from another node, or from a time when the limit was higher, and every member needs them.
+/// Maximum size of a frame from an accepted peer. It fits the largest entry that any node can be configured for. A log may
+/// contain entries from another node, or from a time when the limit was higher, and every member needs those entries.
 pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
 
-/// Whether a peer is who it was, and this core's log says so.
+/// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum Identity {
     Known,
     Recording,
     Foreign,
-    /// It runs on an older copy of its data directory, as all its starts up to that number do.
+    /// The peer runs on an older copy of its data directory. That applies to all its incarnations up to this number.
     Outdated(u64),
-    /// The log's batch has no room to record it.
+    /// The current batch has no space to record the identity.
     Busy,
 }
 
@@ -51,9 +51,9 @@ impl Host {
         Ok(())
     }
 
-    /// Compares a peer's store id with the first one ever seen under its node id, and its start with the last one that
-    /// was seen. Both are recorded durably before the peer is answered or believed: neither an emptied disk nor an
-    /// older copy of it can come back as the old node.
+    /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
+    /// seen. Both are recorded durably before this core responds to the peer or accepts its messages. Neither a wiped disk nor an
+    /// older copy of the disk can therefore rejoin as the original node.
     pub(in crate::core) fn identify(
         &mut self,
         node: NodeId,
@@ -86,8 +86,8 @@ impl Host {
         Identity::Recording
     }
 
-    /// Records the data directory of a node, unless it is recorded already. Returns the batch of the log that holds the
-    /// record; `None` if that has no room.
+    /// Records a node's data directory unless it is already recorded. Returns the batch that holds the record, or `None` if the
+    /// current batch has no space.
     fn record_store(&mut self, node: NodeId, store: StoreId) -> Option<BatchSeq> {
         let peer = self.links.peers.get_mut(&node)?;
         if let Some((_, seq)) = peer.store {
@@ -101,7 +101,7 @@ impl Host {
         Some(seq)
     }
 
-    /// Answers a handshake. No other frame is ever sent back over an accepted connection.
+    /// Responds to a handshake. No other frame is ever sent over an accepted connection.
     pub(in crate::core) fn reply(&mut self, link: LinkId, kind: FrameKind, write: impl FnOnce(&mut Vec<u8>)) {
         let mut body = Vec::new();
         write(&mut body);
@@ -125,7 +125,7 @@ mod tests {
     const LINK: LinkId = LinkId::accepted(1);
 
     #[test]
-    fn a_peer_is_believed_once_its_directory_is_on_disk_and_another_never() {
+    fn peer_is_accepted_once_its_store_id_is_durable_and_other_ids_are_rejected() {
         let mut host = TestHost::new();
         let mut identify = |store, written: bool| {
             if written {
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_not_meant_is_told_why() {
+    fn each_handshake_mismatch_has_a_distinct_reason() {
         let host = TestHost::new();
         let right = Hello {
             format: host.links.format,
@@ -160,7 +160,7 @@ mod tests {
         };
         assert!(host.check_hello(&right).is_ok());
         assert!(host.check_hello(&Hello { entry_bytes_max: u32::MAX, frame_bytes_max: u32::MAX, ..right }).is_ok());
-        let refused = |hello: Hello| host.check_hello(&hello).expect_err("it is not meant").to_string();
+        let refused = |hello: Hello| host.check_hello(&hello).expect_err("the handshake is rejected").to_string();
         let wrong = [
             Hello { cluster: 2, ..right },
             Hello { node: NodeId(9), ..right },
@@ -171,6 +171,6 @@ mod tests {
         let mut reasons: Vec<String> = wrong.map(refused).into();
         reasons.sort_unstable();
         reasons.dedup();
-        assert_eq!(reasons.len(), wrong.len(), "each has a reason of its own: {reasons:?}");
+        assert_eq!(reasons.len(), wrong.len(), "the reasons must be distinct: {reasons:?}");
     }
 }

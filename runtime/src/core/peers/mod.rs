@@ -1,4 +1,4 @@
-//! The other nodes: their identities and starts, and which of their cores hosts a group.
+//! The other nodes: their identities and incarnations, and which of their cores hosts a group.
 
 pub(super) mod handshake;
 pub(super) mod retired;
@@ -16,10 +16,10 @@ use raftyard_raft::NodeId;
 use raftyard_storage::starts::{LogMark, PeerStart};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 
-/// Election time-outs between two looks for nodes to forget.
+/// The number of election timeouts between two sweeps for nodes to forget.
 const SWEEP_TIMEOUTS: u32 = 5;
 
-/// What this core knows of another node.
+/// This core's knowledge of another node.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::core) struct Peer {
     /// How many cores it has, from its handshake.
@@ -28,18 +28,18 @@ pub(in crate::core) struct Peer {
     pub(super) boot: u64,
     /// Its data directory, and the batch of this core's log that records it.
     pub(super) store: Option<(StoreId, BatchSeq)>,
-    /// The last start of it that was seen, likewise.
+    /// Its last known incarnation, and the batch that records that.
     pub(super) start: Option<(PeerStart, BatchSeq)>,
-    /// How far its first log has come, by its heartbeats. This is not recorded.
+    /// The progress of its first core's log, according to its heartbeats. This is not persisted.
     pub(super) mark: LogMark,
-    /// It has let this process in, so it knows no other directory of this node, and no later start.
+    /// Whether the peer has accepted this process. If so, it knows no other data directory or later incarnation of this node.
     pub(super) has_welcomed: bool,
     /// The newest wire version that the peer announced in its last handshake; 0 before the first handshake.
     pub(super) wire_version: u8,
 }
 
 impl Host {
-    /// Whether a node is among the peers, or could be.
+    /// Whether a node is a peer, or could be added as one.
     pub(in crate::core) fn can_reach(&self, node: NodeId) -> bool {
         let can_meet =
             self.cx.phase == Phase::Running && node != self.cx.config.node && !self.links.retired.contains(node);
@@ -47,7 +47,7 @@ impl Host {
             || can_meet && (self.cx.config.peers.contains(&node) || self.cx.config.directory.has(node))
     }
 
-    /// Adds the nodes that groups have named to the peers of all cores, if they can be found.
+    /// Adds the nodes that groups have tried to reach as peers of all cores, if the nodes can be resolved.
     pub(in crate::core) fn meet_wanted(&mut self) {
         for node in self.links.wanted.take() {
             if self.meet(node) {
@@ -58,11 +58,12 @@ impl Host {
         }
     }
 
-    /// Forgets the nodes that were absent at this look and the last, and that no group of this core names. Each core decides for
-    /// itself: a core that still needs another node dials its first core, which dials back, so heartbeats find their way again.
+    /// Forgets the nodes that were absent in this sweep and the previous sweep, and that are not members of any group on this
+    /// core. Each core decides independently. A core that still needs another node dials that node's first core, which dials
+    /// back, so heartbeats are re-established.
     ///
-    /// A configured peer is kept until it has let this process in once. Only its refusal tells a node that it runs on an empty
-    /// directory or an older copy, and the groups that would name that peer may be the very ones that were lost.
+    /// A configured peer is kept until it has accepted this process once. Only a peer's rejection shows a node that it runs on an
+    /// empty data directory or an older copy, and the groups that contain that peer may be exactly the groups that were lost.
     pub(in crate::core) fn forget_unnamed(&mut self) {
         let now = self.cx.now;
         if now.since(self.links.swept.0) < self.cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
@@ -89,14 +90,14 @@ impl Host {
         }
     }
 
-    /// Has the other cores of this node add a node to their peers. The first of them carries the heartbeats of all.
+    /// Asks the other cores of this node to add a peer. The first core needs it too, because it carries all cores' heartbeats.
     pub(in crate::core) fn introduce(&mut self, node: NodeId) {
         for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
             self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Named { node } });
         }
     }
 
-    /// Adds a node to the peers if it can be found. False if it can't, or is one already.
+    /// Adds a node to the peers if it can be resolved. Returns false if it cannot be resolved or is already a peer.
     pub(in crate::core) fn meet(&mut self, node: NodeId) -> bool {
         let meets = !self.links.peers.contains_key(&node) && self.can_reach(node);
         if meets {
@@ -120,7 +121,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     #[test]
-    fn a_node_that_a_group_names_is_dialled_when_it_can_be_found() {
+    fn group_member_is_dialled_once_it_can_be_resolved() {
         let found = Arc::new(AtomicBool::new(false));
         let is_found = Arc::clone(&found);
         let has = move |node| node == NodeId(9) && is_found.load(Ordering::Relaxed);
@@ -144,13 +145,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_gone_and_that_no_group_names_is_dialled_no_more() {
+    fn absent_node_that_is_in_no_group_is_no_longer_dialled() {
         let mut host = TestHost::with(|config| config.directory = Directory(Some(Arc::new(|_| true))));
         assert!([7, 8, 9].into_iter().all(|node| host.meet(NodeId(node))));
         host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(1));
         host.add_group(1, &[1, 8], &[]);
         host.connect(7);
-        // Of the configured peers 2 and 3, one has answered before it went.
+        // Nodes 2 and 3 are configured peers. Node 2 accepted a handshake before it went down.
         host.links.set_cores(NodeId(2), 1);
         let mut dialled = Vec::new();
         for round in 0..6 {
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_a_peer_once_is_known_by_its_directory() {
+    fn former_peer_is_still_checked_against_its_recorded_store_id() {
         let has = |node| node == NodeId(9);
         let config = CoreConfig { directory: Directory(Some(Arc::new(has))), ..CoreConfig::default() };
         let mut host = TestHost::new();

@@ -1,7 +1,8 @@
-//! Nodes that have left the cluster for good. They are neither dialled nor let in, whatever groups and the resolver say.
+//! Nodes that have permanently left the cluster. They are neither dialled nor accepted, even if a group or the resolver lists
+//! them.
 //!
-//! The log records that in the place of the node's data directory. If it only forgot the directory, the node could come back
-//! empty after a restart of this one, and vote a second time in a group that still names it.
+//! The log records the retirement in place of the node's store id. Merely forgetting the store id would be unsafe. After this
+//! node restarts, the retired node could return with an empty disk and vote a second time in a group that still contains it.
 
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
@@ -11,12 +12,12 @@ use std::collections::BTreeSet;
 #[derive(Debug)]
 pub(in crate::core) struct Retired {
     nodes: BTreeSet<NodeId>,
-    /// Those that wait for room in the log.
+    /// Retirements that wait for space in the log.
     unrecorded: Vec<NodeId>,
 }
 
 impl Retired {
-    /// From what the log has recorded of other nodes.
+    /// Builds the set from the peer records in the log.
     pub(in crate::core) fn new(known: &[(NodeId, StoreId)]) -> Retired {
         let nodes = known.iter().filter(|(_, store)| *store == StoreId::RETIRED).map(|(node, _)| *node).collect();
         Retired { nodes, unrecorded: Vec::new() }
@@ -26,7 +27,7 @@ impl Retired {
         self.nodes.contains(&node)
     }
 
-    /// False if the node was retired already.
+    /// Returns false if the node was already retired.
     pub(in crate::core) fn insert(&mut self, node: NodeId) -> bool {
         let is_new = self.nodes.insert(node);
         if is_new && !planted(Bug::RetirementForgotten) {
@@ -35,7 +36,7 @@ impl Retired {
         is_new
     }
 
-    /// Records new ones, as far as the batch has room.
+    /// Records new retirements until the batch is full.
     pub(in crate::core) fn record(&mut self, wal: &mut Wal) {
         while let Some(node) = self.unrecorded.pop_if(|_| wal.has_room_for(0)) {
             wal.record_peer(node, StoreId::RETIRED);

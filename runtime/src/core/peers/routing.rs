@@ -1,5 +1,5 @@
-//! Which core of another node hosts a group. The group's id determines that, unless the group was moved. Then a message
-//! to the wrong core is answered with a redirect, and any message from the group shows where it is.
+//! Tracks which core of another node hosts a group. The group id determines the core, unless the group was moved. In that case a
+//! message to the wrong core triggers a redirect, and any message from the group reveals its location.
 //!
 //! This knowledge may be out of date. It only decides where messages and coalescing requests are sent; the core that
 //! receives them knows whether it hosts the group.
@@ -12,7 +12,8 @@ use crate::wire::{FrameKind, Redirect};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId};
 
-/// Redirects that are followed at once in one interval. Further replicas are found with their leaders' next heartbeats.
+/// Maximum number of redirects per interval that are retried immediately. Other replicas are reached by their leaders' next
+/// heartbeats.
 const FOLLOWED_UP_MAX: usize = 1 << 14;
 
 impl Host {
@@ -25,16 +26,16 @@ impl Host {
         self.links.send_to_core(speaker.from.node, speaker.core, FrameKind::Redirect, &[], &body);
     }
 
-    /// A replica sent a message from that core, so the core hosts it.
+    /// Notes that the core which sent a group's message hosts that group.
     pub(in crate::core) fn learn_from(&mut self, speaker: Speaker, group: GroupId) {
         if speaker.cores > 1 {
             self.learn_core_of(speaker.from.node, speaker.cores, group, speaker.core);
         }
     }
 
-    /// Notes which core of another node hosts a group. If another core was believed to host it, what was agreed with
-    /// that one is dropped, and it gets a release: if this news is out of date, it still hosts the group, and its
-    /// replica would go on relying on heartbeats that no longer stand for it.
+    /// Notes which core of another node hosts a group. If this core assumed a different core, it drops its agreement with that
+    /// core and sends it a release. The release is needed because the new information may be stale. The old core may then still
+    /// host the group, and its replica would keep relying on heartbeats that no longer cover it.
     fn learn_core_of(&mut self, node: NodeId, cores: u16, group: GroupId, core: CoreId) {
         if self.links.core_hosting(node, group) == Some(core) {
             return;
@@ -45,9 +46,8 @@ impl Host {
         self.links.learn_core_of(node, cores, group, core);
     }
 
-    /// Notes how many cores a node has. If it was restarted with another number, its groups are on other cores, and
-    /// what was agreed with the old ones is void. The sessions end first, while it is still known which groups each
-    /// core had.
+    /// Notes how many cores a node has. If the node restarted with a different number, its groups are on other cores, and the
+    /// agreements with the old cores are void. The sessions end first, while the old mapping of groups to cores is still known.
     pub(in crate::core) fn learn_cores(&mut self, node: NodeId, cores: u16) {
         let known = self.links.peers.get(&node).and_then(|peer| peer.cores);
         if known.is_some_and(|known| known != cores) && !planted(Bug::AgreedWithOtherCores) {
@@ -87,13 +87,13 @@ mod tests {
     use crate::core::testing::TestHost;
     use raftyard_raft::Sender;
 
-    /// A group whose id says that it is on the second core of a node that has two.
+    /// A group whose id maps to the second core of a two-core node.
     fn on_second_core() -> GroupId {
         (1..).map(GroupId).find(|group| core_of(*group, 2) == CoreId(1)).expect("half of them")
     }
 
     #[test]
-    fn whoever_asks_the_wrong_core_is_told_the_right_one() {
+    fn message_to_the_wrong_core_is_redirected() {
         let mut host = TestHost::with(|config| config.cores = 2);
         host.connect(2);
         let group = on_second_core();
@@ -102,12 +102,12 @@ mod tests {
         let sent = host.sent();
         assert_eq!(sent.len(), 1);
         assert_eq!((sent[0].to, sent[0].kind), (NodeId(2), FrameKind::Redirect));
-        let told = Redirect::read(&sent[0].body).expect("it can be read");
+        let told = Redirect::read(&sent[0].body).expect("the frame is well-formed");
         assert_eq!((told.group, told.core), (group, CoreId(1)));
     }
 
     #[test]
-    fn a_replica_that_two_cores_believe_to_be_on_the_other_is_followed_once_a_heartbeat() {
+    fn redirect_loop_is_followed_only_once_per_heartbeat() {
         let mut host = TestHost::new();
         let slot = host.lead_group(1, &[1, 2], &[]);
         host.links.set_cores(NodeId(2), 2);

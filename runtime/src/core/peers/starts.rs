@@ -1,23 +1,31 @@
 //! Detects peers that run on an older copy of their data directory, such as a virtual machine that was restored from
 //! last week's backup.
 //!
-//! Such a node has lost what it acknowledged since, votes included, and doesn't know it. So each start of a node has a
-//! number, higher than all before, which is on disk before the node contacts a peer ([`raftyard_storage::starts`]), and
-//! a random name. A core records both, like the id of the directory, before it answers or believes that node, and
-//! shares them with the other cores of its own node. A peer that comes later with a lower number, or with another name
-//! for the recorded start, is refused with that reason. It records that and stops. Its next start gives up all replicas
-//! that it shares with other nodes ([`raftyard_storage::redistribute::forget`]), and their leaders replace them
-//! (`recreation`).
+//! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
+//! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
+//! before the node contacts a peer ([`raftyard_storage::starts`]). A core records the name and the number, as it does the store
+//! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node.
 //!
-//! A copy of a running node has that node's last start. It shows by its first log ([`LogMark`]): heartbeats say how far
-//! that is durable, and the handshake says where a start found it. A durable batch survives every crash, so only a node that
-//! has lost writes is refused for this. While only other cores write, the first one writes a small batch with each heartbeat.
+//! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
+//! reason. The peer records the rejection and stops. On its next start it discards all replicas that it shares with other nodes
+//! ([`raftyard_storage::redistribute::forget`]), and their leaders replace them (`recreation`).
 //!
-//! **What this does not detect**: a copy of a running node that has written only a few batches since, or only in its last second, or whose peers were all
-//! restarted after they last heard it; starts on a full disk
-//! where each write needs new room (btrfs, ext4 that journals data), which have no number; and a copy that was started
-//! [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a later start. A group whose only replica was on the node when the copy was made is kept, even if others joined it later,
-//! since no other node may have its data.
+//! A copy of a running node contains that node's latest incarnation, so it is detected through the first core's log instead
+//! ([`LogMark`]). Heartbeats report how far that log is durable, and the handshake reports where the log ended at startup. A
+//! durable batch survives every crash, so this check rejects only nodes that have lost writes. While only other cores are
+//! writing, the first core writes a small batch with each heartbeat.
+//!
+//! **The following cases are not detected:**
+//!
+//! - A copy of a running node, if the node has written only a few batches since the copy, or wrote only during its last second,
+//!   or if all its peers restarted after their last contact with it.
+//! - Starts on a full disk on which every write needs new space (btrfs, or ext4 with data journaling). Such starts have no
+//!   number.
+//! - A copy that was started [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a
+//!   later incarnation.
+//!
+//! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
+//! data may exist on no other node.
 
 use super::Peer;
 use super::handshake::Identity;
@@ -33,15 +41,16 @@ use raftyard_storage::io::WriteMode;
 use raftyard_storage::starts::{Lineage, LogMark, PeerStart};
 use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
-/// Batches by which a mark lags. Damage to the newest ones looks like a torn write, and must not cost a node all its replicas.
+/// The number of batches by which a mark lags behind the durable position. Corruption of the newest batches looks like a torn
+/// write, and must not cost a node all its replicas.
 const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
 
 /// How the logs of a node have grown since the last heartbeat.
 #[derive(Debug, Default)]
 pub(in crate::core) struct LogGrowth {
-    /// How far this core's log was durable then.
+    /// The durable position of this core's log at the last heartbeat.
     released: Option<BatchSeq>,
-    /// On the first core: batches of other logs for which its own has not grown yet.
+    /// On the first core only: the number of batches in other logs that the first core's log has not yet matched.
     behind: u64,
 }
 
@@ -51,7 +60,7 @@ impl Host {
         growth.behind = (growth.behind + batches).min(MARK_LAG + 1);
     }
 
-    /// With each heartbeat: keeps the first log growing while any log of the node does.
+    /// Keeps the first core's log growing while any log of the node grows. Runs with each heartbeat.
     pub(in crate::core) fn advance_mark(&mut self) {
         let (wal, growth) = (&mut self.log.wal, &mut self.heartbeats.growth);
         let grown = growth.released.replace(wal.released()).map_or(0, |before| wal.released().0 - before.0);
@@ -64,7 +73,7 @@ impl Host {
         }
     }
 
-    /// What the first core sends with the heartbeats of its node.
+    /// The mark that the first core sends with its node's heartbeats.
     pub(in crate::core) fn log_mark(&self) -> LogMark {
         let wal = &self.log.wal;
         let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.released().0 };
@@ -77,7 +86,7 @@ impl Host {
         }
     }
 
-    /// Like [`identify`](Host::identify), after a look at how far the peer's log is.
+    /// Like [`identify`](Host::identify), but first checks that the peer's log has not been rolled back.
     pub(in crate::core) fn check_peer(
         &mut self,
         node: NodeId,
@@ -103,17 +112,17 @@ impl Host {
     pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
         let (met, _) = self.links.peers.get(&node)?.start?;
         let lineage = lineage?;
-        // Who comes with an empty directory lacks the start that was met, too: only one whose starts have no numbers is found out by
-        // its directory alone.
+        // A node with an empty directory also lacks the recorded incarnation, so both planted bugs must disable this check. The
+        // store id alone detects only a node whose starts have no numbers.
         let believed = planted(Bug::OldCopyBelieved) || planted(Bug::StoreNotCompared);
         let older = lineage.lacks(met) && !believed;
         older.then_some(met.number.max(lineage.start.number))
     }
 
-    /// Records the start of a node, unless it is recorded already. Returns the batch of the log that holds the record;
-    /// `None` if that has no room.
+    /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the
+    /// current batch has no space.
     pub(super) fn record_start(&mut self, node: NodeId, start: PeerStart) -> Option<BatchSeq> {
-        // It must not replace the record of a retired node with a large id.
+        // The record must not overwrite the record of a retired node with a large id.
         let record = start.record(node).filter(|(id, _)| !self.links.retired.contains(*id));
         let Some((id, store)) = record else { return Some(BatchSeq(0)) };
         let peer = self.links.peers.get_mut(&node)?;
@@ -130,20 +139,20 @@ impl Host {
         Some(seq)
     }
 
-    /// Shares a peer's start with the other cores of this node: the peer may be restored from a copy before it ever
-    /// connects to them.
+    /// Shares a peer's incarnation with the other cores of this node. The peer may be restored from a copy before it connects to
+    /// them.
     pub(super) fn share_start(&mut self, node: NodeId, lineage: Lineage) {
         for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
             self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
         }
     }
 
-    /// Records a peer's start that another core of this node has seen.
+    /// Records a peer's incarnation that another core of this node has seen.
     pub(in crate::core) fn learn_start(&mut self, node: NodeId, lineage: Lineage) {
-        // This core may have forgotten the node while it was away.
+        // This core may have forgotten the node while that node was down.
         self.meet(node);
         if self.outdated(node, Some(lineage)).is_none() {
-            // If the batch has no room, the start is recorded when the peer connects to this core.
+            // If the batch has no space, the incarnation is recorded when the peer connects to this core.
             self.record_start(node, lineage.start);
         }
     }
@@ -161,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_copy_of_a_directory_is_told_which_start_was_met() {
+    fn older_copy_of_a_directory_is_rejected_with_the_recorded_incarnation() {
         let mut host = TestHost::new();
         meet(&mut host, 7, 70);
         assert!(matches!(meet(&mut host, 6, 60), Identity::Outdated(7)));
@@ -171,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_follows_the_logs_of_other_cores_and_then_rests() {
+    fn log_mark_advances_with_other_cores_logs_and_then_stops() {
         let mut host = TestHost::new();
         meet(&mut host, 7, 70);
         let beat = |host: &mut TestHost| {
@@ -189,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn all_cores_of_a_node_know_which_start_one_of_them_met() {
+    fn peer_incarnation_is_shared_with_all_cores() {
         let mut host = TestHost::with(|config| config.cores = 3);
         meet(&mut host, 7, 70);
         let told: Vec<_> = host
