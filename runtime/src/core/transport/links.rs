@@ -1,6 +1,6 @@
-//! The connections of a core: it sends messages over those that it dialled, and receives them over those that it
-//! accepted. This file decides which peers are let in, what waits to be sent, and when to dial again. It must never
-//! depend on what the messages mean.
+//! A core's connections. The core sends messages over the connections that it dialled, and receives messages over the connections
+//! that it accepted. This file decides which peers are admitted, buffers outgoing data, and schedules reconnects. It must never
+//! depend on the meaning of messages.
 
 mod closing;
 mod error;
@@ -32,8 +32,8 @@ pub(in crate::core) use received::{Received, Speaker};
 
 /// The core that multiplexes the heartbeats of its node.
 pub(in crate::core) const MULTIPLEXER: CoreId = CoreId(0);
-/// Accepted connections that have not introduced themselves; more are closed at once. The others are limited per node
-/// ([`Links::has_place_for`]).
+/// Maximum number of accepted connections that have not sent a handshake. Further connections are closed immediately. Identified
+/// connections are limited per node ([`Links::has_place_for`]).
 const UNIDENTIFIED_MAX: usize = 256;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -48,13 +48,13 @@ const BUFFER_KEPT_BYTES: usize = 4 << 20;
 pub(in crate::core) enum Dialled {
     /// Down, until it is dialled again.
     Resting { until: Instant },
-    /// Connecting, or waiting for the handshake's answer, or for the peer's identity to be durable.
+    /// Connecting, waiting for the handshake response, or waiting for the peer's identity to be durable.
     Greeting { until: Instant },
     /// Messages can be sent.
     Up { since: Instant },
 }
 
-/// The connection to one core of another node, kept over all reconnects.
+/// The connection to one core of another node. This state persists across reconnects.
 #[derive(Debug)]
 struct OutLink {
     node: NodeId,
@@ -100,11 +100,11 @@ struct InLink {
 #[derive(Debug)]
 pub(in crate::core) struct Links {
     pub(in crate::core) peers: BTreeMap<NodeId, Peer>,
-    /// What the log has recorded of nodes that are not among the peers.
+    /// The recorded identities of nodes that are not currently peers.
     remembered: BTreeMap<NodeId, Peer>,
     pub(in crate::core) wanted: Wanted,
     pub(in crate::core) retired: Retired,
-    /// When the core last looked for nodes to forget, and which were absent then.
+    /// When the core last swept for nodes to forget, and which nodes were absent then.
     pub(in crate::core) swept: (Instant, BTreeSet<NodeId>),
     out: Vec<OutLink>,
     out_by_place: FxHashMap<(NodeId, CoreId, Purpose), usize>,
@@ -197,8 +197,8 @@ impl Links {
         self.introduction[0] = self.wire_version;
     }
 
-    /// Dials the first core of every peer; its handshake says how many cores the node has. The core that multiplexes
-    /// heartbeats dials a second connection for these.
+    /// Dials the first core of every peer, whose handshake reports how many cores that node has. The core that multiplexes
+    /// heartbeats dials a second connection for them.
     pub(in crate::core) fn dial_all(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
         let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
         nodes.into_iter().for_each(|node| self.dial_node(node, now, outputs));
@@ -214,7 +214,7 @@ impl Links {
         }
     }
 
-    /// Adds a node to the peers, with what the log has recorded of it, and dials it.
+    /// Adds a node to the peers, with its recorded identity, and dials it.
     pub(in crate::core) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
         self.peers.insert(node, Peer { cores: None, ..peer });
@@ -244,7 +244,7 @@ impl Links {
         let bytes = BatchWriter::bytes_of(message);
         let open = out.writer.open_bytes(&out.buffer);
         let waiting = out.buffer.len() + open;
-        // An entry from a node with higher limits may be larger than the whole buffer. One such is let through.
+        // An entry from a node with higher limits may be larger than the whole buffer. One such message is allowed at a time.
         if waiting + bytes > self.send_buffer_bytes_max
             && (bytes <= self.send_buffer_bytes_max || waiting > self.send_buffer_bytes_max)
         {
@@ -294,7 +294,7 @@ impl Links {
         self.put_apart(place, kind, payload, body)
     }
 
-    /// The same, to a given core.
+    /// Like `send_with_payload`, but to a specific core.
     pub(in crate::core) fn send_to_core(
         &mut self,
         node: NodeId,
@@ -308,8 +308,8 @@ impl Links {
         place.is_some_and(|place| self.put_apart(place, kind, payload, body))
     }
 
-    /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped while the
-    /// connection is still sending the last ones: the next interval repeats them.
+    /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped if the previous
+    /// heartbeats are still in the send buffer, because the next interval repeats them.
     pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
         let Some(&place) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
         let out = &mut self.out[place];
@@ -358,7 +358,7 @@ impl Links {
         self.route(node, group, Purpose::Messages);
     }
 
-    /// Dials the core behind an accepted connection, so that it can be answered.
+    /// Dials the core at the other end of an accepted connection, so that this core can respond to it.
     pub(in crate::core) fn connect_back(&mut self, link: LinkId) {
         if let Some((node, core)) = self.message_sender(link) {
             self.link_to(node, core, Purpose::Messages);
@@ -401,8 +401,8 @@ impl Links {
         }
     }
 
-    /// A connection is up. This core introduces itself on one that it dialled, and waits for the peer to do so on one
-    /// that it accepted.
+    /// Handles a new connection. On a dialled connection, this core sends its handshake. On an accepted connection, it waits for
+    /// the peer's handshake.
     pub(in crate::core) fn handle_up(&mut self, now: Instant, link: LinkId, outputs: &mut VecDeque<Output>) {
         if link.is_accepted() {
             let unidentified =
@@ -426,7 +426,8 @@ impl Links {
         put_frame(out, FrameKind::Hello, &self.introduction, &body);
     }
 
-    /// A connection has ended. Returns the node that has become unreachable, if messages could be sent to it before.
+    /// Handles a closed connection. If the connection was up and carried outgoing messages, returns the node that became
+    /// unreachable.
     pub(in crate::core) fn handle_down(&mut self, now: Instant, link: LinkId) -> Option<NodeId> {
         if link.is_accepted() {
             self.accepted.remove(&link);
@@ -445,8 +446,8 @@ impl Links {
         self.out[place].spare = Some(buffer);
     }
 
-    /// Closes a connection. One that this core dialled is dialled again later. Returns the node that has become
-    /// unreachable, as [`handle_down`](Links::handle_down) does.
+    /// Closes a connection. A dialled connection is dialled again later. Returns the node that has become unreachable, as
+    /// [`handle_down`](Links::handle_down) does.
     pub(in crate::core) fn close(
         &mut self,
         now: Instant,
@@ -485,15 +486,15 @@ impl Links {
         }
     }
 
-    /// Notes which core dialled an accepted connection, and what for.
+    /// Notes which core dialled an accepted connection, and for what purpose.
     pub(in crate::core) fn introduce(&mut self, link: LinkId, core: CoreId, purpose: Purpose) {
         if let Some(accepted) = self.accepted.get_mut(&link) {
             (accepted.core, accepted.purpose) = (core, purpose);
         }
     }
 
-    /// Whether a node with so many cores may open another connection. Each of its cores needs two, and one core a
-    /// third. Twice as many are allowed, since those that were replaced may not have ended yet.
+    /// Whether a node with `cores` cores may open another connection. Each of its cores needs two connections, and one core needs
+    /// a third. Twice that number is allowed, because replaced connections may not have closed yet.
     pub(in crate::core) fn has_place_for(&self, node: NodeId, cores: u16) -> bool {
         let known = self.accepted.values().filter(|accepted| match accepted.state {
             Accepted::Silent { .. } => false,
@@ -601,8 +602,8 @@ impl Links {
     fn back_off(&mut self, place: usize, now: Instant, pause: Option<Duration>) -> Option<NodeId> {
         let out = &mut self.out[place];
         self.out_by_link.remove(&out.link);
-        // Only a connection that lasted resets the back-off: one that the peer ends after each handshake must not be
-        // dialled in a tight loop.
+        // Only a long-lived connection resets the backoff. If the peer closes the connection after each handshake, this core must
+        // not dial in a tight loop.
         let was_up = match out.state {
             Dialled::Up { since } => {
                 if now.since(since) >= BACKOFF_MAX {

@@ -1,4 +1,4 @@
-//! Connections that are not dialled again.
+//! Closes connections without dialling them again.
 
 use super::{Accepted, Dialled, Links, OutLink};
 use crate::core::port::{LinkId, Output};
@@ -13,12 +13,12 @@ impl Links {
         self.peers.clear();
     }
 
-    /// Closes all connections except those for heartbeats, which are still dialled again when they end.
+    /// Closes all connections except heartbeat connections, which are still dialled again if they break.
     pub(in crate::core) fn close_all_but_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
         self.close_but(Some(Purpose::Heartbeats), outputs);
     }
 
-    /// The nodes that are dialled or sought, and with which no connection stands in either direction.
+    /// The peers and wanted nodes with which no connection is established in either direction.
     pub(in crate::core) fn absent(&self) -> BTreeSet<NodeId> {
         let mut absent: BTreeSet<NodeId> = self.peers.keys().copied().chain(self.wanted.nodes()).collect();
         for out in self.out.iter().filter(|out| matches!(out.state, Dialled::Up { .. })) {
@@ -41,8 +41,8 @@ impl Links {
         dialled.map(|out| out.link).chain(accepted.map(|(link, _)| *link)).collect()
     }
 
-    /// Ceases to dial an absent node. Unless it is retired, its directory and its last start stay known, so no other can come
-    /// under its id.
+    /// Stops dialling an absent node. Unless the node is retired, its store id and last incarnation are remembered, so that no
+    /// other node can connect under its id.
     pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {
         self.wanted.remove(node);
         self.remembered.extend(self.peers.remove_entry(&node));

@@ -27,7 +27,7 @@ pub(in crate::core) enum LinkError {
 }
 
 impl LinkError {
-    /// Whether one end has retired the other. That is part of every orderly removal, so it is no error.
+    /// Whether one side has retired the other. That is part of every orderly removal, so it is not an error.
     pub(in crate::core) const fn is_retirement(self) -> bool {
         matches!(
             self,
@@ -41,9 +41,9 @@ impl LinkError {
 mod tests {
     use super::*;
 
-    /// The side that refuses logs the same reason that it sends. "It belongs to cluster 7" was said of the peer there.
+    /// The rejecting side logs the same reason that it sends, so the text must be correct from both points of view.
     #[test]
-    fn a_refusal_is_true_on_both_sides() {
+    fn refusal_message_is_correct_on_both_sides() {
         let (refused, refusal) = (NodeId(2), Refusal::Cluster(7));
         let reason = "the accepting node belongs to cluster 7";
         let here = LinkError::Refused { node: refused, refusal }.to_string();

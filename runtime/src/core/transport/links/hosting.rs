@@ -1,4 +1,4 @@
-//! Which core of another node hosts a group. Its id says so, unless the group was moved.
+//! Tracks which core of another node hosts a group. The group id determines the core, unless the group was moved.
 
 use crate::core::placement::core_of;
 use crate::core::port::CoreId;
@@ -24,7 +24,8 @@ impl Links {
         }
     }
 
-    /// Notes how many cores a node has, by its welcome. If that has changed, its groups are on other cores than before.
+    /// Notes the number of cores from a node's `Welcome` frame. If the number has changed, the node's groups are on other cores
+    /// now.
     pub(in crate::core) fn set_cores(&mut self, node: NodeId, cores: u16) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.has_welcomed = true;

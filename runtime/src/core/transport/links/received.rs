@@ -28,7 +28,7 @@ impl Links {
         self.accepted.keys().any(|&link| self.message_sender(link) == Some((node, core)))
     }
 
-    /// What was received over the newest connection for messages from that core.
+    /// The bytes received over the newest message connection from that core.
     pub(in crate::core) fn received_from(&self, node: NodeId, core: CoreId) -> Option<Received> {
         let newest = self.accepted.iter().rev().find(|&(&link, _)| self.message_sender(link) == Some((node, core)));
         newest.map(|(_, accepted)| accepted.received)

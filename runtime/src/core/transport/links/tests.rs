@@ -3,7 +3,7 @@ use crate::core::placement::core_of;
 use crate::core::testing::TestHost;
 use raftyard_raft::{Body, LogIndex, ReplicaId, Term};
 
-/// The second core of node 1, which has one connection to node 2; and that one.
+/// Returns the links of the second core of node 1, its outputs, and its single connection to node 2.
 fn links() -> (Links, VecDeque<Output>, LinkId) {
     let config = CoreConfig { core: CoreId(1), cores: 2, peers: vec![NodeId(2)], ..CoreConfig::default() };
     let (mut links, mut outputs) = (Links::new(&config, &[], Default::default()), VecDeque::new());
@@ -16,7 +16,7 @@ fn dialled(outputs: &mut VecDeque<Output>) -> Option<LinkId> {
     outputs.drain(..).find_map(|output| if let Output::Dial { link, .. } = output { Some(link) } else { None })
 }
 
-/// How long it waits each time before it dials again, if `fail` ends every connection.
+/// The delay before each reconnect, if `fail` ends every connection.
 fn pauses(times: usize, mut fail: impl FnMut(&mut Links, &mut Instant, LinkId)) -> Vec<u128> {
     let (mut links, mut outputs, mut link) = links();
     let mut now = Instant(0);
@@ -38,7 +38,7 @@ fn heartbeat() -> Message<'static> {
 }
 
 #[test]
-fn a_node_that_is_down_is_dialled_ever_more_seldom() {
+fn unreachable_node_is_dialled_with_exponential_backoff() {
     let pauses = pauses(8, |links, now, link| {
         assert_eq!(links.handle_down(*now, link), None, "nothing was lost");
     });
@@ -46,12 +46,12 @@ fn a_node_that_is_down_is_dialled_ever_more_seldom() {
 }
 
 #[test]
-fn only_a_connection_that_lasted_ends_the_backing_off() {
+fn only_a_long_lived_connection_resets_the_backoff() {
     let mut times = 0;
     let pauses = pauses(5, |links, now, link| {
         links.dialled_up(*now, link);
         times += 1;
-        // The others end after the handshake, as where a proxy stands before a node that is down.
+        // The other connections close right after the handshake, as they would with a proxy in front of a node that is down.
         if times == 4 {
             *now = now.after(Duration::from_secs(1));
         }
@@ -61,7 +61,7 @@ fn only_a_connection_that_lasted_ends_the_backing_off() {
 }
 
 #[test]
-fn a_node_that_refuses_this_one_is_left_alone_for_seconds() {
+fn refusal_delays_the_next_dial_by_five_seconds() {
     let pauses = pauses(2, |links, now, link| {
         links.close(*now, link, true, &mut VecDeque::new());
     });
@@ -69,7 +69,7 @@ fn a_node_that_refuses_this_one_is_left_alone_for_seconds() {
 }
 
 #[test]
-fn a_node_that_dials_is_dialled_at_once() {
+fn incoming_connection_resets_the_backoff() {
     let (mut links, _, link) = links();
     links.close(Instant(0), link, true, &mut VecDeque::new());
     links.reset_backoff(Instant(7), NodeId(2));
@@ -77,7 +77,7 @@ fn a_node_that_dials_is_dialled_at_once() {
 }
 
 #[test]
-fn messages_leave_only_to_who_has_proved_who_it_is_and_one_buffer_at_a_time() {
+fn messages_are_sent_only_to_verified_peers_and_one_buffer_at_a_time() {
     let (mut links, mut outputs, link) = links();
     links.set_cores(NodeId(2), 1);
     assert!(!links.send(NodeId(2), Default::default(), &heartbeat()));
@@ -94,17 +94,17 @@ fn messages_leave_only_to_who_has_proved_who_it_is_and_one_buffer_at_a_time() {
 }
 
 #[test]
-fn what_has_no_room_in_the_buffer_is_dropped_and_said_so() {
+fn send_fails_when_the_buffer_is_full() {
     let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 500);
     host.connect(2);
     let sent = (0..100).take_while(|_| host.links.send(NodeId(2), Default::default(), &heartbeat())).count();
     assert!((1..20).contains(&sent), "{sent}");
     host.sent();
-    assert!(host.links.send(NodeId(2), Default::default(), &heartbeat()), "there is room again");
+    assert!(host.links.send(NodeId(2), Default::default(), &heartbeat()), "the buffer has space again");
 }
 
 #[test]
-fn where_groups_were_moved_to_is_forgotten_when_a_node_has_other_cores() {
+fn moved_groups_are_forgotten_when_a_peers_core_count_changes() {
     let (mut links, ..) = links();
     let (node, third) = (NodeId(2), CoreId(2));
     let group = (1..).map(GroupId).find(|group| core_of(*group, 3) == third).expect("a third of them");
@@ -118,7 +118,7 @@ fn where_groups_were_moved_to_is_forgotten_when_a_node_has_other_cores() {
 }
 
 #[test]
-fn strangers_have_so_many_places_for_so_long() {
+fn unidentified_connections_are_limited_and_time_out() {
     let (mut links, mut outputs, link) = links();
     links.dialled_up(Instant(0), link);
     for n in 0..=UNIDENTIFIED_MAX as u64 {
@@ -136,7 +136,7 @@ fn strangers_have_so_many_places_for_so_long() {
 }
 
 #[test]
-fn the_connection_that_came_last_speaks_for_a_core() {
+fn received_bytes_are_taken_from_the_newest_message_connection() {
     let (mut links, mut outputs, _) = links();
     let from = Sender { node: NodeId(2), keeps_promises: true };
     let purposes = [Purpose::Messages, Purpose::Messages, Purpose::Snapshots];
@@ -150,7 +150,7 @@ fn the_connection_that_came_last_speaks_for_a_core() {
         links.set_accepted_state(link, Accepted::Up { from });
         links.note_received(Instant(9), link, if link == LinkId::accepted(2) { 200 } else { 1000 });
     }
-    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("it is heard").bytes, 200);
+    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 200);
     links.handle_down(Instant(9), LinkId::accepted(2));
-    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("it is heard").bytes, 1000);
+    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 1000);
 }

@@ -1,4 +1,4 @@
-//! Nodes that messages were for and that are not among the peers.
+//! Nodes to which messages were addressed, but which are not peers yet.
 
 use raftyard_raft::NodeId;
 
@@ -25,12 +25,12 @@ impl Wanted {
         self.nodes.retain(|wanted| *wanted != node);
     }
 
-    /// Whether one was added since they were last taken.
+    /// Whether a node was added since the last call to `take`.
     pub(in crate::core) const fn has_new(&self) -> bool {
         self.has_new
     }
 
-    /// All of them. Those that can't be found yet are [kept](Wanted::keep).
+    /// Removes and returns all nodes. The caller re-adds the nodes that it cannot resolve yet with [keep](Wanted::keep).
     pub(in crate::core) fn take(&mut self) -> Vec<NodeId> {
         self.has_new = false;
         std::mem::take(&mut self.nodes)
