@@ -1,24 +1,24 @@
-//! Accounts of the groups that a core works for most: the bytes recorded for them, and the time spent in their state
-//! machines. Only the busiest have an account, so a hundred thousand idle groups cost nothing (space-saving: Metwally,
-//! Agrawal, El Abbadi, 2005).
+//! Load accounting for a core's busiest groups: the bytes recorded for them, and the time spent in their state machines. Only the
+//! busiest groups have an account, so a hundred thousand idle groups cost nothing. This is the Space-Saving algorithm (Metwally,
+//! Agrawal and El Abbadi, 2005).
 
 use crate::group::GroupLoad;
 use raftyard_raft::{GroupId, Instant};
 use std::time::Duration;
 
-/// Most groups that have an account at a time.
+/// Maximum number of groups that have an account at a time.
 const ACCOUNTS_MAX: usize = 16;
-/// Of the work of other groups one piece in so many is counted.
+/// The work of groups without an account is sampled at a rate of one in this number.
 const SAMPLED: u32 = 8;
-/// How long the accounts add up before they begin again.
+/// The length of the window after which the accounts are reset.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// The accounts of a core's busiest groups.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
-    /// The group and the weight of each account. The weight is in nanoseconds; a byte counts as one, which is roughly
-    /// what it takes to record it. It includes the weight of the accounts whose place this one took. Kept apart from
-    /// `loads`, because all of them are searched for most proposals.
+    /// The group and the weight of each account. The weight is in nanoseconds. A byte counts as one nanosecond, roughly the time
+    /// to record it. The weight includes that of the accounts which this account replaced. These vectors are separate from
+    /// `loads`, because most proposals scan them completely.
     groups: Vec<GroupId>,
     weights: Vec<u64>,
     loads: Vec<GroupLoad>,
@@ -32,13 +32,13 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    /// Whether the next piece of a group's work is counted. When all accounts are taken, a group without one is looked at only
-    /// now and then: a busy one gets its turn soon, and for a thousand equal ones the accounts would cost more than they tell.
+    /// Whether to count a group's next unit of work. When all accounts are in use, groups without an account are only sampled. A
+    /// busy group is sampled soon, and with a thousand equally busy groups, exact accounting would cost more than it is worth.
     pub(super) fn counts(&mut self, group: GroupId) -> bool {
         if self.groups.len() < ACCOUNTS_MAX || self.groups.contains(&group) {
             return true;
         }
-        // Steps of the golden ratio fall in with no rhythm of the load.
+        // Golden-ratio steps do not synchronise with any periodic pattern in the load.
         self.draw = self.draw.wrapping_add(0x9e37_79b9);
         self.draw < u32::MAX / SAMPLED
     }
@@ -57,8 +57,8 @@ impl Accounts {
         self.weights[place] += weight;
     }
 
-    /// Opens an account. If all are taken, the new group replaces the one with the least weight and inherits that
-    /// weight, so a group that stays busy ends up among them.
+    /// Opens an account. If all accounts are in use, the new group replaces the account with the lowest weight and inherits that
+    /// weight, so a group that stays busy eventually keeps an account.
     fn open(&mut self, group: GroupId) -> usize {
         let load = GroupLoad { group, bytes: 0, apply_time: Duration::ZERO };
         if self.loads.len() < ACCOUNTS_MAX {
@@ -73,7 +73,7 @@ impl Accounts {
         place
     }
 
-    /// Begins a new window when the current one is over.
+    /// Starts a new window when the current window is over.
     pub(super) fn roll_window(&mut self, now: Instant) {
         if now.since(self.began) >= WINDOW {
             self.last = Some(busiest(&self.loads));
@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_becomes_busy_when_all_accounts_are_taken_gets_one_whatever_its_rhythm() {
+    fn newly_busy_group_gets_an_account_for_any_load_period() {
         for rhythm in 2..=12 {
             let mut accounts = Accounts::default();
             for round in 0..2_000 {

@@ -1,10 +1,9 @@
-//! How many proposals a core accepts, and how it refuses more.
+//! Limits how many proposals a core accepts, and rejects the rest.
 //!
-//! A core answers every proposal that it has accepted, so accepting more than it can process only makes everybody wait:
-//! heartbeats behind appends, and proposals until they expire. A group may have at most `SHARE` times as many proposals
-//! under way as the core has places left (of `proposals_max`). So one greedy group leaves some places free, and a
-//! thousand greedy ones share them evenly (a dynamic threshold, as switches share their memory: Choudhury and Hahne,
-//! 1998).
+//! A core responds to every proposal that it accepts. Accepting more than it can process only adds delay: heartbeats queue behind
+//! appends, and proposals wait until they expire. A group may have at most `SHARE` times as many proposals in flight as the core
+//! has free capacity (out of `proposals_max`). One greedy group therefore leaves some capacity free, and a thousand greedy groups
+//! share it evenly. This is the dynamic threshold scheme for shared switch memory (Choudhury and Hahne, 1998).
 
 use crate::core::admission::Admission;
 use crate::core::group::deadlines::Slot;
@@ -13,11 +12,11 @@ use crate::mail::{Applied, Limit, Overload, ProposeError, Reply};
 use crate::pace::retry_after;
 use raftyard_raft::Instant;
 
-/// Sends the answer to a proposal.
+/// The reply channel of a proposal.
 pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 
-/// A group may hold this many times the places that are left. A larger factor leaves less room beside one greedy group.
-/// A smaller one makes an overloaded core refuse more proposals that it has already taken from its mailbox.
+/// A group may use this many times the remaining capacity. A larger factor leaves less capacity for other groups when one group
+/// is greedy. A smaller factor makes an overloaded core reject more proposals that it has already taken from its mailbox.
 const SHARE: usize = 8;
 
 impl Admission {
@@ -25,7 +24,7 @@ impl Admission {
         host.cx.config.proposals_max.saturating_sub(host.groups.proposals + self.backlog.len())
     }
 
-    /// Whether a group may have another proposal under way.
+    /// Whether a group may have another proposal in flight.
     pub(in crate::core) fn has_place_for(&self, host: &Host, slot: Slot) -> bool {
         let held = &host.groups[slot];
         held.proposals() + self.backlog.of(held.raft.group()) < self.free_places(host).saturating_mul(SHARE)
@@ -33,13 +32,13 @@ impl Admission {
 }
 
 impl Host {
-    /// The error for a limit that is reached. It suggests to retry after the time that proposals take at present,
-    /// because by then the core will have processed about as much as is waiting now.
+    /// The error for a limit that was reached. It suggests retrying after the current proposal latency, because by then the core
+    /// will have processed about as much work as is queued now.
     pub(in crate::core) fn overload(&self, limit: Limit) -> Overload {
         Overload { limit, retry_after: retry_after(self.cx.answer_time.0) }
     }
 
-    /// Notes that proposals were answered. `expires` is when the oldest of them would have expired.
+    /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
     pub(in crate::core) fn note_answered(&mut self, expires: Instant) {
         let taken = Instant(expires.0.saturating_sub(self.cx.config.proposal_timeout.as_nanos() as u64));
         self.cx.answer_time.add(self.cx.now.since(taken));
@@ -53,7 +52,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_greedy_group_leaves_places_to_others() {
+    fn greedy_group_leaves_capacity_for_other_groups() {
         let mut host = TestHost::with(|config| config.proposals_max = 90);
         let (admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
         let mut taken = [0; 2];
@@ -68,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_refused_learns_how_long_proposals_take_now() {
+    fn retry_after_follows_the_current_proposal_latency() {
         let mut host = TestHost::new();
         let timeout = host.cx.config.proposal_timeout;
         let brief = host.overload(Limit::Proposals).retry_after;

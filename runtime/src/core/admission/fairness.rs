@@ -1,14 +1,14 @@
-//! Shares a turn among groups. A group may propose only so much in one turn, so that a greedy one makes no turn long
-//! and no batch large. Its other proposals wait here in a queue of its own, which does not hold up other groups:
-//! however full the mailbox is, the proposal of an idle group is in the next batch.
+//! Shares each turn fairly among groups. A group may propose only a limited amount per turn, so that a greedy group cannot make
+//! turns long or batches large. Its remaining proposals wait here in a per-group queue, which does not block other groups.
+//! However full the mailbox is, an idle group's proposal goes into the next batch.
 //!
-//! Log batches are shared in the same way. One batch takes only so many of a group's entries, on leaders and followers
-//! alike, because every group in the batch waits until all of it is written. Entries that a follower has received
-//! beyond its share wait in the group's own log.
+//! Log batches are shared in the same way. A batch takes a limited amount of each group's entries, on leaders and followers
+//! alike, because every group in a batch waits until the whole batch is written. Entries that a follower has received beyond its
+//! share wait in the group's in-memory log.
 //!
-//! Proposals made during a transfer of leadership wait here too, and are answered with the new leader.
+//! Proposals made during a leadership transfer also wait here, and are then redirected to the new leader.
 //!
-//! Waiting proposals count towards `proposals_max`, like those under way. Their bytes are limited by
+//! Waiting proposals count towards `proposals_max`, like proposals in flight. Their total size is limited by
 //! `uncommitted_bytes_max`.
 
 use super::backpressure::ProposeReply;
@@ -23,13 +23,13 @@ use raftyard_storage::wal::BatchSeq;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// A proposal counts as one unit, plus one for each this many bytes.
+/// A proposal counts as one unit, plus one unit per this many bytes.
 const UNIT_BYTES: usize = 256;
 /// A group counts as the only active one when no other has recorded anything for this many batches.
 const ALONE_AFTER: u64 = 64;
 /// The share of such a group is this many times larger.
 const ALONE_TIMES: usize = 8;
-/// Most waiting proposals taken in one turn, over all groups.
+/// Maximum number of waiting proposals that are served per turn, over all groups.
 const SERVED_MAX: usize = 1024;
 
 /// A proposal that waits because its group has used up its share of the turn.
@@ -43,13 +43,12 @@ struct Deferred {
 /// The proposals that wait for later turns.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// One queue a group, in the order of arrival. A queue that has become empty is removed when its group is next
-    /// served.
+    /// One queue per group, in arrival order. An empty queue is removed when its group is next served.
     queues: FxHashMap<GroupId, VecDeque<Deferred>>,
     /// The groups in the order in which they are served. Each group that has a queue is listed once, unless it is held.
     order: VecDeque<GroupId>,
-    /// Groups whose leadership is being transferred, and until when their proposals are held. Each group once; there
-    /// are few at a time.
+    /// Groups whose leadership is being transferred, and until when their proposals are held. Each group appears once, and the
+    /// list is short.
     held: Vec<(GroupId, Instant)>,
     len: usize,
     /// Bytes of all waiting proposals. At most `uncommitted_bytes_max`.
@@ -133,12 +132,11 @@ impl Admission {
         }
     }
 
-    /// Whether a proposal must wait because its group has used up its share of this turn. An error if the group may
-    /// have no more proposals under way.
+    /// Whether a proposal must wait for a later turn. Returns an error if the group cannot have more proposals in flight.
     fn has_to_wait(&self, host: &Host, slot: Slot, group: GroupId, bytes: usize) -> Result<bool, NotProposed> {
         let held = self.backlog.is_held(group);
         if host.groups[slot].raft.role() != Role::Leader && !held {
-            // A follower answers at once with the name of the leader, however busy this core is.
+            // A follower immediately redirects to the leader, however busy this core is.
             return Ok(false);
         }
         if !self.has_place_for(host, slot) {
@@ -158,7 +156,7 @@ impl Admission {
         }
     }
 
-    /// The log has begun another batch: groups that waited for it have a new share.
+    /// Called when the log has started a new batch. The groups that waited for it get a new share.
     pub(in crate::core) fn go_on_recording(&mut self, host: &mut Host) {
         for slot in std::mem::take(&mut self.backlog.over_share) {
             if host.groups[slot].runs() {
@@ -188,7 +186,7 @@ impl Admission {
     /// Stops holding the groups that have a leader again, or that have been held for too long.
     fn release_held(&mut self, host: &mut Host) {
         for (group, until) in std::mem::take(&mut self.backlog.held) {
-            // A leader that gave up a transfer may campaign in a new term: hold the group until that is decided.
+            // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
             let renews = |slot: &Slot| {
                 let campaigns = host.groups[*slot].raft.role() == Role::Candidate;
                 campaigns && host.cx.now < until.after(host.cx.settings.election_timeout_min)
@@ -292,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_greedy_group_makes_nobody_else_wait() {
+    fn greedy_group_does_not_delay_other_groups() {
         let (mut admission, mut host, slots) = two_groups();
         let greedy: Vec<_> = (0..10).map(|_| propose(&mut admission, &mut host, 1, b"many")).collect();
         let modest = [propose(&mut admission, &mut host, 2, b"one")];
@@ -302,17 +300,17 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_applied_in_the_order_in_which_it_came() {
+    fn deferred_proposals_are_applied_in_arrival_order() {
         let (mut admission, mut host, [slot, _]) = two_groups();
         let mut answers: Vec<_> = (b'a'..b'g').map(|c| propose(&mut admission, &mut host, 1, &[c])).collect();
         host.settle(slot);
-        // The next turn has begun, and the group has all of its share; but others came before this one.
+        // In the next turn the group has its full share again, but earlier proposals are still queued.
         answers.push(propose(&mut admission, &mut host, 1, b"g"));
         admission.serve_backlog(&mut host);
         host.settle(slot);
         host.deliver();
         let places = answers.iter().map(|answer| answer.try_recv().expect("answered").expect("applied").index);
-        assert!(places.is_sorted(), "somebody was overtaken");
+        assert!(places.is_sorted(), "the proposals were reordered");
     }
 
     #[test]
@@ -337,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_for_too_long_is_told_that_nothing_was_proposed() {
+    fn expired_deferred_proposal_fails_as_not_proposed() {
         let (mut admission, mut host, _) = two_groups();
         let answers: Vec<_> = (0..5).map(|_| propose(&mut admission, &mut host, 1, b"x")).collect();
         let timeout = host.cx.config.proposal_timeout;
@@ -350,13 +348,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_wait_are_bounded_and_given_back() {
+    fn deferred_bytes_are_bounded_and_released() {
         let mut host = TestHost::with(|config| (config.turn_share, config.raft.uncommitted_bytes_max) = (1, 1000));
         let (mut admission, slot) = (Admission::default(), host.lead_group(1, &[1], &[]));
         let taken = [(); 2].map(|()| propose(&mut admission, &mut host, 1, &[0; 800]));
         let refused = propose(&mut admission, &mut host, 1, &[0; 800]);
         host.deliver();
-        let why = refused.try_recv().expect("it is answered at once").expect_err("there is no room");
+        let why = refused.try_recv().expect("it is answered at once").expect_err("the backlog is full");
         let ProposeError::NotProposed(NotProposed::Overloaded(overload)) = why else { panic!("{why:?}") };
         assert_eq!(overload.limit, Limit::Uncommitted);
         host.settle(slot);
@@ -366,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_wait_while_the_leadership_is_on_its_way_and_are_told_who_leads() {
+    fn proposals_wait_during_a_transfer_and_are_redirected_to_the_new_leader() {
         let (mut admission, mut host, _) = two_groups();
         let slot = host.lead_group(3, &[1, 2], &[]);
         let now = host.cx.now;
@@ -375,7 +373,7 @@ mod tests {
         let answer = propose(&mut admission, &mut host, 3, b"x");
         admission.serve_backlog(&mut host);
         host.deliver();
-        assert!(is_awaited(&answer), "nobody knows yet who leads");
+        assert!(is_awaited(&answer), "the new leader is not known yet");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         admission.serve_backlog(&mut host);
         host.deliver();

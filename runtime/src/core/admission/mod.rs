@@ -40,7 +40,7 @@ impl Admission {
         self.backlog.take(group)
     }
 
-    /// The groups that this core works for most.
+    /// The groups that put the most load on this core.
     pub(super) fn busiest(&self) -> Vec<GroupLoad> {
         self.accounts.status()
     }
