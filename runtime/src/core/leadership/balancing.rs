@@ -1,10 +1,11 @@
-//! Hands leaderships back to the preferred leaders (`placement`). After elections one node may lead most groups, and do
-//! most of the work. A node that leads a group for which another is preferred hands it over, a few at a time.
+//! Transfers leadership back to preferred leaders (`placement`). After elections, one node may lead most groups and do most of
+//! the work. A node that leads groups whose preferred leader is another node transfers them, a few at a time.
 //!
-//! It must never harm groups that work: no leadership goes to a node that has not been healthy for a while, nor while
-//! anything else is under way in the group, and a node that failed gets none for longer. Followers do nothing here, and
-//! the cost does not depend on the number of groups: those that are not on their preferred leader are on a list, of
-//! which a few are checked with each heartbeat, and none once no group has anywhere to go.
+//! Balancing must never harm healthy groups. Leadership goes only to a node that has been healthy for a while, and only if no
+//! other change is in progress in the group. A node that has failed must wait longer. Followers do nothing here.
+//!
+//! The cost does not depend on the number of groups. Groups that are not on their preferred leader are kept on a list, and a few
+//! of them are checked with each heartbeat. The checks stop once no listed group has a target.
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -20,35 +21,37 @@ use raftyard_raft::{GroupId, Instant, Member, NodeId, Raft, Role};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Leadership transfers under way at a time.
+/// Maximum number of concurrent leadership transfers.
 const HANDOVERS_MAX: usize = 32;
-/// Groups checked with one heartbeat.
+/// Maximum number of groups checked per heartbeat.
 const CHECKED_MAX: usize = 256;
-/// In election time-outs: for how long a node must have been heard without a break before it is handed anything, and a
-/// leader must have led before it hands over. What an operator or a stopping node has transferred stays that long, too.
+/// The number of election timeouts for which a node must be in uninterrupted contact before it receives leadership, and for which
+/// a leader must lead before it hands over. A transfer by an operator or a stopping node therefore also lasts at least this long.
 const HEALTHY_AFTER: u32 = 5;
-/// How long a busy group is waited for. After that it is handed over amid its proposals.
+/// The number of election timeouts to wait for a busy group to become idle. After that it is transferred with proposals in
+/// flight.
 const BUSY_AFTER: u32 = 6 * HEALTHY_AFTER;
-/// Failures that lengthen a node's back-off. They are forgotten after as many pauses without another.
+/// Maximum number of failures that lengthen a node's backoff. The failures are forgotten after this many pauses without a new
+/// one.
 const FAILURES_MAX: u32 = 10;
-/// A node that is silent for so long is not waited for: the next preferred leader leads its groups meanwhile.
+/// The number of election timeouts after which a silent node is skipped. The next preferred leader leads its groups meanwhile.
 const GONE_AFTER: u32 = 30 * HEALTHY_AFTER;
-/// Uncommitted bytes that a busy group may have when it is handed over, and entries that its machine has yet to apply:
-/// with more, proposals would wait for long.
+/// Maximum uncommitted bytes and unapplied entries that a busy group may have when it is transferred. With more, proposals would
+/// wait too long.
 const UNCOMMITTED_BYTES_MAX: usize = 256 << 10;
 const UNAPPLIED_MAX: u64 = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
-    /// It has sent and answered heartbeats for long, and is not in back-off.
+    /// The node has sent and acknowledged heartbeats for long enough, and is not in backoff.
     Healthy,
-    /// It was heard lately, and may soon be healthy.
+    /// The node was in contact recently, and may become healthy soon.
     Unhealthy,
-    /// It has been silent for `GONE_AFTER`, or wants no leaderships.
+    /// The node has been silent for `GONE_AFTER`, or declines to lead.
     Gone,
 }
 
-/// A leadership transfer that is under way.
+/// A leadership transfer in progress.
 #[derive(Debug)]
 struct Handover {
     slot: Slot,
@@ -61,7 +64,7 @@ struct Handover {
 struct Backoff {
     node: NodeId,
     failures: u32,
-    /// It is handed no leadership before this time.
+    /// The node receives no leadership before this time.
     until: Instant,
 }
 
@@ -70,25 +73,25 @@ pub(super) struct Balancing {
     /// Groups led here, and how many of them are not on their preferred leader.
     pub(super) led: usize,
     pub(super) misplaced: usize,
-    /// The groups that are not on their preferred leader, each once. Some may be by now.
+    /// The groups that are not on their preferred leader, each listed once. Some entries may be stale.
     list: VecDeque<Slot>,
-    /// How many of the list have yet to be checked since anything changed.
+    /// The number of listed groups that have not been checked since the last change.
     unchecked: usize,
     /// The health of the peer of each session at the last heartbeat.
     health: Vec<Health>,
     /// Bounded by `HANDOVERS_MAX`.
     handovers: Vec<Handover>,
-    /// At most one a node.
+    /// At most one per node.
     backoffs: Vec<Backoff>,
     /// When the next leadership may be handed over.
     next: Instant,
-    /// When this core started: no silence counts from before.
+    /// When this core started. A peer's silence is counted from this time at the earliest.
     began: Instant,
 }
 
 /// Whether to hand over the leadership of a group.
 enum Verdict {
-    /// This core leads it no more, or is its preferred leader. No witness is one.
+    /// This core no longer leads the group, or is its preferred leader. Witnesses are never preferred.
     Done,
     /// No preferred leader is healthy. Checked again when the health of any node changes.
     NoTarget,
@@ -102,7 +105,7 @@ impl Balancing {
         Balancing { began: now, ..Balancing::default() }
     }
 
-    /// Stops counting a group that is not led here any more, or leaves the core.
+    /// Stops counting a group that is no longer led here, or that leaves the core.
     pub(in crate::core) fn forget(&mut self, led: &mut Led) {
         self.led -= usize::from(led.since != Instant(0));
         self.misplaced -= usize::from(led.misplaced);
@@ -111,7 +114,8 @@ impl Balancing {
 }
 
 impl Host {
-    /// Whether a group can change its leader now: when it is idle, after a while also amid proposals.
+    /// Whether a group can change its leader now. An idle group can do so after `HEALTHY_AFTER`, and a busy group after
+    /// `BUSY_AFTER`.
     fn can_hand_over(&self, slot: Slot, to: Member, waited: Duration) -> bool {
         let held = &self.groups[slot];
         let raft = &held.raft;
@@ -139,7 +143,7 @@ impl Host {
 }
 
 impl Leadership {
-    /// Notes whether a group is led here, and should be. Called after everything that may change that.
+    /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
     pub(in crate::core) fn note_leader(&mut self, host: &mut Host, slot: Slot) {
         let held = &mut host.groups[slot];
         let leads = held.runs() && held.raft.role() == Role::Leader;
@@ -154,7 +158,7 @@ impl Leadership {
             return;
         }
         let first = preferred_leaders(held.raft.group(), held.raft.configuration()).next();
-        // A witness hands over by itself.
+        // A witness transfers its leadership separately, in `hand_over_as_witness`.
         let misplaced = first.is_some_and(|node| node != host.cx.config.node) && !held.is_witness;
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
@@ -164,13 +168,13 @@ impl Leadership {
             self.balancing.list.push_front(slot);
             self.balancing.unchecked += 1;
         } else if misplaced {
-            // The group is on the list since it was led here before, at an unknown place.
+            // The group is still on the list from an earlier period of leadership, at an unknown position.
             self.balancing.unchecked = self.balancing.list.len();
         }
         host.hold_promotions(slot);
     }
 
-    /// Hands over the leaderships that are due, with every heartbeat. Returns their groups.
+    /// Starts the leadership transfers that are due, and returns their groups. Called with every heartbeat.
     pub(in crate::core) fn balance(&mut self, host: &mut Host, now: Instant) -> Vec<GroupId> {
         let mut handed_over = Vec::new();
         let a_second = host.cx.config.leader_handovers_per_second;
@@ -179,7 +183,7 @@ impl Leadership {
         }
         self.end_handovers(host, now);
         self.update_health(host, now);
-        // Transfers that were possible before the last heartbeat are not made up for.
+        // Unused transfer budget from before the last heartbeat does not accumulate.
         let earliest = Instant(now.0.saturating_sub(host.cx.config.heartbeat_interval.as_nanos() as u64));
         self.balancing.next = self.balancing.next.max(earliest);
         for _ in 0..self.balancing.unchecked.min(CHECKED_MAX) {
@@ -209,7 +213,7 @@ impl Leadership {
 
     fn begin_handover(&mut self, host: &mut Host, now: Instant, slot: Slot, to: Member) -> Option<GroupId> {
         let group = host.groups[slot].raft.group();
-        // What the last heartbeats reported may have ended its leadership.
+        // Applying the latest heartbeats may make the replica step down, in which case the transfer fails.
         let begins = host.update(slot, |held, _| held.raft.transfer_leadership(now, to.replica).is_ok());
         if begins {
             self.balancing.handovers.push(Handover { slot, group, to: to.node });
@@ -217,7 +221,7 @@ impl Leadership {
         begins.then_some(group)
     }
 
-    /// Checks the outcome of the transfers under way.
+    /// Checks the outcome of the transfers in progress.
     fn end_handovers(&mut self, host: &mut Host, now: Instant) {
         for handover in std::mem::take(&mut self.balancing.handovers) {
             let Handover { slot, group, to } = handover;
@@ -232,7 +236,7 @@ impl Leadership {
                     // The group took no proposals meanwhile, so this failure counts twice.
                     self.back_off(host, now, to, 2);
                 }
-                // It campaigns for another term, because the other did not take over in time.
+                // The replica campaigns for a new term, because the target did not take over in time.
                 (Role::Candidate, _) => self.balancing.handovers.push(handover),
                 _ if raft.leader().is_none_or(|leader| leader.node == to) => host.cx.counters.leaders_handed_over += 1,
                 _ => {}
@@ -243,7 +247,7 @@ impl Leadership {
     /// Updates the health of all peers. When any changes, the whole list is checked again.
     fn update_health(&mut self, host: &mut Host, now: Instant) {
         for place in 0..=host.heartbeats.sessions.len() {
-            // The first place is for all cores that this one never had a session with.
+            // Index 0 stands for all cores with which this core has never had a session.
             let session = place.checked_sub(1).map(|place| &host.heartbeats.sessions[place]);
             let node = session.map_or(NodeId(0), |session| session.node);
             let health = self.health(host, now, session, node);
@@ -260,14 +264,14 @@ impl Leadership {
         }
     }
 
-    /// Backs off from a node that ceased to be healthy, or did not take over. The more often, the longer it is handed
-    /// nothing: each time, callers that write to the groups that it leads have to wait for the next leaders.
+    /// Backs off from a node that became unhealthy or did not take over. The backoff grows with each failure, because each
+    /// failure makes the writers of that node's groups wait for new leaders.
     fn back_off(&mut self, host: &mut Host, now: Instant, node: NodeId, failures: u32) {
         let (pause, least) = (host.cx.config.handover_pause, host.cx.settings.election_timeout_max * HEALTHY_AFTER);
         let backoffs = &mut self.balancing.backoffs;
         backoffs.retain(|known| now < known.until.after(pause * FAILURES_MAX));
         let known = backoffs.iter().position(|known| known.node == node);
-        // What several cores or groups notice at once counts once.
+        // A failure that several cores or groups notice at the same time counts once.
         if known.is_some_and(|known| now < backoffs[known].until) {
             return;
         }
@@ -317,7 +321,7 @@ impl Leadership {
     }
 }
 
-/// Whether something is under way that another leader would have to begin anew, or that an operator waits for.
+/// Whether an operation is in progress that a new leader would have to restart, or that an operator is waiting for.
 fn has_change_under_way(raft: &Raft) -> bool {
     let configuration = raft.configuration();
     configuration.is_joint()
@@ -333,7 +337,8 @@ mod tests {
     use crate::core::testing::TestHost;
     use raftyard_raft::{Configuration, ReplicaId};
 
-    /// Two nodes have heard each other for long. The first leads so many groups, since now, that the second should lead.
+    /// Two nodes that have been in contact for a long time. The first has just become the leader of `groups` groups that prefer
+    /// the second.
     fn misplaced(groups: u64) -> (Leadership, TestHost, TestHost) {
         let (mut leader, mut other) = TestHost::pair();
         for _ in 0..150 {
@@ -351,7 +356,7 @@ mod tests {
         (leadership, leader, other)
     }
 
-    /// Seconds until something is handed over, and how many groups are in the second after that.
+    /// Returns the seconds until the first transfer, and the number of transfers in the following second.
     fn handed_over(leadership: &mut Leadership, leader: &mut TestHost, other: &mut TestHost) -> (usize, usize) {
         let mut beat = || {
             leader.beat_with(other);
@@ -363,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn leaderships_go_to_who_should_have_them_after_a_while_of_peace_and_one_by_one() {
+    fn transfers_to_the_preferred_leader_start_after_a_delay_and_are_rate_limited() {
         let (mut leadership, mut leader, mut other) = misplaced(20);
         leader.cx.config.leader_handovers_per_second = 5;
         assert_eq!((leadership.balancing.led, leadership.balancing.misplaced), (20, 20));
@@ -373,10 +378,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_lost_again_and_again_is_left_alone_for_longer() {
+    fn backoff_grows_for_a_node_that_fails_repeatedly() {
         let (mut leadership, mut leader, mut other) = misplaced(0);
         let times = [(); 3].map(|()| {
-            // All is well for long, then the other node is silent.
+            // The other node is healthy for a long time, and then goes silent.
             for _ in 0..1500 {
                 leader.beat_with(&mut other);
                 let now = leader.cx.now;
@@ -393,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_handed_over_where_an_operator_wants_it_to_stay() {
+    fn zero_rate_disables_leadership_balancing() {
         let (mut leadership, mut leader, mut other) = misplaced(1);
         leader.cx.config.leader_handovers_per_second = 0;
         assert_eq!(handed_over(&mut leadership, &mut leader, &mut other), (200, 0));

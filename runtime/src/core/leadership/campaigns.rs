@@ -1,9 +1,8 @@
-//! Limits how many groups of a core campaign at a time. Tens of thousands can start, or lose their leaders, at once: if
-//! all asked for votes together, the answers would come after the election time-outs, and nobody would win.
+//! Limits how many groups of a core campaign at a time. Tens of thousands of groups can start, or lose their leaders, at once. If
+//! they all requested votes together, the responses would arrive after the election timeouts, and no candidate would win.
 //!
-//! It must never keep a replica from campaigning for good: one that finds no room waits for its turn. Those that were
-//! written to last come first, because callers may be waiting. If the turn does not come, the next election time-out
-//! does.
+//! The limit must never permanently keep a replica from campaigning. A replica that exceeds it is queued. Recently written groups
+//! go first, because callers may be waiting for them. A queued replica also tries again at its next election timeout.
 
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
@@ -14,40 +13,39 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
-/// Campaigns under way at a time.
+/// Maximum number of concurrent campaigns.
 const CAMPAIGNS_MAX: usize = 1024;
-/// A campaign without an outcome is not waited for after so long: its peers may be down, or not have the group yet. If
-/// this core is behind with its input the answers may be there, and it waits for an election time-out.
+/// An undecided campaign stops counting towards the limit after this long, because its peers may be down or may not have the
+/// group yet. If this core has unread input, the responses may be in it, so the core waits for an election timeout instead.
 const OUTCOME_TIMEOUT: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
-    /// New replicas that are the preferred leader, and those that led when their node stopped. Each once.
+    /// New replicas that are the preferred leader, and replicas that led when their node stopped. Each appears once.
     first: VecDeque<(Slot, GroupId)>,
-    /// Those of `first` that can't reach a majority yet.
+    /// Replicas from `first` that cannot reach a quorum yet.
     unreachable: Vec<(Slot, GroupId)>,
-    /// Replicas whose election time-out passed when there was no room, each once. First come those that have waited
-    /// since an earlier time-out, so that each has its turn; among them those whose last record is in the newest
-    /// batches.
+    /// Replicas whose election timeout expired while the limit was reached, each listed once. Replicas that were queued in an
+    /// earlier timeout period go first, so that none starves. Within a period, the most recently written replicas go first.
     waiting: BinaryHeap<(Reverse<u64>, BatchSeq, Slot)>,
     /// The replicas that campaign, and since when. Bounded by `CAMPAIGNS_MAX`.
     running: VecDeque<(Slot, Instant)>,
 }
 
 impl Leadership {
-    /// This replica campaigns first: it is new and the preferred leader, or it voted for itself before its node
-    /// stopped. So after a restart of all nodes one replica a group campaigns at once.
+    /// Queues a replica to campaign with priority. It is either new and the preferred leader, or it voted for itself before its
+    /// node stopped. After a restart of all nodes, one replica per group therefore campaigns immediately.
     pub(in crate::core) fn campaign_first(&mut self, host: &mut Host, slot: Slot) {
         let group = host.groups[slot].raft.group();
         self.campaigns.first.push_back((slot, group));
     }
 
-    /// Another core can be reached, or can reach this one: more may win now.
+    /// Retries the replicas that could not reach a quorum. Called when a connection to or from another core is established.
     pub(in crate::core) fn retry_campaigns(&mut self) {
         self.campaigns.first.extend(self.campaigns.unreachable.drain(..));
     }
 
-    /// Begins the campaigns that wait, as far as there is room.
+    /// Starts queued campaigns, up to the limit.
     pub(in crate::core) fn begin_campaigns(&mut self, host: &mut Host) {
         while !self.campaigns.first.is_empty() && self.has_room_to_campaign(host, host.cx.now) {
             let Some((slot, group)) = self.campaigns.first.pop_front() else { return };
@@ -70,13 +68,13 @@ impl Leadership {
         if self.abstains(host, slot) {
             return;
         }
-        // A learner can't campaign, and the replica may have heard from a leader by now.
+        // A learner cannot campaign, and the replica may have found a leader by now.
         if host.update(slot, |held, cx| held.runs() && held.raft.campaign(cx.now).is_ok()) {
             self.campaigns.running.push_back((slot, host.cx.now));
         }
     }
 
-    /// A replica's deadline passed. If it was the election time-out, the replica campaigns when there is room.
+    /// Handles a replica's expired deadline. After an election timeout, the replica campaigns as soon as the limit allows.
     pub(in crate::core) fn handle_replica_deadline(&mut self, host: &mut Host, now: Instant, slot: Slot) {
         if !host.groups[slot].runs() {
             return;
@@ -86,7 +84,7 @@ impl Leadership {
         if campaigns && self.abstains(host, slot) {
             return host.groups[slot].raft.put_off(now);
         }
-        // Those in `first` come first; this replica may be among them.
+        // Replicas in `first` have priority, and this replica may be among them.
         let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(host, now);
         if campaigns && !room {
             let held = &mut host.groups[slot];
@@ -113,7 +111,7 @@ impl Leadership {
 
     fn has_room_to_campaign(&mut self, host: &mut Host, now: Instant) -> bool {
         if host.is_stalled(now) {
-            // Its own votes would wait for the disk, and the new term would depose another leader later.
+            // The replica's own vote would wait for the disk, and its new term would later depose another leader.
             return false;
         }
         let timeout = if host.cx.behind { host.cx.settings.election_timeout_min } else { OUTCOME_TIMEOUT };
@@ -130,7 +128,7 @@ impl Leadership {
 }
 
 impl Host {
-    /// Whether a majority can be reached, and can reach this core.
+    /// Whether this core is connected to a quorum in both directions.
     fn could_win(&mut self, slot: Slot) -> bool {
         let raft = &self.groups[slot].raft;
         raft.configuration().members().iter().for_each(|member| self.links.connect(member.node, raft.group()));
@@ -153,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_is_to_lead_waits_until_it_reaches_a_majority() {
+    fn preferred_leader_campaigns_only_once_it_reaches_a_quorum() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
         let slot = host.add_group(1, &[1, 2, 3], &[]);
         leadership.campaign_first(&mut host, slot);
@@ -166,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_campaign_at_a_time_and_the_others_when_those_had_no_outcome_for_long() {
+    fn campaigns_beyond_the_limit_start_after_the_outcome_timeout() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
         let slots: Vec<_> = (1..=CAMPAIGNS_MAX as u64 + 3).map(|group| host.add_group(group, &[1, 2], &[])).collect();
         let timeout = host.cx.settings.election_timeout_max;
@@ -180,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_campaigns_whose_votes_would_wait_for_the_disk() {
+    fn failed_core_does_not_campaign() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
         let slot = host.add_group(1, &[1], &[]);
         host.cx.phase = crate::core::context::Phase::Failed;

@@ -1,8 +1,9 @@
-//! Gives away all leaderships of a core whose node is draining or whose disk is full, and keeps new ones from it.
+//! Transfers all leaders away from a core whose node is draining or whose disk is full, and discourages new ones.
 //!
-//! No safety rests on this: it only begins ordinary transfers and delays campaigns. It must never leave a group without a
-//! leader. So the core keeps what nobody else can take, campaigns when nobody else has won, and accepts a leadership that a
-//! peer hands to it, to pass it on: a refusal would hold up that group's proposals for an election time-out.
+//! Safety does not depend on this module, which only starts ordinary transfers and delays campaigns. It must never leave a group
+//! without a leader. The core therefore keeps leading groups that no other member can take, and campaigns if no other member
+//! wins. It also accepts leadership that a peer transfers to it, and then passes it on. Rejecting the transfer would block that
+//! group's proposals for an election timeout.
 
 use crate::core::context::Phase;
 use crate::core::group::deadlines::Slot;
@@ -15,20 +16,20 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, Role, Term};
 use rustc_hash::FxHashMap;
 
-/// Transfers under way at a time.
+/// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 256;
-/// Groups visited in one turn.
+/// Maximum number of groups visited per turn.
 const VISITED_MAX: Slot = 4096;
-/// Committed entries that a successor may lack. Proposals wait while it catches up.
+/// Maximum number of committed entries that a successor may lack. Proposals wait while it catches up.
 const LAG_MAX: u64 = 4096;
-/// Election time-outs for which a member that did not take over is not asked again.
+/// The number of election timeouts before a member that did not take over is asked again.
 const RETRY_AFTER: u32 = 5;
-/// Election time-outs that the others get to elect one of themselves: their first try may fail.
+/// The number of election timeouts that the other members get to elect a leader. Their first attempt may fail.
 const ABSTAIN_FOR: u32 = 2;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct Draining {
-    /// Whether the application has asked for it.
+    /// Whether the application has requested draining.
     pub(in crate::core) requested: bool,
     reluctance: Reluctance,
     /// The slot to visit next, during a pass over all groups.
@@ -37,13 +38,13 @@ pub(in crate::core) struct Draining {
     transfers: Vec<(Slot, GroupId, NodeId)>,
     /// Members that did not take over, and when they may be asked again.
     failed: FxHashMap<(GroupId, NodeId), Instant>,
-    /// For followers that miss their leader: in which term, and since when.
+    /// For each follower that has lost its leader: the term, and when it started to abstain.
     leaderless: FxHashMap<Slot, (Term, Instant)>,
 }
 
 impl Draining {
-    /// Decides whether this core wants to lead. If not, notifies its peers and begins a pass over its groups. Called with
-    /// every heartbeat.
+    /// Decides whether this core wants to lead. If not, notifies its peers and starts a pass over its groups. Called with every
+    /// heartbeat.
     pub(super) fn update(&mut self, host: &mut Host, leads: bool) {
         let before = self.reluctance;
         self.reluctance = match (host.log.wal.is_full(), self.requested) {
@@ -65,7 +66,7 @@ impl Draining {
         self.next.is_some() || !self.transfers.is_empty()
     }
 
-    /// Continues the pass. Returns the groups whose transfers have begun.
+    /// Continues the pass. Returns the groups for which a transfer was started.
     pub(in crate::core) fn hand_over(&mut self, host: &mut Host) -> Vec<GroupId> {
         self.end_transfers(host);
         let mut begun = Vec::new();
@@ -105,8 +106,8 @@ impl Draining {
         });
     }
 
-    /// The voter that should take over a group that is led here: the least reluctant, then one whose state machine is
-    /// current, then one that has all committed entries, then the most preferred.
+    /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
+    /// their state machine, then by whether they have all committed entries, and then by preference.
     fn successor(&self, host: &Host, slot: Slot) -> Option<Member> {
         let held = &host.groups[slot];
         let (raft, group) = (&held.raft, held.raft.group());
@@ -115,7 +116,8 @@ impl Draining {
         }
         let configuration = raft.configuration();
         let live = host.live_peers(slot);
-        // A new leader answers no read before it has committed an entry. Without room for that, this one serves better.
+        // A new leader serves no reads until it has committed an entry. If no quorum has disk space for that entry, the current
+        // leader is more useful.
         let members = live.iter().map(|(peer, reluctance)| (peer.replica, *reluctance));
         let writers = members.chain([(raft.replica(), self.reluctance)]).filter(|(_, of)| *of < Reluctance::DiskFull);
         let writers = writers.filter_map(|(replica, _)| configuration.member_index(replica));
@@ -135,8 +137,9 @@ impl Draining {
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
 
-    /// For a pre-vote to a core that doesn't want to lead, or to a replica whose state machine lags: the same with the highest
-    /// priority. A replica that refused it for being the better leader, and then abstained, would hold up the election.
+    /// Returns a copy of a pre-vote with the highest priority, if this core does not want to lead or the replica's state machine
+    /// lags. Otherwise the replica could reject the candidate for its lower priority and then abstain, which would delay the
+    /// election.
     #[inline]
     pub(in crate::core) fn favour_candidate<'a>(
         &self,
@@ -150,7 +153,8 @@ impl Draining {
             .then_some(Message { body, ..*message })
     }
 
-    /// Ends the abstention of a draining replica that refuses a pre-vote for its longer log: it may be the only one that can win.
+    /// Ends the abstention of a draining replica that rejects a pre-vote because its own log is longer. It may be the only
+    /// replica that can win.
     #[inline]
     pub(in crate::core) fn note_candidate(&mut self, host: &Host, slot: Slot, message: &Message<'_>) {
         let (Body::PreVote { last, .. }, Reluctance::Draining) = (&message.body, self.reluctance) else { return };
@@ -160,7 +164,8 @@ impl Draining {
         }
     }
 
-    /// Whether a replica that would campaign now leaves the election to the others. It does for `ABSTAIN_FOR`.
+    /// Whether a replica that would campaign now leaves the election to the others. It abstains for at most `ABSTAIN_FOR`
+    /// timeouts.
     pub(super) fn abstains(&mut self, host: &Host, slot: Slot) -> bool {
         let (raft, now) = (&host.groups[slot].raft, host.cx.now);
         if self.reluctance == Reluctance::Willing || raft.role() != Role::Follower || raft.is_alone() {
@@ -183,7 +188,7 @@ impl Replica {
 }
 
 impl Host {
-    /// The other members of a group that answer its leader and need no snapshot, and how reluctant their cores are.
+    /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
     pub(in crate::core) fn live_peers(&self, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
         let live = self.peers_of(slot).into_iter().filter_map(|peer| {
             let session = &self.heartbeats.sessions[self.session_with(peer.node, slot)?];

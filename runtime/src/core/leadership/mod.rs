@@ -1,4 +1,4 @@
-//! Which replicas of a core campaign, and which leaderships it hands to other nodes.
+//! Decides which replicas of a core campaign, and which leaders it transfers to other nodes.
 
 pub(super) mod balancing;
 pub(super) mod campaigns;
@@ -23,7 +23,7 @@ impl Leadership {
         Leadership { campaigns: Campaigns::default(), balancing: Balancing::new(now), draining: Draining::default() }
     }
 
-    /// Decides anew whether this core gives its leaderships away.
+    /// Re-evaluates whether this core should transfer its leaders away.
     pub(super) fn update_draining(&mut self, host: &mut Host) {
         self.draining.update(host, self.balancing.led > 0);
     }
@@ -33,7 +33,7 @@ impl Leadership {
         (self.balancing.led, self.balancing.misplaced)
     }
 
-    /// Puts another replica into the slot of one that leaves. The slot stays on the list.
+    /// Updates the counts when a slot gets another replica. If the slot is on the list of misplaced leaders, it stays there.
     pub(super) fn exchange(&mut self, before: &mut Led, after: &mut Led) {
         self.balancing.forget(before);
         after.listed = std::mem::take(&mut before.listed);

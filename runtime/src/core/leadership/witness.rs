@@ -1,5 +1,6 @@
-//! Witnesses that lead. After a failure a witness may be the only one left that has the newest entries, and then nobody else can
-//! be elected. So it leads, brings the others what they lack, and hands over as soon as one with data has everything.
+//! Witnesses as leaders. After a failure, a witness may be the only remaining replica with the newest entries, so no other
+//! replica can be elected. The witness then leads, replicates the missing entries, and transfers leadership as soon as a voter
+//! with data has caught up.
 
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
@@ -8,14 +9,14 @@ use raftyard_raft::{Peer, ReplicaId, Role};
 use std::cmp::Reverse;
 
 impl Host {
-    /// Begins to hand over the leadership of a group of which this node is a witness. Called after each poll of it.
+    /// Starts a leadership transfer if this replica is a witness and leads. Called after each poll of a replica.
     pub(in crate::core) fn hand_over_as_witness(&mut self, slot: Slot) {
         let held = &self.groups[slot];
         let (raft, group) = (&held.raft, held.raft.group());
         if !held.is_witness || !held.runs() || raft.role() != Role::Leader || raft.transferee().is_some() {
             return;
         }
-        // Before it has committed something in its term it doesn't know who has the newest entries.
+        // Until the leader has committed an entry in its term, it does not know which peers have the newest entries.
         if raft.entry_term(raft.commit()) != Some(raft.term()) || planted(Bug::WitnessStays) {
             return;
         }
@@ -28,7 +29,7 @@ impl Host {
         let able: Vec<_> = able.map(|peer| (rank(&peer), peer.member.replica)).collect();
         let most = able.iter().map(|(rank, _)| *rank).max();
         let best: Vec<ReplicaId> = able.iter().filter(|(rank, _)| Some(*rank) == most).map(|(_, to)| *to).collect();
-        // One that doesn't take over within an election time-out is followed by the next.
+        // Rotate through the best candidates, one per election timeout, in case a candidate does not take over.
         let timeouts =
             self.cx.now.0 / u64::try_from(self.cx.settings.election_timeout_max.as_nanos()).unwrap_or(u64::MAX);
         let Some(&to) = best.get((timeouts % best.len().max(1) as u64) as usize) else { return };
