@@ -9,8 +9,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Tells which nodes can be dialled. Those among them that are not in [`CoreConfig::peers`] are dialled once a group
-/// names them, or once they connect.
+/// Reports which nodes can be dialled. A node that is not in [`CoreConfig::peers`] is dialled once it is a member of a group on
+/// this core, or once it connects.
 #[derive(Clone, Default)]
 pub struct Directory(pub Option<Arc<dyn Fn(NodeId) -> bool + Send + Sync>>);
 
@@ -26,7 +26,7 @@ impl fmt::Debug for Directory {
     }
 }
 
-/// The settings of one core. `NodeConfig` validates what a user sets; a core asserts it.
+/// The settings of one core. `NodeConfig` validates user input, and a core only asserts that the settings are valid.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
     /// The cluster's id. Nodes of other clusters are refused.
@@ -41,33 +41,33 @@ pub struct CoreConfig {
     pub store: StoreId,
     /// A random number, new at every start of the process.
     pub boot: u64,
-    /// The number of this start ([`raftyard_storage::starts`]). 0: starts are not numbered, so peers can't detect that
-    /// the data directory is an older copy.
+    /// The incarnation number of this process ([`raftyard_storage::starts`]). If it is 0, starts are not numbered, so peers
+    /// cannot detect that the data directory is an older copy.
     pub start: u64,
-    /// The names that the data directory gives to this start and to those before it.
+    /// The names that the data directory has recorded for this incarnation and earlier ones.
     pub names: Names,
-    /// The other nodes to begin with.
+    /// The initial peers.
     pub peers: Vec<NodeId>,
-    /// Which others can be found.
+    /// Reports which other nodes can be resolved.
     pub directory: Directory,
     /// Settings of every group's protocol.
     pub raft: Settings,
     /// Time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
-    /// A proposal that is not applied after this long is answered with `Unknown`.
+    /// A proposal that is not applied within this time fails with `Unknown`.
     pub proposal_timeout: Duration,
-    /// Most proposals under way at a time.
+    /// Maximum number of proposals in flight.
     pub proposals_max: usize,
-    /// How much one group may propose in one turn while other groups write too: so many commands, where each 256 bytes
-    /// count as one more. The rest follows in the next turns. One batch of the log takes at most this number times 256
-    /// bytes of a group's entries.
+    /// The number of commands that one group may propose per turn while other groups are also writing. Every 256 bytes count as
+    /// one additional command. The rest follows in later turns. One log batch takes at most this number times 256 bytes of a
+    /// group's entries.
     pub turn_share: u16,
-    /// Most reads that wait for confirmation at a time.
+    /// Maximum number of reads that wait for confirmation.
     pub reads_max: usize,
     /// Size of the largest command that can be proposed here, in bytes.
     pub entry_bytes_max: usize,
-    /// Bytes of entries that a core keeps in memory, over all groups. Above this it answers proposals with
-    /// `Overloaded`.
+    /// Maximum size in bytes of the entries that a core keeps in memory, over all groups. Above it, the core rejects proposals
+    /// with `Overloaded`.
     pub log_bytes_max: usize,
     /// Size in bytes up to which a frame is filled. It must hold the largest command.
     pub frame_bytes_max: usize,
@@ -76,30 +76,29 @@ pub struct CoreConfig {
     pub send_buffer_bytes_max: usize,
     /// Roughly how many bytes of a group's applied entries the log keeps for peers that lag behind.
     pub retain_bytes: u64,
-    /// Most applied entries of a group that the log keeps for such peers. A group's log is compacted once it holds
-    /// twice as much as one of these two limits, and the excess is larger than the snapshot that compaction has to
-    /// write.
+    /// Maximum number of applied entries that a group's log retains for lagging peers. A log is compacted once it holds twice
+    /// this number or twice `retain_bytes`, and the excess is larger than the snapshot that compaction has to write.
     pub retain_entries: u64,
-    /// Most snapshot transfers to peers at a time. The same limit holds for transfers from peers, and for snapshots
-    /// written to the log. The others wait.
+    /// Maximum number of concurrent snapshot transfers to peers. The same limit applies to transfers from peers, and to snapshots
+    /// written to the log. Further snapshots wait.
     pub snapshots_max: usize,
-    /// For transfers to peers, shared by all cores of the node.
+    /// Permits for snapshot transfers to peers, shared by all cores of the node.
     pub snapshots_out: Permits,
-    /// For transfers from peers, likewise.
+    /// Permits for snapshot transfers from peers, shared by all cores of the node.
     pub snapshots_in: Permits,
-    /// Bytes of entries that an engine is given at a time.
+    /// Maximum size in bytes of the entries that are passed to an engine at a time.
     pub apply_bytes_max: usize,
-    /// Bytes of snapshots that a core sends to peers in a second, and as many that it takes from them.
+    /// Maximum rate at which a core sends snapshot data, in bytes per second. The same limit applies to receiving.
     pub snapshot_bytes_per_second: u64,
-    /// A snapshot transfer that makes no progress for this long is aborted and begun again.
+    /// A snapshot transfer that makes no progress for this long is aborted and restarted.
     pub snapshot_timeout: Duration,
-    /// Most groups that may wait to be created.
+    /// Maximum number of groups that wait to be created.
     pub creations_max: usize,
-    /// Leaderships per second that this core may transfer to the groups' preferred leaders. 0: leaderships stay where
-    /// elections put them.
+    /// Maximum number of leadership transfers per second from this core to the groups' preferred leaders. If it is 0, leaders
+    /// stay where they were elected.
     pub leader_handovers_per_second: u32,
-    /// A node that fails for a second time within a while is given no leaderships for this long, and for this much
-    /// longer after each further failure.
+    /// A node that fails twice within a short time receives no leadership transfers for this long. Each further failure extends
+    /// the pause by the same amount.
     pub handover_pause: Duration,
 }
 

@@ -14,16 +14,16 @@ use raftyard_raft::{Instant, Settings};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// What a core still accepts and does.
+/// The lifecycle phase of a core, which determines the work that it still accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Running,
-    /// Takes no proposals, and completes those under way.
+    /// The core rejects new proposals, and completes the proposals in flight.
     Stopping,
-    /// Sends and records nothing more; its log is being closed.
+    /// The core no longer sends or records anything, and is closing its log.
     Closing,
-    /// Its log failed: it sends nothing more to its peers, except that the node's first core still sends the heartbeats
-    /// of the other cores.
+    /// The log failed. The core no longer sends anything to its peers, except that the node's first core still sends the
+    /// heartbeats of the other cores.
     Failed,
 }
 
@@ -40,12 +40,12 @@ pub(super) struct Context {
     pub(super) now: Instant,
     /// Some of the received bytes have not been handed to the core yet; they follow in the next turn.
     pub(super) behind: bool,
-    /// Smoothed time from taking a proposal to answering it.
+    /// The smoothed latency from accepting a proposal to responding to it.
     pub(super) answer_time: Smoothed,
     pub(super) counters: Counters,
-    /// Why connections were closed lately.
+    /// Recent reasons for closing connections, used to suppress repeated log messages.
     pub(super) complaints: Repeats,
-    /// Kept apart, so that garbage from strangers can't crowd them out.
+    /// Recent handshake refusals. Separate from `complaints`, so that garbage from unknown hosts cannot crowd them out.
     pub(super) refusals: Repeats,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
@@ -74,7 +74,7 @@ impl Context {
         }
     }
 
-    /// Whether groups have engines, which run elsewhere.
+    /// Whether groups use engines, which run outside the core.
     pub(super) fn has_engines(&self) -> bool {
         self.machines.apply_threads().is_some()
     }

@@ -9,17 +9,17 @@ pub struct Counters {
     pub messages_refused: u64,
     /// Appends refused because the memory for entries or the disk was full.
     pub appends_refused: u64,
-    /// Nodes that are dialled no more, because they are gone and no group names them.
+    /// Nodes that are no longer dialled, because they are unreachable and are not members of any group on this core.
     pub nodes_forgotten: u64,
     /// Logs of groups that were compacted.
     pub logs_compacted: u64,
-    /// Snapshot transfers that ended because the peer has the snapshot or needs none any more.
+    /// Snapshot transfers that ended because the peer has the snapshot or no longer needs one.
     pub snapshots_sent: u64,
     /// Snapshots that replaced a state machine and its log.
     pub snapshots_installed: u64,
     /// Snapshot transfers to a peer that failed.
     pub snapshots_failed: u64,
-    /// Snapshot transfers that went on after their connection had broken.
+    /// Snapshot transfers that resumed after their connection had broken.
     pub snapshots_resumed: u64,
     /// Replicas of this node that its disk lost, and that were re-created under new ids.
     pub replicas_renewed: u64,
@@ -37,9 +37,10 @@ pub struct Counters {
     pub sessions_ended: u64,
     /// Times that a group led here became idle.
     pub groups_settled: u64,
-    /// Leaderships that this core gave up because its disk was stalled.
+    /// Leaders on this core that resigned because its disk was stalled.
     pub leaders_resigned: u64,
-    /// Leaderships that this core transferred to the preferred leader.
+    /// Leadership transfers from this core to a preferred leader, or away from this core while it was draining or its disk was
+    /// full.
     pub leaders_handed_over: u64,
     /// Such transfers that failed.
     pub handovers_failed: u64,
@@ -50,8 +51,8 @@ pub struct Counters {
     pub digests_differed: u64,
     /// Digests that were cut short before a group that was not idle.
     pub buckets_narrowed: u64,
-    /// Sessions that ended because the audit found that the two idle cores disagreed about a coalesced group: a fault
-    /// of Raftyard or of memory.
+    /// Sessions that ended because the audit found that two idle cores disagreed about a coalesced group. This indicates a bug in
+    /// Raftyard or memory corruption.
     pub disagreements: u64,
 }
 

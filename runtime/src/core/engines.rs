@@ -1,4 +1,4 @@
-//! What a core does with engines: it gives them work, and takes what came of that.
+//! Submits work to engines and handles the results.
 
 use super::context::Phase;
 use super::group::deadlines::Slot;
@@ -14,7 +14,7 @@ use raftyard_raft::{Base, GroupId, Instant};
 use std::sync::Arc;
 
 impl Host {
-    /// Whether a replica waits for what this engine says. One that stopped, or has another engine by now, doesn't.
+    /// Whether the replica in `slot` still expects results from this engine. It does not if it has stopped or has another engine.
     pub(super) fn takes_from(&self, slot: Slot, engine: &EngineCell) -> bool {
         let held = &self.groups[slot];
         matches!(held.life, Life::Running | Life::Moving(_))
@@ -26,7 +26,7 @@ impl Host {
         let answered = if self.groups[slot].runs() && self.cx.phase != Phase::Failed {
             self.update(slot, |held, cx| Ok::<_, ()>(held.take_fed(now, fed, &mut cx.outputs))).unwrap_or_default()
         } else {
-            // Paused for a move, which waits for this.
+            // The replica is paused for a move, and the move is waiting for this result.
             let answered = self.groups[slot].take_fed(now, fed, &mut self.cx.outputs);
             self.groups.count_waiting(slot);
             answered
@@ -38,8 +38,8 @@ impl Host {
         self.report_members(slot, applied);
     }
 
-    /// A snapshot of a group's state machine: see [`Replica::snapshot`](super::group::replica::Replica::snapshot). Engines
-    /// make as many at a time as may be on their way: each may be a copy of all that the engine has.
+    /// Takes a snapshot of a group's state machine. See [`Replica::snapshot`](super::group::replica::Replica::snapshot). At most
+    /// `snapshots_max` engines produce a snapshot at a time, because each snapshot may be a full copy of an engine's data.
     pub(super) fn snapshot_of(&mut self, slot: Slot, base: Base) -> Result<Snapshot, MachineFailed> {
         let asked = self.groups.snapshots.contains(&slot);
         if self.groups[slot].engine.is_some() && !asked && self.groups.snapshots.len() >= self.cx.config.snapshots_max {
@@ -54,7 +54,7 @@ impl Host {
         Ok(snapshot)
     }
 
-    /// Drops the snapshots that engines made for somebody who did not come back for them, or will never make.
+    /// Drops engine snapshots that their requesters did not collect in time, and the snapshot requests of stopped replicas.
     pub(super) fn drop_forgotten_snapshots(&mut self, now: Instant) {
         let timeout = self.cx.config.snapshot_timeout;
         let Host { groups, cx, .. } = self;
@@ -70,7 +70,7 @@ impl Host {
         }
     }
 
-    /// Gives the engine of a replica what there is to do for it.
+    /// Submits a replica's pending work to its engine.
     pub(super) fn feed_engine(&mut self, slot: Slot) {
         let told = self.groups[slot].told();
         let (now, bytes_max) = (self.cx.now, self.cx.config.apply_bytes_max);
@@ -88,7 +88,7 @@ impl Host {
         }
     }
 
-    /// Closes the engine of a replica that is to be opened again, or never will be.
+    /// Closes the engine of a replica, if it has one.
     pub(super) fn close_engine(&self, slot: Slot) {
         if let Some(engine) = &self.groups[slot].engine {
             self.close(self.groups[slot].raft.group(), engine.cell.clone());
@@ -102,7 +102,8 @@ impl Host {
         });
     }
 
-    /// Has an engine delete what it has stored. If it failed, another one is opened for that.
+    /// Starts a job in which an engine deletes its data. If the engine has failed, the job opens another instance for the
+    /// deletion.
     pub(super) fn destroy_engine(&self, id: OpeningId, slot: Slot, cell: EngineCell, progress: JobProgress) {
         let (group, machines) = (self.groups[slot].raft.group(), Arc::clone(&self.cx.machines));
         self.cx.jobs.give(Lane::of(group), move || {

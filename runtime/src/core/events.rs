@@ -1,4 +1,4 @@
-//! The events that a core reports ([`Event`]). They influence nothing: the driver passes them to whoever subscribes.
+//! The events that a core reports ([`Event`]). They do not affect the core. The driver passes them to subscribers.
 
 use super::context::Context;
 use super::group::deadlines::Slot;
@@ -9,7 +9,7 @@ use crate::event::Event;
 use raftyard_raft::{LogIndex, NodeId, Term};
 use std::sync::Arc;
 
-/// What a replica's state machine was told, to be compared after it was told more.
+/// The applied index and leader that a state machine knows, captured so that later changes can be detected.
 #[derive(Clone, Copy)]
 pub(super) struct Told {
     applied: LogIndex,
@@ -29,7 +29,7 @@ impl Context {
 }
 
 impl Host {
-    /// Reports what the state machine of a group has learned since.
+    /// Reports leader and membership changes that a group's state machine has learned of since `before`.
     #[inline]
     pub(super) fn report_news(&mut self, slot: Slot, before: Told) {
         let held = &self.groups[slot];
@@ -60,7 +60,7 @@ impl Host {
         }
     }
 
-    /// Reports that a replica has stopped, if that is a failure.
+    /// Reports that a replica has stopped, if the reason is a failure.
     pub(super) fn report_failure(&mut self, slot: Slot) {
         if let Some(failure) = self.status_of(slot).failure {
             let group = self.groups[slot].raft.group();

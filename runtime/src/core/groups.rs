@@ -1,6 +1,5 @@
-//! Operations on whole groups: how a group comes to this core, fails, is opened again, moves, and leaves. Each involves
-//! several parts of the core, and this file calls them in the order that is needed. What a single part does is in that
-//! part.
+//! Operations on whole groups: how a group enters this core, fails, is reopened, moves and leaves. Each operation involves
+//! several components of the core. This file calls them in the required order, and each component implements its own step.
 
 use super::group::deadlines::Slot;
 use super::group::engine::EngineCell;
@@ -28,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl Core {
-    /// Opens one group from what the log holds of it.
+    /// Opens one group from its recovered log.
     pub(super) fn open_group(
         &mut self,
         mut group: RecoveredGroup,
@@ -37,15 +36,15 @@ impl Core {
         now: Instant,
     ) -> Result<(), OpenError> {
         let id = group.group;
-        // Chunks of a snapshot that was not complete at the stop are void.
+        // Discard the chunks of any snapshot that was incomplete when the node stopped.
         self.host.log.wal.abandon_snapshot(id);
         let machine = Machine::open(&*self.host.cx.machines, id, EngineCell::default());
         let mut lost = BatchSeq(0);
         let snapshot = match group.snapshot.map(|_| load(&self.host.log.wal, id)) {
             None => None,
             Some(Ok(bytes)) => Some(bytes),
-            // The disk lost the snapshot. The replica keeps only the record of what it may have acknowledged, and its
-            // peers send it everything else.
+            // The disk lost the snapshot. The replica keeps only a record of how far it may have acknowledged, and its peers
+            // re-replicate everything else.
             Some(Err(WalError::Unreadable { .. })) if self.host.log.wal.has_room() => {
                 tracing::error!(group = %id, "the disk lost the state machine's snapshot; the replica will be re-replicated from its peers");
                 (lost, group) = self.host.log.wal.record_loss(id, group.replica, LogIndex(0));
@@ -57,7 +56,7 @@ impl Core {
         let opened = match opened.and_then(|machine| open_machine_with(machine, &group, snapshot.as_deref())) {
             Ok(opened) => opened,
             Err(MachineError::Machine(reason)) => return self.open_stopped(group, reason, promise, now),
-            // It would be so for every group, and with no restart: this program does not fit the directory.
+            // This program does not match the data directory. The error would affect every group, and no restart would fix it.
             Err(error) => return Err(OpenError::Machine { group: id, error }),
         };
         if let Err(misfit) = check_fit(&opened, &group) {
@@ -69,7 +68,7 @@ impl Core {
         }
         let slot = self.restore(group, opened, promise, now);
         let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
-        // The loss must be durable before the replica answers any peer.
+        // The loss must be durable before the replica responds to any peer.
         self.host.groups[slot].last_batch = lost;
         let raft = &self.host.groups[slot].raft;
         if raft.vote() == Some(raft.replica()) {
@@ -78,7 +77,7 @@ impl Core {
         Ok(())
     }
 
-    /// Opens a group whose state machine can't be used, and which has failed therefore. The other groups serve.
+    /// Opens a group in the failed state, because its state machine is unusable. The other groups keep serving.
     fn open_stopped(
         &mut self,
         group: RecoveredGroup,
@@ -126,7 +125,7 @@ impl Core {
             self.host.cx.counters.replicas_renewed += u64::from(lost);
             // The removal of the old replica was recorded before the creation, so it is durable too.
             self.host.groups.free.push(slot);
-            // The old one stood still meanwhile.
+            // The old replica was stopped in the meantime, so subscribers see this as a restart.
             self.host.cx.report(Event::GroupRestarted { group });
         } else if matches!(requester, Requester::Core) {
             self.host.cx.counters.replicas_remembered += 1;
@@ -153,7 +152,7 @@ impl Core {
         self.lifecycle.answer_creation(&mut self.host, requester, group, Ok(()));
     }
 
-    /// Creates the replica for an import. If the group exists, the reply says whether the import may continue with that
+    /// Creates the replica for an import. If the group exists, the reply indicates whether the import may continue with that
     /// replica.
     pub(super) fn handle_join_to_import(
         &mut self,
@@ -192,8 +191,8 @@ impl Core {
         self.lifecycle.check_membership(&mut self.host, slot);
     }
 
-    /// Removes a group: requests for it fail from now on. The removal is recorded when the batch has room, and the
-    /// reply is sent when the record is durable.
+    /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
+    /// when the record is durable.
     pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), RemoveError>>) {
         match self.host.removable(group, anyway) {
             Ok(slot) => {
@@ -235,8 +234,8 @@ impl Core {
         }
     }
 
-    /// Handles the loss of entries that this replica may have acknowledged. The replica stops, is restricted to what it
-    /// once held, and is opened again with what is left; its peers bring it up to date.
+    /// Handles the loss of entries that this replica may have acknowledged. The replica stops, records a restriction based on the
+    /// log that it used to have, and is reopened with the remaining entries. Its peers then repair it.
     pub(super) fn handle_loss(&mut self, slot: Slot, loss: Loss) {
         let held = &self.host.groups[slot];
         if !held.runs() {
@@ -247,7 +246,7 @@ impl Core {
         self.stop_to_reopen(slot, loss);
     }
 
-    /// Stops a replica until its loss is recorded. Then it is opened again with what is left.
+    /// Stops a replica until its loss is recorded. It is then reopened with the remaining entries.
     pub(super) fn stop_to_reopen(&mut self, slot: Slot, loss: Loss) {
         let raft = &self.host.groups[slot].raft;
         let (group, replica) = (raft.group(), raft.replica());
@@ -257,7 +256,7 @@ impl Core {
         self.host.log.losses.push((slot, group, replica, loss));
     }
 
-    /// Opens a replica again from disk, after a loss or a failure: everything recorded of it is durable by now.
+    /// Reopens a replica from disk after a data loss or a failure. All of its records are durable by now.
     pub(super) fn reopen(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup) {
         if !self.is_reopening(slot, &recovered) {
             return;
@@ -274,7 +273,7 @@ impl Core {
             && self.host.groups.index.get(&recovered.group) == Some(&slot)
     }
 
-    /// Passes what the log has read to whoever requested it, and handles the losses that the log found.
+    /// Dispatches completed log reads to their requesters, and handles the losses that the log found.
     pub(super) fn take_fetched(&mut self) {
         while let Some(fetched) = self.host.log.wal.poll_fetched() {
             match self.host.take_entries(fetched) {
@@ -307,7 +306,7 @@ impl Core {
         }
     }
 
-    /// Opens a replica again. `snapshot` is the one that the log keeps of its state machine.
+    /// Reopens a replica. `snapshot` is the state machine's snapshot from the log, if there is one.
     pub(super) fn open_again(
         &mut self,
         slot: Slot,
@@ -328,7 +327,7 @@ impl Core {
         self.opened_again(slot, now, recovered, opened);
     }
 
-    /// The machine of a replica was opened again, or could not be.
+    /// Continues a restart with the result of reopening the state machine.
     pub(super) fn opened_again(
         &mut self,
         slot: Slot,
@@ -347,7 +346,8 @@ impl Core {
             return self.host.log.losses.push((slot, group, recovered.replica, Loss::Everything));
         }
         let raft = &self.host.groups[slot].raft;
-        // If the only voter's log is dropped while it adds the second one, nobody may have what it acknowledged.
+        // If the only voter's log is dropped while it adds a second voter, no other replica may have the entries that it
+        // acknowledged.
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
         // A replica that knows no members has joined, and never led.
         let refilled = others && !raft.is_alone() || raft.configuration().is_empty();
@@ -364,7 +364,7 @@ impl Core {
                 self.put(slot, reopened);
                 self.lifecycle.finish_restart(&mut self.host, slot, Ok(()));
                 if let Some(loss) = self.lifecycle.take_loss(slot) {
-                    // The log found it after it was asked for what is left.
+                    // The log found this loss after the replica's remaining state had been read.
                     self.handle_loss(slot, loss);
                 }
             }
@@ -376,9 +376,9 @@ impl Core {
         }
     }
 
-    /// A peer knows this node by another data directory. That directory's replicas and their votes are unknown here, so
-    /// this node creates no more groups, and those that it created before it learned of this count as lost. Their
-    /// leaders then give this node new replicas.
+    /// Handles a peer that knows this node by another data directory. That directory's replicas and votes are unknown here. The
+    /// node therefore stops creating groups, and treats the replicas that it created before this discovery as lost, unless they
+    /// contain commands. Their leaders then assign new replicas to this node.
     pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
         self.lifecycle.note_lost_replicas();
         let suspects: Vec<Slot> =
@@ -386,7 +386,7 @@ impl Core {
         suspects.into_iter().for_each(|slot| self.handle_loss(slot, Loss::Everything));
     }
 
-    /// The leader of a group reports which replica ids are free.
+    /// Handles a leader's report of the highest replica id in use.
     pub(super) fn handle_replacement_answer(&mut self, answer: &ReplacementAnswer) {
         if let Some((slot, replica)) = self.lifecycle.next_replica(&self.host, answer) {
             self.replace(answer.group, slot, replica);
@@ -407,7 +407,7 @@ impl Core {
             let engine = slot.and_then(|slot| self.host.groups[slot].engine.as_ref());
             let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
             if let Some(slot) = slot {
-                // The next engine opens in the place of this one, which must be given nothing more.
+                // The next engine opens in the same cell, so the current engine must receive no further work.
                 self.host.stop(slot, Life::Reopening, Unknown::GroupFailed);
                 self.lifecycle.expect_restart(slot);
             }
@@ -420,8 +420,8 @@ impl Core {
         self.take_replacement(group, slot, replica, opened);
     }
 
-    /// The machine of a new replica that replaces the one in `slot` was opened, or could not be. If it has durable storage of
-    /// its own it has lost nothing: the new replica continues from what it holds.
+    /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `slot`. A
+    /// state machine with its own durable storage has lost nothing, so the new replica continues from its state.
     pub(super) fn take_replacement(
         &mut self,
         group: GroupId,
@@ -475,14 +475,14 @@ impl Core {
         self.lifecycle.enqueue_creation(creation);
     }
 
-    /// Transfers leaderships to the groups' preferred leaders.
+    /// Transfers leadership to the groups' preferred leaders.
     pub(super) fn hand_over_leaderships(&mut self, now: Instant) {
         self.leadership.update_draining(&mut self.host);
         let begun = self.leadership.balance(&mut self.host, now);
         self.hold_proposals(now, begun);
     }
 
-    /// Lets proposals to groups whose transfers have begun wait until the new leaders are known.
+    /// Holds proposals to groups whose leadership transfers have started, until the new leaders are known.
     pub(super) fn hold_proposals(&mut self, now: Instant, groups: Vec<GroupId>) {
         let until = now.after(self.host.cx.settings.election_timeout_max);
         groups.into_iter().for_each(|group| self.admission.hold(group, until));
@@ -507,7 +507,7 @@ impl Core {
             match next {
                 Next::Stop(group) => self.stop_to_move(group),
                 Next::Leave(Departure { id, slot, to, reply, mails, .. }) => {
-                    let (held, reply) = (self.leave(slot), reply.expect("answered there"));
+                    let (held, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
                     let mails = mails.into_iter().map(|(_, mail)| mail);
                     let mails = mails.chain(self.host.take_readers(held.raft.group())).collect();
                     let live = MoveMessage::Live(Box::new(Live { held, mails, reply }));
@@ -526,8 +526,9 @@ impl Core {
         }
     }
 
-    /// Pauses a group for the rest of its move. Not yet while one of its snapshots is being transferred, or is
-    /// installed but not recorded: these must end first, and are then copied too.
+    /// Pauses a group for the rest of its move. The pause is delayed while one of the group's snapshots is being saved, received
+    /// or exported, or is installed but not yet recorded. Those operations must finish first, so that the copy includes their
+    /// results.
     fn stop_to_move(&mut self, group: GroupId) {
         let slot = self.lifecycle.departing(group);
         let installed = self.host.groups[slot].kept.reset_due && !planted(Bug::InstalledOvertaken);
@@ -601,7 +602,7 @@ impl Core {
         self.host.cx.outputs.push_back(Output::Placed(group));
     }
 
-    /// Passes an engine that was opened to whoever needs it.
+    /// Passes a newly opened engine to the operation that requested it.
     pub(super) fn take_opened(
         &mut self,
         id: OpeningId,
@@ -627,12 +628,12 @@ impl Core {
             Some(Purpose::Reopen(_) | Purpose::Replace(..)) | None => drop(result),
         }
         if let Some(cell) = cell.filter(EngineCell::is_alone) {
-            // Nobody took it. To close it may take as long as anything that it does.
+            // No operation took the engine. Close it in a job, because closing can be as slow as any other engine call.
             self.host.close(group, cell);
         }
     }
 
-    /// An engine failed. If its group is about to move to another core, it stays here.
+    /// Handles an engine failure. If the group is paused for a move to another core, the move is aborted.
     pub(super) fn fail_engine(&mut self, slot: Slot, failed: MachineFailed) {
         let group = self.host.groups[slot].raft.group();
         if !self.host.groups[slot].runs() {
@@ -642,7 +643,7 @@ impl Core {
         self.go_on_moving();
     }
 
-    /// Puts a replica into an occupied slot and returns the previous one, which no longer counts in the core's sums.
+    /// Puts a replica into an occupied slot and returns the previous replica, which is subtracted from the core's totals.
     fn exchange(&mut self, slot: Slot, held: Replica) -> Replica {
         let mut before = self.host.groups.exchange(slot, held);
         self.host.watch.forget(slot);

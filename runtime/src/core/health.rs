@@ -1,4 +1,4 @@
-//! Sums up the health of a core, group by group, while a status query visits them.
+//! Aggregates the health of a core while a status query visits its groups.
 
 use super::group::deadlines::Slot;
 use super::host::Host;
@@ -22,7 +22,7 @@ impl CoreHealth {
             snapshots_installed: host.cx.counters.snapshots_installed,
         };
         let mut up = host.links.up();
-        // A node that hangs, or is cut off, keeps its connections for a long time.
+        // The connections to a hung or partitioned node stay open for a long time, so require a recent heartbeat too.
         up.retain(|&(node, core)| {
             let heard = host.heartbeats.find(node, core).map(|place| host.heartbeats.sessions[place].heard);
             heard.is_some_and(|heard| host.cx.now.since(heard) <= host.cx.settings.election_timeout_max)
@@ -76,7 +76,7 @@ impl CoreHealth {
         (state == ApplyState::Stalled).then_some(GroupProblem::EngineStalled)
     }
 
-    /// Returns the worst problem among them.
+    /// Counts a leader's followers, and returns the worst problem among them.
     fn count_followers(&mut self, host: &Host, slot: Slot) -> Option<GroupProblem> {
         let commit = host.groups[slot].raft.commit();
         let problems = host.peers_of(slot).into_iter().filter_map(|follower| {

@@ -1,6 +1,5 @@
-//! The host of a core's replicas: the table of replicas, their log, the connections to their peers, and the heartbeats
-//! between cores. Every change of a replica may affect all of these, so all other parts of the core borrow the host to
-//! make one.
+//! The host of a core's replicas: the table of replicas, their log, the connections to their peers, and the heartbeats between
+//! cores. Any change to a replica may affect all of these, so the other components borrow the host to change a replica.
 
 use super::apply::ApplyWatch;
 use super::context::Context;

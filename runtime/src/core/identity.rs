@@ -1,8 +1,8 @@
 //! Keeps two histories of one group id apart ([`GroupIdentity`]).
 //!
-//! A replica never acts on a vote request, an append, a heartbeat or a snapshot from a replica with another identity.
-//! Replies need no check, because their sender has checked the request. This alone prevents divergence. Stopping the odd
-//! replica only makes the mistake visible, so that step waits until the evidence is clear.
+//! A replica never acts on a vote request, an append, a heartbeat or a snapshot from a replica with another identity. Replies
+//! need no check, because their sender has checked the request. This rule alone prevents divergence. Stopping the replica that
+//! disagrees with its group only makes the mistake visible, so that step waits until the evidence is clear.
 //!
 //! A replica without history can join any history, and adopts the identity of its first leader:
 //! - A replica whose identity is unknown. It has joined, or an earlier release created it.
@@ -43,8 +43,8 @@ struct Conflict {
 }
 
 impl Conflicts {
-    /// Decides whether a replica may act on a message whose sender has another identity. Stops the replica if it is the
-    /// odd one.
+    /// Decides whether a replica may act on a message whose sender has another identity. Stops the replica if it is the outlier
+    /// in its group.
     #[cold]
     pub(super) fn admit(
         &mut self,
@@ -82,7 +82,7 @@ impl Conflicts {
         false
     }
 
-    /// Records a conflicting message. Returns the evidence if the replica is the odd one.
+    /// Records a conflicting message. Returns the evidence if this replica is the outlier.
     fn note(&mut self, host: &Host, slot: Slot, node: NodeId, message: &Message<'_>) -> Option<String> {
         let (raft, now) = (&host.groups[slot].raft, host.cx.now);
         let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {

@@ -74,7 +74,7 @@ impl Core {
                 self.lifecycle.handle_core_message(&mut self.host, message);
                 self.go_on_moving();
             }
-            // The driver takes it, if it has an executor.
+            // A driver that has an executor intercepts this request.
             Mail::Spawn(task) => drop(task),
             Mail::Done(done) => self.handle_done(done),
             Mail::Missed { group, replica } => self.lifecycle.seek_missing_replica(&mut self.host, group, replica),
@@ -142,7 +142,7 @@ impl Core {
         }
     }
 
-    /// Takes what came of a job.
+    /// Handles the result of a job.
     fn handle_done(&mut self, Done(outcome): Done) {
         self.host.cx.jobs.note_done();
         match *outcome {

@@ -1,4 +1,5 @@
-//! Work that may block. A core never does it itself: it gives it out as jobs, and what came of each comes back as mail.
+//! Work that may block. A core never runs such work itself. It hands the work to the driver as jobs, and receives each result
+//! through its mailbox.
 
 use super::consistency::Progress;
 use super::group::deadlines::Slot;
@@ -14,7 +15,8 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
 
-/// The engine of a group, and what is read from it and written for it: jobs of one lane are done in order, one at a time.
+/// The queue for all jobs that involve one group's engine, including its snapshots. The jobs of a lane run in order, one at a
+/// time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lane(GroupId);
 
@@ -25,7 +27,7 @@ impl Lane {
     }
 }
 
-/// Something that may block, and may take long.
+/// A unit of work that may block or take a long time.
 pub struct Job {
     lane: Lane,
     core: CoreId,
@@ -33,19 +35,19 @@ pub struct Job {
 }
 
 impl Job {
-    /// The jobs behind which it has to wait.
+    /// The job's lane. The job must run after all earlier jobs of that lane.
     #[must_use]
     pub const fn lane(&self) -> Lane {
         self.lane
     }
 
-    /// The core on which the lane's engine was opened: another one if the group has moved since.
+    /// The core on which the lane's engine was opened. If the group has moved since, this is not the core that hosts it now.
     #[must_use]
     pub const fn core(&self) -> CoreId {
         self.core
     }
 
-    /// Does it. It never panics.
+    /// Runs the job. It never panics.
     #[must_use]
     pub fn run(self) -> Done {
         (self.work)()
@@ -58,7 +60,7 @@ impl fmt::Debug for Job {
     }
 }
 
-/// What came of a job, for the core that gave it. Small, as all mail is.
+/// The result of a job, for the core that submitted it. It is boxed to keep mailbox entries small.
 pub struct Done(pub(super) Box<Outcome>);
 
 impl fmt::Debug for Done {
@@ -68,7 +70,7 @@ impl fmt::Debug for Done {
 }
 
 impl Done {
-    /// A job was dropped, because the core that was to do it is gone.
+    /// The result for a job that was dropped because the core that should have run it is gone.
     #[cfg_attr(not(feature = "executor"), expect(dead_code, reason = "threads do whatever they are given"))]
     pub(crate) fn lost() -> Done {
         Done(Box::new(Outcome::Stirred))
@@ -76,21 +78,21 @@ impl Done {
 }
 
 pub(super) enum Outcome {
-    /// An engine has done what it was given.
+    /// An engine has processed a batch of work.
     Fed { slot: Slot, engine: EngineCell, result: Result<Fed, MachineFailed> },
-    /// An engine was replaced by a snapshot. What it holds durably.
+    /// An engine has installed a snapshot. On success, `result` is its durable position.
     Installed { slot: Slot, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
-    /// An engine was opened, or could not be.
+    /// An engine was opened, or failed to open.
     Opened { id: OpeningId, group: Box<RecoveredGroup>, result: Result<OpenedMachine, String> },
-    /// The engine of a removed group deleted what it had, or failed to.
+    /// The engine of a removed group deleted its data, or failed to.
     Destroyed { id: OpeningId, slot: Slot, result: Result<(), MachineFailed> },
     /// An engine has worked on its checksum.
     Checksum(Progress),
-    /// Something that the next turn looks at by itself.
+    /// The job has no result. It only wakes the core, whose next turn checks the shared state.
     Stirred,
 }
 
-/// The jobs of a core that the driver has yet to take, and how many it has.
+/// The jobs that the driver has yet to take from a core, and the number of unfinished jobs.
 #[derive(Clone)]
 pub(super) struct Jobs(Rc<RefCell<Queue>>);
 
@@ -99,7 +101,7 @@ struct Queue {
     /// The lanes whose engines were opened on another core.
     elsewhere: FxHashMap<Lane, CoreId>,
     waiting: VecDeque<Job>,
-    /// Jobs that have no outcome yet.
+    /// The number of jobs whose results have not arrived yet.
     count: usize,
 }
 
@@ -115,7 +117,7 @@ impl Jobs {
         queue.elsewhere.get(&lane).copied().unwrap_or(queue.core)
     }
 
-    /// A group came from another core, with an engine that was opened on `core`.
+    /// Notes that a group arrived from another core, with an engine that was opened on `core`.
     pub(super) fn enter(&self, lane: Lane, core: CoreId) {
         let mut queue = self.0.borrow_mut();
         if core != queue.core {
@@ -140,17 +142,17 @@ impl Jobs {
         self.0.borrow_mut().waiting.pop_front()
     }
 
-    /// A job has an outcome.
+    /// Notes that a job's result has arrived.
     pub(super) fn note_done(&self) {
         self.0.borrow_mut().count -= 1;
     }
 
-    /// Whether all jobs have their outcome.
+    /// Whether the results of all jobs have arrived.
     pub(super) fn is_idle(&self) -> bool {
         self.0.borrow().count == 0
     }
 
-    /// Drops something of an engine, which may take long.
+    /// Drops a value that belongs to an engine. That may be slow, so it runs as a job.
     pub(super) fn discard(&self, group: GroupId, what: impl Send + 'static) {
         self.give(Lane::of(group), move || {
             drop(what);

@@ -1,9 +1,9 @@
-//! One core of a node: its groups, its log, its connections, its deadlines. It is synchronous and pure: no clock, no
-//! I/O, no thread. A driver feeds it inputs and carries out its outputs, so the same code runs under glommio and in the
-//! simulator.
+//! One core of a node, with its groups, log, connections and deadlines. A core is synchronous and pure: it has no clock, performs
+//! no I/O and starts no threads. A driver feeds it inputs and executes its outputs, so the same code runs under glommio and in
+//! the simulator.
 //!
-//! A turn: call [`handle`](Core::handle) for each input that is at hand and [`end_turn`](Core::end_turn) once, then
-//! carry out every [`poll_output`](Core::poll_output).
+//! To run a turn, call [`handle`](Core::handle) for each available input, call [`end_turn`](Core::end_turn) once, and then
+//! execute every output from [`poll_output`](Core::poll_output).
 
 mod admission;
 mod apply;
@@ -74,7 +74,7 @@ use std::time::Duration;
 use tracer::Tracer;
 use transport::links::Links;
 
-/// Deadlines handled in one turn; the others are handled in the next.
+/// Maximum number of deadlines handled per turn. The rest are handled in the next turn.
 const DUE_MAX: usize = 4096;
 
 /// The reason why a core cannot be opened.
@@ -106,7 +106,7 @@ pub enum OpenError {
     },
 }
 
-/// Reads the snapshot of a group that a log keeps ([`Wal::load_snapshot`]); only while a core opens.
+/// Reads a group's snapshot from a log ([`Wal::load_snapshot`]). It is called only while a core opens.
 pub type LoadSnapshot<'a> = &'a mut dyn FnMut(&Wal, GroupId) -> Result<Vec<u8>, WalError>;
 
 /// One core of a node. See the module's documentation for how to drive it.
@@ -127,12 +127,12 @@ pub struct Core {
 }
 
 impl Core {
-    /// Opens a core from what its log holds. `load` reads the snapshots of in-memory state machines, one at a time.
-    /// `seed` is the only source of randomness.
+    /// Opens a core from its recovered log. `load` reads the snapshots of in-memory state machines, one at a time. `seed` is the
+    /// only source of randomness.
     ///
     /// # Errors
-    /// A group can't be restored from the log, which must not be used any further. A group whose state machine can't be
-    /// opened, or holds too little, fails alone ([`failures`](Core::failures)).
+    /// Returns an error if a group cannot be restored from the log. The log must not be used after that. If a state machine
+    /// cannot be opened or is missing data, only its own group fails ([`failures`](Core::failures)).
     pub fn open(
         config: CoreConfig,
         wal: Wal,
@@ -207,13 +207,13 @@ impl Core {
         self.host.watch.stall_timeout = Some(timeout);
     }
 
-    /// Handles one input. Read the clock for `now` after the input has arrived, not before: a follower's promise counts
-    /// from `now`, and would end too early.
+    /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise starts at `now`, so an
+    /// earlier reading would make the promise expire too soon.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
         let now = input.came_by(now);
         self.host.cx.now = now;
         match input {
-            // A core that is closing, or whose log failed, takes no connections. It still answers mail, with an error.
+            // A core that is closing, or whose log failed, accepts no connections. It still responds to requests, with an error.
             Input::LinkUp(link) if self.host.is_over() => {
                 self.host.cx.outputs.push_back(Output::Close(link));
             }
@@ -244,7 +244,7 @@ impl Core {
         self.clean_up_failed();
     }
 
-    /// The next output. Outputs must be begun in this order.
+    /// Returns the next output. The driver must start outputs in the order in which they are returned.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.host.cx.outputs.pop_front().or_else(|| self.host.cx.jobs.next().map(Output::Job))
     }
@@ -262,7 +262,7 @@ impl Core {
         next.chain(self.host.links.next_deadline()).min()
     }
 
-    /// Whether groups wait for room in a batch or for their share of the next turn: the driver should begin another
+    /// Whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should start another
     /// turn soon.
     #[must_use]
     pub fn has_work(&self) -> bool {
@@ -346,8 +346,8 @@ impl Core {
             self.host.meet_wanted();
             self.host.forget_unnamed();
         }
-        // Unread input may hold messages or heartbeats of a leader. Until it is read, an election waits for one more
-        // election time-out, or groups would be taken from leaders that are alive.
+        // Unread input may contain messages or heartbeats from a leader. While there is unread input, deadlines are delayed by
+        // one election timeout, so that elections do not depose live leaders.
         let grace = if self.host.cx.behind { self.host.cx.settings.election_timeout_min.as_nanos() } else { 0 };
         let due = Instant(now.0.saturating_sub(u64::try_from(grace).unwrap_or(u64::MAX)));
         for _ in 0..DUE_MAX {
@@ -391,14 +391,14 @@ impl Core {
         }));
     }
 
-    /// Whether the log lost records, and the groups that they belonged to are unknown. This node may then have voted in
-    /// a group that it has no replica of, so it must not create a group's replica under an old id.
+    /// Whether the log lost records that belonged to unknown groups. This node may then have voted in a group of which it has no
+    /// replica, so it must not create a replica under an old id.
     #[must_use]
     pub const fn may_have_lost_replicas(&self) -> bool {
         self.lifecycle.may_have_lost_replicas()
     }
 
-    /// Records that another log of this node lost records of unknown groups, now or at an earlier start: see
+    /// Records that another log of this node lost records of unknown groups, during this startup or an earlier one. See
     /// [`Core::may_have_lost_replicas`].
     pub fn forget(&mut self) {
         self.lifecycle.note_lost_replicas();

@@ -16,10 +16,10 @@ pub fn core_of(group: GroupId, cores: u16) -> CoreId {
     CoreId((mixed % u64::from(cores)) as u16)
 }
 
-/// The nodes that should lead a group, most preferred first: the preferred leader of its configuration, if one is set,
-/// then the other voters in an order derived from the group's id. All members compute the same order without a message.
-/// Leaders spread evenly over the nodes, also among the groups of a single core; if a node is down, they spread over
-/// the others.
+/// The nodes that should lead a group, most preferred first. The configuration's preferred leader comes first, if one is set. The
+/// other voters follow in an order derived from the group's id, so all members compute the same order without communicating.
+/// Leaders spread evenly over the nodes, even among the groups of a single core. If a node is down, its leaders spread evenly
+/// over the other nodes.
 pub fn preferred_leaders(group: GroupId, configuration: &Configuration) -> impl Iterator<Item = NodeId> {
     let mut nodes = [NodeId(0); Configuration::MEMBERS_MAX];
     let mut left = 0;
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_named_comes_first_and_everybody_once() {
+    fn preferred_leader_comes_first_and_each_voter_appears_once() {
         let named = trio().preferring(NodeId(3));
         for group in (1..=100).map(GroupId) {
             let mut all: Vec<u64> = preferred_leaders(group, &named).map(|node| node.0).collect();
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_on_the_same_node_changes_nothing() {
+    fn replacing_a_replica_on_the_same_node_keeps_the_order() {
         let again = Member { replica: ReplicaId(4), node: NodeId(1) };
         let renewed = [MemberChange::Remove(ReplicaId(1)), MemberChange::AddVoter(again)];
         let renewed = trio().changed(&renewed).expect("a replacement").left();

@@ -47,7 +47,7 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// What the cores of one node exchange with every heartbeat. Losing one has the same effect as losing a heartbeat.
+/// Data that the cores of one node exchange with every heartbeat. Losing a value has the same effect as losing a heartbeat.
 #[derive(Debug)]
 pub enum Aggregate {
     /// The heartbeats that a core has for cores of other nodes. The node's first core sends them.
@@ -60,14 +60,14 @@ pub enum Aggregate {
         from: Sender,
         /// One for each core that sent a heartbeat.
         parts: Vec<HeartbeatPart>,
-        /// How far that node's first log has come.
+        /// The progress of the log of that node's first core.
         mark: LogMark,
         /// When they arrived, by the clock that all cores of a node share.
         at: Instant,
     },
     /// The first core, which sends the heartbeats of all cores, is running.
     Carried,
-    /// So many batches of another core's log have become durable in the last interval.
+    /// The number of batches of another core's log that became durable in the last interval.
     Wrote(u64),
 }
 
@@ -156,7 +156,7 @@ pub enum Output {
         /// The data.
         aggregate: Aggregate,
     },
-    /// Write the whole buffer to the connection, then report [`Input::Sent`]. A link has at most one send under way.
+    /// Write the whole buffer to the connection, then report [`Input::Sent`]. A link has at most one send in flight.
     Send {
         /// The connection.
         link: LinkId,
@@ -166,29 +166,29 @@ pub enum Output {
     /// Close the connection once everything sent before is written. The driver need not report this; a late
     /// [`Input::LinkDown`] is ignored.
     Close(LinkId),
-    /// Do this where it may block, after all earlier jobs of its [lane](Job::lane), and mail the core what came of it
-    /// ([`Mail::Done`]), in that order, too.
+    /// Run this job where blocking is allowed, after all earlier jobs of its [lane](Job::lane). Send the results to the core as
+    /// [`Mail::Done`], in the same order.
     Job(Job),
-    /// Deliver an answer to the waiting caller: call [`Answer::deliver`].
+    /// Deliver a response to the waiting caller by calling [`Answer::deliver`].
     Answer(Answer),
     /// Deliver mail to another core of the node, in order with all earlier mail for it. If that is impossible, report
     /// [`Input::Undelivered`]. A full mailbox may refuse any mail except [`Mail::Core`].
     ToCore {
         /// The core that it is for.
         core: CoreId,
-        /// What.
+        /// The mail to deliver.
         mail: Mail,
     },
     /// This core hosts a group that [`core_of`](crate::core::core_of) places on another core: deliver the group's mail
     /// here.
     Placed(GroupId),
-    /// Give this to whoever subscribes to the node's events.
+    /// Pass this event to the subscribers of the node's events.
     Event(Event),
     /// Report this to the operator (in the log), and stop the node if [`Notice::is_fatal`].
     Notice(Notice),
 }
 
-/// Lets answers be appended to the core's outputs.
+/// Allows responses to be appended to the core's outputs.
 impl Extend<Answer> for VecDeque<Output> {
     fn extend<I: IntoIterator<Item = Answer>>(&mut self, answers: I) {
         self.extend(answers.into_iter().map(Output::Answer));
@@ -198,7 +198,7 @@ impl Extend<Answer> for VecDeque<Output> {
 /// An event that an operator must know of.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Notice {
-    /// The core's log failed. The core acknowledges nothing any more.
+    /// The core's log failed. The core no longer acknowledges anything.
     #[error(
         "core {}: the log failed and no longer acknowledges writes: {failure}; check the disk that holds \
          data_dir, then restart this node", core.0
@@ -209,9 +209,9 @@ pub enum Notice {
         /// What failed, with the name of the file.
         failure: String,
     },
-    /// A peer has seen a later start of this node than the data directory knows of, so the directory is an older copy.
-    /// The driver must record this there ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)); the next
-    /// start then discards what can't be relied on.
+    /// A peer has seen a later incarnation of this node than the data directory records, so the directory is an older copy. The
+    /// driver must record this in the directory ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)). The next
+    /// startup then discards the data that cannot be trusted.
     #[error(
         "core {}: data_dir is an older copy: another node has seen a later state of this node (startup number {met}), \
          so acknowledged writes are missing here. Restart this node. The other nodes then re-replicate its groups", core.0
@@ -219,17 +219,17 @@ pub enum Notice {
     Outdated {
         /// The core.
         core: CoreId,
-        /// The number of the later start.
+        /// The number of the later incarnation.
         met: u64,
     },
-    /// This node refused a peer, or a peer refused this node. The text says what to do.
+    /// This node rejected a peer, or a peer rejected this node. The text describes the remedy.
     #[error("{0}")]
     Refused(String),
 }
 
 impl Notice {
-    /// Whether the node must stop. A failed log alone is not fatal: the core's groups have stepped down, and every
-    /// answer reports the failure.
+    /// Whether the node must stop. A failed log alone is not fatal, because the core's leaders have stepped down and every
+    /// response reports the failure.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         matches!(self, Notice::Outdated { .. })

@@ -1,6 +1,5 @@
-//! Prefetches groups into the processor's caches shortly before they are processed. This changes nothing but the time
-//! that takes: with many thousands of groups most are not in the caches, and here their cache misses overlap instead of
-//! stalling one step after another.
+//! Prefetches groups into the CPU caches shortly before they are processed. This affects only performance. With many thousands of
+//! groups, most are not cached, and prefetching overlaps their cache misses instead of stalling on each in turn.
 
 use super::group::deadlines::Slot;
 use super::group::prefetch::Prefetcher;
@@ -11,7 +10,7 @@ use raftyard_raft::GroupId;
 use raftyard_storage::prefetch::prefetch;
 
 impl Host {
-    /// With more groups at a time, they would evict each other from the cache.
+    /// Maximum number of groups per prefetch. More groups would evict each other from the cache.
     pub(super) const PREFETCH_MAX: usize = 32;
 
     pub(super) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId>) {

@@ -1,5 +1,5 @@
-//! Requests for one group: proposals, reads, changes of members, and transfers of leadership. The protocol decides
-//! about each; this file keeps the reply until the protocol has an outcome.
+//! Requests for one group: proposals, reads, membership changes and leadership transfers. The protocol decides each request, and
+//! this file keeps the reply until the outcome is known.
 
 use super::admission::backpressure::ProposeReply;
 use super::group::control::ChangeReply;
@@ -25,7 +25,7 @@ impl Host {
         self.handle_read_with(now, group, query, reply, |replica| begin_read(&mut replica.raft, now, mode));
     }
 
-    /// Reads a state that lacks nothing older than `staleness_max`.
+    /// Handles a read that must observe everything committed more than `staleness_max` ago.
     pub(super) fn handle_stale_read(
         &mut self,
         now: Instant,
@@ -203,7 +203,7 @@ impl Host {
         });
     }
 
-    /// Proposes a command whose group still has room in its share of this turn.
+    /// Proposes a command for a group that has not used up its share of this turn.
     pub(super) fn take_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
         let bytes = data.len();
         let proposed = self.update(slot, |replica, cx| match replica.propose(data) {
@@ -245,7 +245,7 @@ impl Host {
         if self.groups.log_bytes > self.cx.config.log_bytes_max {
             return Err(NotProposed::Overloaded(self.overload(Limit::LogMemory)));
         }
-        // A follower names the leader instead, and a leader that is handing over will soon.
+        // A follower redirects to the leader instead, and a leader that is transferring leadership will soon do the same.
         let keeps_group = |raft: &Raft| raft.is_alone() || raft.role() == Role::Leader && raft.transferee().is_none();
         if self.log.wal.is_full() && keeps_group(&self.groups[slot].raft) {
             return Err(NotProposed::DiskFull);
@@ -253,7 +253,7 @@ impl Host {
         Ok(slot)
     }
 
-    /// Begins a transfer of leadership. Returns whether it has begun.
+    /// Starts a leadership transfer. Returns whether it was started.
     pub(super) fn handle_transfer(
         &mut self,
         now: Instant,
@@ -283,7 +283,7 @@ impl Host {
 }
 
 impl Replica {
-    /// Proposes a command, which no witness can answer.
+    /// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
     fn propose(&mut self, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
         if self.is_witness && !planted(Bug::WitnessAnswers) {
             return Err(raftyard_raft::ProposeError::NotLeader { leader: self.other_leader() });
@@ -344,7 +344,8 @@ fn read_refused(error: raftyard_raft::ReadError) -> ReadError {
     }
 }
 
-/// Only a leader that may change the members knows which configuration counts. Others are told why they may not.
+/// Compares the configuration only on a leader that may change the membership, because only that leader knows the current
+/// configuration. Any other replica passes this check, and the change itself then fails with the actual reason.
 fn check_expected(raft: &Raft, expected: LogIndex) -> Result<(), ChangeIfError> {
     let index = raft.configuration_index();
     let differs = raft.may_change_membership().is_ok() && index != expected;

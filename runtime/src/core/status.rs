@@ -1,5 +1,5 @@
-//! The status of all groups of a core, collected over several turns, so that a query over a hundred thousand groups
-//! delays nobody. Also what a leader knows of its peers.
+//! Collects the status of all groups of a core. The work is spread over several turns, so that a query over a hundred thousand
+//! groups does not delay other requests. This file also reports a leader's view of its peers.
 
 use super::group::deadlines::Slot;
 use super::host::Host;
@@ -13,9 +13,9 @@ use raftyard_raft::GroupId;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Most queries that wait at a time; further ones are refused.
+/// Maximum number of pending queries. Further queries are rejected.
 const QUERIES_MAX: usize = 16;
-/// Groups visited in one turn.
+/// Maximum number of groups visited per turn.
 const VISITED_MAX: Slot = 1024;
 
 /// Status queries over all groups, oldest first.
@@ -24,7 +24,7 @@ pub(super) struct StatusQueries {
     waiting: VecDeque<StatusQuery>,
 }
 
-/// A query under way.
+/// A query in progress.
 #[derive(Debug)]
 struct StatusQuery {
     /// The slot to visit next.
@@ -32,7 +32,7 @@ struct StatusQuery {
     found: Found,
 }
 
-/// What a query has found so far, and who gets it.
+/// A query's results so far, and its reply channel.
 #[derive(Debug)]
 enum Found {
     Statuses(Only, Vec<GroupStatus>, StatusReply),
@@ -90,8 +90,7 @@ impl Host {
             // A new leader has received nothing yet from some members. It counts their silence from its election,
             // because it does not know of contacts before that.
             let since = if held.led.since.0 == 0 { self.cx.now } else { held.led.since };
-            // The replica of an idle group is not notified of heartbeats as they come, so what the session knows counts
-            // too.
+            // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
             let last_contact = peer.acked.max(self.heard_by_heartbeats(slot, peer.member));
             let silent_for = self.cx.now.since(since.max(last_contact));
             PeerStatus {

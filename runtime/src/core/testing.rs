@@ -1,5 +1,5 @@
-//! What the tests of a core's parts borrow: a host whose log is on a disk in memory, and replicas that a test puts there. Nothing
-//! happens by itself: a test calls one part, and looks what came of it.
+//! The fixture for unit tests of a core's components: a host with an in-memory disk, to which a test adds replicas. Nothing runs
+//! automatically. A test calls one component and checks the result.
 
 mod machine;
 mod network;
@@ -28,12 +28,12 @@ use std::time::Duration;
 pub(in crate::core) use machine::{Forgetful, Memory};
 pub(in crate::core) use network::SentFrame;
 
-/// Whether an answer is still to come: it was neither given nor lost.
+/// Whether a response is still pending: it was neither sent nor dropped.
 pub(in crate::core) fn is_awaited<T>(answer: &oneshot::Receiver<T>) -> bool {
     matches!(answer.try_recv(), Err(oneshot::TryRecvError::Empty))
 }
 
-/// The first core of node 1, beside nodes 2 and 3.
+/// The first core of node 1, with nodes 2 and 3 as its peers.
 pub(in crate::core) struct TestHost {
     host: Host,
     disk: SimDisk,
@@ -63,7 +63,7 @@ impl TestHost {
         adjust(&mut config);
         let (mut disk, now) = (SimDisk::new(), Instant(1_000_000_000));
         let wal = WalConfig { initialised: false, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-        let (wal, _) = Wal::open(&mut disk, wal, 7).expect("an honest disk opens");
+        let (wal, _) = Wal::open(&mut disk, wal, 7).expect("the log opens on a healthy disk");
         let mut host = Host {
             groups: Groups::default(),
             log: Log::new(wal, now),
@@ -81,7 +81,7 @@ impl TestHost {
         self.cx.now
     }
 
-    /// A replica of a group, with replica and node ids that are the same.
+    /// Adds a replica of a group in which each member's replica id equals its node id.
     pub(in crate::core) fn add_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Slot {
         let member = |&n: &u64| Member { replica: ReplicaId(n), node: NodeId(n) };
         let members = |nodes: &[u64]| nodes.iter().map(member).collect();
@@ -100,7 +100,7 @@ impl TestHost {
         slot
     }
 
-    /// A replica that is in no slot, and in no log.
+    /// A replica that is not in any slot or log.
     pub(in crate::core) fn nobody(&self) -> Replica {
         self.fresh_replica(GroupId(99), Configuration::joining())
     }
@@ -112,14 +112,14 @@ impl TestHost {
         self.restored(created, opened, Duration::ZERO, self.cx.now).expect("a fresh replica")
     }
 
-    /// The same, and it leads.
+    /// Like `add_group`, but also elects the replica.
     pub(in crate::core) fn lead_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Slot {
         let slot = self.add_group(group, voters, learners);
         self.elect(slot);
         slot
     }
 
-    /// All other voters vote for a new replica.
+    /// Elects a new replica with the votes of all other voters.
     pub(in crate::core) fn elect(&mut self, slot: Slot) {
         let now = self.cx.now;
         self.groups[slot].raft.campaign(now).expect("it has a vote");
@@ -134,7 +134,7 @@ impl TestHost {
         assert_eq!(self.groups[slot].raft.role(), Role::Leader);
     }
 
-    /// A replica on another node says something to the one in a slot.
+    /// Delivers a message from the replica on `node` to the replica in `slot`.
     pub(in crate::core) fn hear(&mut self, slot: Slot, node: u64, term: u64, body: Body<'_>) {
         let raft = &self.groups[slot].raft;
         let message =
@@ -144,7 +144,7 @@ impl TestHost {
         handled.expect("a message that a replica may send");
     }
 
-    /// The end of a turn for a replica: what it has to record becomes durable, and what is committed is applied.
+    /// Ends the turn for one replica: makes its records durable, and applies its committed entries.
     pub(in crate::core) fn settle(&mut self, slot: Slot) {
         let Host { groups, log, .. } = &mut self.host;
         groups[slot].taken = 0;
@@ -163,10 +163,10 @@ impl TestHost {
             &mut Responses::default(),
             &mut cx.outputs,
         );
-        applied.expect("it is no machine that fails");
+        applied.expect("the test state machine does not fail");
     }
 
-    /// What the log has recorded becomes durable.
+    /// Makes all records in the log durable.
     pub(in crate::core) fn write(&mut self) {
         let (log, disk) = (&mut self.host.log, &mut self.disk);
         log.wal.submit();
@@ -176,7 +176,7 @@ impl TestHost {
         }
     }
 
-    /// Those who have an answer get it. Gives back what else is to be done.
+    /// Delivers responses to their callers, and returns all other outputs.
     pub(in crate::core) fn deliver(&mut self) -> Vec<Output> {
         let outputs = std::mem::take(&mut self.cx.outputs).into_iter();
         let deliver = |output| match output {

@@ -1,5 +1,5 @@
-//! Takes the timestamps of a [`Trace`] on one core. It returns nothing to the core, whose behaviour therefore never
-//! depends on the clock that is lent here. All hooks are cold, so that a core without a trace pays one branch for each.
+//! Takes the timestamps of a [`Trace`] on one core. The tracer returns nothing to the core, so the core's behaviour never depends
+//! on the tracer's clock. All hooks are cold, so a core without a trace pays only one branch per hook.
 
 use crate::trace::{Trace, TracePoint};
 use raftyard_raft::{Body, Entries, GroupId, Instant, LogIndex, Message, NodeId, Raft, Role};
@@ -13,7 +13,7 @@ pub(super) struct Tracer {
     clock: fn() -> Instant,
     /// Proposed in this turn.
     proposed: Vec<(GroupId, LogIndex)>,
-    /// In batches that are not durable yet, in their order. The log's limits on batches bound it.
+    /// Entries in batches that are not durable yet, in batch order. Bounded by the log's limits on batches.
     recorded: VecDeque<(BatchSeq, GroupId, LogIndex)>,
 }
 
@@ -63,7 +63,7 @@ impl Tracer {
                 self.stamp_sampled(message.group, indexes, TracePoint::Received);
             }
             Body::AppendAccepted { matched } => {
-                // A peer may name any index.
+                // The peer's index is untrusted, so cap it at the end of the log.
                 let indexes = raft.commit().0 + 1..=matched.min(raft.last().index).0;
                 self.stamp_sampled(message.group, indexes, TracePoint::Acknowledged(from));
             }

@@ -16,21 +16,20 @@ use raftyard_raft::{Body, Durability, Entry, Instant, Message, NodeId, Outgoing,
 use raftyard_storage::wal::StateChange;
 use std::time::Duration;
 
-/// Bytes of entries applied for one group in one turn. The rest follows in the next turn, so that other groups are not
+/// Maximum size of the entries applied per group per turn. The rest follows in the next turn, so that other groups are not
 /// delayed.
 const APPLY_BYTES_MAX: usize = 64 << 10;
-/// The [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn postpones costly work.
-/// Groups are still polled: if votes and acknowledgements waited too, leaders would be lost.
+/// The total [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn postpones costly work.
+/// Groups are still polled, because delaying votes and acknowledgements too would depose leaders.
 const COST_MAX: Duration = Duration::from_millis(10);
-/// Groups polled in one turn. After a start, or when a peer goes down, all groups change at once. If one turn polled
-/// them all, this core would send no heartbeats for so long that its peers would hold elections, and all groups would
-/// change again.
+/// Maximum number of groups polled per turn. After a restart, or when a peer goes down, all groups change at once. Polling them
+/// all in one turn would delay this core's heartbeats until its peers hold elections, and all groups would change again.
 const POLLED_MAX: usize = 4096;
 /// After this long without a batch the log writes an empty one, which proves that the previous batch is durable.
 const SEAL_AFTER: Duration = Duration::from_millis(5);
 
 impl Core {
-    /// Ends the turn. Call it after handling the inputs that were at hand, then carry out all outputs.
+    /// Ends the turn. Call it after handling the available inputs, and then execute all outputs.
     pub fn end_turn(&mut self) {
         if !self.deferred.is_empty() {
             self.resume_deferred();
@@ -132,7 +131,7 @@ impl Core {
         }
     }
 
-    /// Serves callers who read logs, as many as one turn may.
+    /// Serves log readers, up to the limit for one turn.
     fn serve_readers(&mut self) {
         if self.host.is_without_readers() {
             return;
@@ -144,14 +143,14 @@ impl Core {
         self.host.renew_readers();
     }
 
-    /// Gives the budget of a turn to the groups that have waited longest. Returns what is left.
+    /// Spends the turn's cost budget on the groups that have waited longest. Returns the remaining budget.
     fn poll_postponed(&mut self) -> Duration {
         let mut budget = COST_MAX;
         for _ in 0..POLLED_MAX {
             if budget.is_zero() || !self.can_poll_postponed() {
                 break;
             }
-            let slot = self.host.groups.postponed.pop_front().expect("one waits");
+            let slot = self.host.groups.postponed.pop_front().expect("a postponed group exists");
             self.host.groups[slot].postponed = false;
             self.poll_group(slot, &mut budget);
         }
@@ -166,7 +165,7 @@ impl Core {
     fn poll_groups(&mut self) {
         let (mut polled, mut budget) = (0, self.poll_postponed());
         let mut dirty = std::mem::take(&mut self.host.groups.dirty);
-        // On a full disk the batch may have no room for long. Groups that need no room in it must not wait for that.
+        // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
         let cramped = self.host.log.wal.is_cramped();
         for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
             if !cramped && !self.host.log.wal.has_room() {
@@ -181,7 +180,7 @@ impl Core {
             polled += 1;
         }
         dirty.drain(..polled);
-        // Groups that found no room go first in the next turn, before those that `poll_group` marked again.
+        // Groups that were not polled go first in the next turn, before the groups that `poll_group` marked again.
         dirty.append(&mut self.host.groups.dirty);
         self.host.groups.dirty = dirty;
     }
@@ -252,8 +251,8 @@ impl Core {
         }
     }
 
-    /// The log failed. Nothing can be acknowledged any more, so every leader steps down, the connections to peers are
-    /// closed, and all waiting callers are answered.
+    /// Handles a log failure. Nothing can be acknowledged from now on, so every leader steps down, the connections to peers are
+    /// closed, and all pending requests fail.
     pub(super) fn fail_log(&mut self, now: Instant, notice: Notice) {
         self.host.cx.phase = Phase::Failed;
         self.host.cx.outputs.push_back(Output::Notice(notice));
@@ -283,7 +282,7 @@ impl Core {
         }
     }
 
-    /// Fails the requests whose records will never become durable, whether or not they have found room in the log.
+    /// Fails the requests whose records will never become durable, whether or not those records are in a batch yet.
     fn give_up_records(&mut self, reason: Unavailable, not_created: CreateGroupError) {
         let waiting: Vec<Waiting> = self.lifecycle.take_unrecorded().chain(self.host.log.durable.drain()).collect();
         for waiting in waiting {
@@ -308,10 +307,10 @@ impl Core {
         }
     }
 
-    /// Completes a shutdown once every caller is answered: proposals under way are applied or expire. Appends from
-    /// other leaders may still be in flight; they were not acknowledged, so the leaders send them again.
+    /// Completes a shutdown once every caller has a response, that is, once the proposals in flight are applied or have expired.
+    /// Appends from other leaders may still be in flight. They were not acknowledged, so those leaders send them again.
     ///
-    /// A shutdown does not wait for room on a full disk. What is under way then ends as in a crash.
+    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash.
     fn end_shutdown(&mut self) {
         let cramped = self.host.log.wal.is_cramped();
         if cramped && self.host.cx.phase == Phase::Stopping {
@@ -346,7 +345,7 @@ impl Core {
 
     fn poll_persist(&mut self, slot: Slot) {
         if self.host.groups[slot].engine.as_ref().is_some_and(|engine| engine.installing) {
-            // The log may not begin after a snapshot that the engine does not hold durably.
+            // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
         while self.host.log.wal.has_room()
@@ -363,8 +362,8 @@ impl Core {
             if base.is_some() || limit.is_some() {
                 let reset = base.is_some();
                 let base = base.map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
-                // An installed snapshot replaced the log and is valid from this record on, so the record names it. In
-                // any other case the log knows the snapshot already.
+                // An installed snapshot replaced the log and takes effect with this record, so the record refers to it. In all
+                // other cases the log already knows the snapshot.
                 let snapshot = group.kept.snapshot.filter(|_| reset);
                 let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
                 self.host.log.wal.record_state(id, replica, change);
@@ -398,7 +397,7 @@ impl Core {
             }
             if let (Durability::AfterPersist, Some(seq)) = (durability, held_until) {
                 let Message { group, from, to, term, body } = message;
-                let body = body.detached().expect("an append leaves at once");
+                let body = body.detached().expect("appends are never held");
                 self.host
                     .log
                     .durable
@@ -407,8 +406,8 @@ impl Core {
             }
             let to = message.to;
             if !self.host.links.send(node, *identity, &message) {
-                // The message is lost. Mark the peer so that only one append at a time is sent until an answer shows
-                // what it has.
+                // The message is lost. Mark the peer, so that only one append at a time is sent until a response shows its
+                // progress.
                 raft.handle_unreachable(to);
             }
         }

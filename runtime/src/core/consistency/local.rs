@@ -118,7 +118,7 @@ impl LocalChecks {
 }
 
 impl LocalCheck {
-    /// Only one step per turn runs on the core itself; `may_compute` says whether it is still available.
+    /// Only one step per turn runs on the core itself. `may_compute` is true while that step is still available.
     fn advance(&mut self, host: &mut Host, may_compute: &mut bool) {
         let (group, is_engine) = (self.request.group, host.groups[self.slot].engine.is_some());
         let abandoned = if find(host, &self.request) != Some(self.slot) {

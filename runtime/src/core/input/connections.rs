@@ -37,8 +37,8 @@ impl Core {
         Ok(())
     }
 
-    /// The connection to a node's core is up. For a connection that carries messages, leaders send its replicas missing
-    /// entries at once.
+    /// Handles an established connection to a node's core. If the connection carries messages, leaders immediately send missing
+    /// entries to the replicas on that core.
     fn dialled_up(&mut self, now: Instant, link: LinkId, node: NodeId) {
         self.host.links.dialled_up(now, link);
         self.leadership.retry_campaigns();
@@ -52,8 +52,8 @@ impl Core {
             let group = self.host.groups[slot].raft.group();
             let hosting = self.host.links.core_hosting(node, group);
             if hosting != core && hosting.is_some_and(|hosting| self.host.links.knows(node, hosting)) {
-                // The group is on another core of that node, which has a connection of its own. Groups on a core
-                // without one are included: that core is connected when their leaders first send something.
+                // The group is on another core of that node, which has a separate connection. Groups on a core without a
+                // connection are not skipped, because that core is dialled only when their leaders first send something.
                 continue;
             }
             self.host.update_reachable(slot, node);
@@ -71,8 +71,8 @@ impl Core {
         }
     }
 
-    /// A peer has seen a later start of this node than this one, so the data directory is an older copy. Nothing in it
-    /// can be relied on, and the node must send nothing more.
+    /// Handles a peer's report that it has seen a later incarnation of this node, which means that the data directory is an older
+    /// copy. Nothing in the directory can be trusted, so the node must stop sending.
     pub(in crate::core) fn give_up_copy(&mut self, now: Instant, met: u64) {
         if self.host.cx.config.start > 0 && self.host.cx.config.start <= met && self.host.cx.phase != Phase::Failed {
             self.fail_log(now, Notice::Outdated { core: self.host.cx.config.core, met });
@@ -99,7 +99,7 @@ impl Core {
         if !self.host.links.has_place_for(hello.node, hello.cores) {
             return Err(LinkError::Crowded { node: hello.node });
         }
-        // No lease may rest on a promise that is shorter than this node's own election time-out.
+        // A lease must not rely on a promise that is shorter than this node's own election timeout.
         let promise = Duration::from_nanos(hello.promise_nanos);
         let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
         let from = Sender { node: hello.node, keeps_promises };
@@ -151,7 +151,7 @@ impl Core {
         let refused = matches!(error, LinkError::RefusedBy { .. } | LinkError::Refused { .. });
         let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
         if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {
-            // The peer may not understand the reason, but the frame's first bytes show what is spoken here.
+            // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
             self.host.reply(link, FrameKind::Refusal, |body| Refusal::Format.write(body));
         }
         let complaint = match self.host.links.dialled_peer(link) {

@@ -18,7 +18,7 @@ impl Core {
         // The driver may still deliver bytes of a connection that this core has closed.
         let Some(mut decoder) = self.host.links.take_decoder(link) else { return };
         self.host.links.note_received(now, link, bytes.len());
-        // A peer that has not introduced itself may not make this node buffer more than a handshake.
+        // A peer that has not completed the handshake must not make this node buffer more than a handshake frame.
         let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
         let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
         let mut reader = std::mem::take(&mut self.host.links.reader);
@@ -239,8 +239,8 @@ impl Core {
 }
 
 impl Host {
-    /// Passes a message to its replica. Returns whether the replica has anything to do now. Most acknowledgements
-    /// change nothing, because a majority has acknowledged the same entries already, or has yet to.
+    /// Passes a message to its replica. Returns whether the replica has work to do now. Most acknowledgements change nothing,
+    /// because they either follow the quorum or do not complete one yet.
     fn take_message(&mut self, now: Instant, speaker: Speaker, slot: Slot, message: &Message<'_>) -> bool {
         if !self.takes_entries(message) {
             return false;
@@ -281,9 +281,9 @@ impl Host {
         }
     }
 
-    /// Whether there is room for the entries of a message, if it has any. A refused append is not answered, so the
-    /// leader's window stays full and its own limit then refuses proposals. No entry is too large: the log makes a
-    /// longer segment for one that needs it.
+    /// Whether this core has capacity for the entries of a message, if it has any. A rejected append gets no response, so the
+    /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
+    /// log creates a longer segment if necessary.
     fn takes_entries(&mut self, message: &Message<'_>) -> bool {
         let Body::Append { entries: (left, right), .. } = message.body else { return true };
         if left.is_empty() && right.is_empty() {

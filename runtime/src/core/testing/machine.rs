@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raftyard_raft::Base;
 use std::io;
 
-/// A machine in memory: all its commands, one behind the other. It answers each with itself, and a read with all of them.
+/// An in-memory state machine that concatenates its commands. It echoes each command, and a read returns the concatenation.
 #[derive(Clone, Default)]
 pub(in crate::core) struct Memory(pub(in crate::core) Vec<u8>);
 
@@ -48,7 +48,7 @@ impl SnapshotSink for Memory {
     }
 }
 
-/// A machine that takes a snapshot, and can't keep it.
+/// A state machine that accepts a snapshot's data but fails to install it.
 pub(in crate::core) struct Forgetful;
 
 impl StateMachine for Forgetful {

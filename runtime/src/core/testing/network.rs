@@ -1,4 +1,4 @@
-//! What a host under test says to other nodes, and two hosts that hear each other.
+//! Captures the frames that a test host sends, and connects two test hosts.
 
 use super::TestHost;
 use crate::core::config::CoreConfig;
@@ -9,7 +9,7 @@ use crate::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES};
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::collections::VecDeque;
 
-/// A frame on its way to another node.
+/// A frame that was sent to another node.
 pub(in crate::core) struct SentFrame {
     pub(in crate::core) to: NodeId,
     pub(in crate::core) kind: FrameKind,
@@ -18,7 +18,7 @@ pub(in crate::core) struct SentFrame {
 }
 
 impl TestHost {
-    /// Nodes 1 and 2, which hear each other.
+    /// Nodes 1 and 2, connected to each other.
     pub(in crate::core) fn pair() -> (TestHost, TestHost) {
         let second = |config: &mut CoreConfig| (config.node, config.peers) = (NodeId(2), vec![NodeId(1), NodeId(3)]);
         let (mut one, mut other) = (TestHost::new(), TestHost::with(second));
@@ -27,7 +27,7 @@ impl TestHost {
         (one, other)
     }
 
-    /// This core and the only one of another node hear each other, over all connections that were asked for.
+    /// Connects this core to the only core of `node` in both directions, and brings up all connections requested so far.
     pub(in crate::core) fn connect(&mut self, node: u64) {
         let Host { links, cx, .. } = &mut self.host;
         links.set_cores(NodeId(node), 1);
@@ -43,7 +43,7 @@ impl TestHost {
         links.set_accepted_state(link, Accepted::Up { from });
     }
 
-    /// The end of a turn: groups to which something happened say what they have to say.
+    /// Ends a turn: polls the groups that changed, and sends their messages.
     pub(in crate::core) fn turn(&mut self) {
         self.note_progress();
         self.idle_groups();
@@ -59,7 +59,7 @@ impl TestHost {
         self.answer_requests();
     }
 
-    /// What was said to another node comes there. Says how many bytes that took, beside heartbeats.
+    /// Delivers the sent frames to `other`. Returns their size in bytes, excluding coalesced heartbeats.
     pub(in crate::core) fn bring_to(&mut self, other: &mut TestHost) -> usize {
         let (now, from) = (other.cx.now, Sender { node: self.cx.config.node, keeps_promises: true });
         let link = LinkId::accepted(from.node.0);
@@ -69,18 +69,18 @@ impl TestHost {
             other.links.note_received(now, link, bytes);
             let frame = Frame { kind, payload: &payload, body: &body };
             if kind == FrameKind::Heartbeats {
-                other.dispatch_heartbeats(now, link, from, &frame).expect("it can be read");
+                other.dispatch_heartbeats(now, link, from, &frame).expect("the frame is well-formed");
                 continue;
             }
             said += bytes;
             if kind != FrameKind::Messages {
                 let speaker = Speaker { from, core: CoreId(0), cores: 1 };
-                other.handle_coalescing(now, speaker, &frame).expect("it can be read");
+                other.handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
                 continue;
             }
             let mut reader = BatchReader::default();
-            let mut messages = reader.open(&frame).expect("it can be read");
-            while let Some(message) = messages.read().expect("it can be read") {
+            let mut messages = reader.open(&frame).expect("the frame is well-formed");
+            while let Some(message) = messages.read().expect("the frame is well-formed") {
                 let slot = *other.groups.index.get(&message.group).expect("it is there");
                 let handled = other.update(slot, |held, cx| held.raft.handle_message(cx.now, from, message));
                 handled.expect("a message that a replica may send");
@@ -89,7 +89,8 @@ impl TestHost {
         said
     }
 
-    /// Time passes until the next heartbeat, and what two nodes say comes to the other. Says how many bytes that took, beside heartbeats.
+    /// Advances both hosts to the next heartbeat, and exchanges their frames. Returns the bytes exchanged, excluding coalesced
+    /// heartbeats.
     pub(in crate::core) fn beat_with(&mut self, other: &mut TestHost) -> usize {
         for host in [&mut *self, other] {
             let interval = host.cx.config.heartbeat_interval;
