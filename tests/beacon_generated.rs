@@ -1,14 +1,14 @@
-//! The code for the beacon's messages is generated and committed, so that a build needs no protobuf compiler. This test
-//! generates it again and compares. After a change of a .proto file: `RAFTYARD_GENERATE=1 cargo test --test beacon_generated`.
+//! The generated code for the beacon's messages is committed, so that a build needs no protobuf compiler. This test regenerates
+//! the code and compares it. After changing a .proto file, run `RAFTYARD_GENERATE=1 cargo test --test beacon_generated`.
 
 use std::path::Path;
 
 #[test]
-fn the_committed_code_is_what_the_proto_files_say() {
+fn committed_code_matches_the_proto_files() {
     let beacon = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/beacon");
     let fresh = tempfile::tempdir().expect("a temporary directory");
     for (proto, client, file) in [
-        // Our client names the service at run time, which the generated one can't.
+        // Our client selects the service name at run time, which a generated client cannot do.
         ("raft.proto", false, "raft.rs"),
         ("operator.proto", true, "raftyard.beacon.rs"),
         ("state.proto", false, "raftyard.beacon.state.rs"),

@@ -1,5 +1,5 @@
-//! A thousand groups under load on three nodes, of which one panics every second and is restarted: nothing that was
-//! acknowledged is lost, and the others go on. The times it prints are for people; no verdict rests on them.
+//! Runs a thousand groups under load on three nodes, while one group after another panics and is restarted. No acknowledged
+//! write may be lost, and the other groups must keep serving. The printed latencies are informational and are not asserted.
 
 #[path = "../src/bench/ports.rs"]
 mod ports;
@@ -17,15 +17,15 @@ use std::time::{Duration, Instant};
 
 const GROUPS: u64 = 1_000;
 const WRITERS: u64 = 16;
-/// How often a group fails, and how long it is measured by turns without a failure and with one: a cluster that is written to for
-/// longer gets slower by itself.
+/// Number of group failures. Periods with and without a failure alternate, because the cluster slows down as it accumulates
+/// writes, which would otherwise bias the comparison.
 const FAILURES: u64 = 4;
 const PART: Duration = Duration::from_secs(1);
 
-/// Groups whose machine panics at its next command, with the node where.
+/// The replicas whose state machine panics on its next command.
 type Armed = Arc<Mutex<BTreeSet<(NodeId, GroupId)>>>;
 
-/// Keeps the commands in their order; a read tells them all.
+/// Stores the commands in order. A read returns all of them.
 struct Keep {
     place: (NodeId, GroupId),
     armed: Armed,
@@ -69,10 +69,10 @@ fn found(nodes: &[Node]) {
     created.into_iter().for_each(|created| created.wait().expect("created"));
 }
 
-/// What one writer was told: acknowledged commands by group, and how long each took, with the moment it was begun.
+/// One writer's results: each acknowledged command with its group, and the start time and latency of each write.
 type Written = (Vec<(GroupId, [u8; 8])>, Vec<(Instant, Duration)>);
 
-/// Writes one command after the other, to its own share of the groups, wherever they are led.
+/// Writes commands sequentially to this writer's share of the groups, following their leaders.
 fn write(handles: &[Vec<GroupHandle>], writer: u64, stop: &AtomicBool) -> Written {
     let (mut acknowledged, mut times) = (Vec::new(), Vec::new());
     let mut believed = BTreeMap::new();
@@ -86,7 +86,7 @@ fn write(handles: &[Vec<GroupHandle>], writer: u64, stop: &AtomicBool) -> Writte
             }
             match handles[*believed][group as usize].propose(command.to_vec()).wait() {
                 Ok(_) => break,
-                // Another node may know better; a command of which nobody knows may come twice here.
+                // Try the next node. A command with an unknown outcome may be applied twice, which this test tolerates.
                 Err(_) => *believed = (*believed + 1) % handles.len(),
             }
         }
@@ -96,14 +96,14 @@ fn write(handles: &[Vec<GroupHandle>], writer: u64, stop: &AtomicBool) -> Writte
     unreachable!("numbers don't end")
 }
 
-/// Lets the leader of a group panic, and brings it back.
+/// Makes the state machine of a group's leader panic, and then restarts the replica.
 fn sabotage(nodes: &[Node], armed: &Armed, group: GroupId) {
     let leads = |node: &&Node| node.group(group).status().wait().is_ok_and(|s| s.role == RoleName::Leader);
     let leader = std::iter::repeat_with(|| nodes.iter().find(leads)).flatten().next();
     let node = leader.expect("it goes on until there is one");
     armed.lock().expect("no panic while it is held").insert((node.id(), group));
     let failed = || {
-        // A command is what it panics at.
+        // The state machine panics only when it applies a command.
         for node in nodes {
             let _ = node.group(group).propose(u64::MAX.to_le_bytes().to_vec()).wait();
         }
@@ -121,7 +121,7 @@ fn p99(times: impl Iterator<Item = Duration>) -> Duration {
 }
 
 #[test]
-fn one_group_that_panics_every_second_harms_no_other() {
+fn panicking_groups_do_not_affect_other_groups() {
     // No other test runs in this process.
     let descriptors = || std::fs::read_dir("/proc/self/fd").expect("this is Linux").count();
     let before = descriptors();
@@ -139,7 +139,7 @@ fn fail_groups_under_load() {
     let (handles, stop) = (&handles, &AtomicBool::new(false));
     let (calm, troubled, written) = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(handles, writer, stop))).collect();
-        // Elections.
+        // Allow time for the elections.
         std::thread::sleep(PART * 2);
         let (mut calm, mut troubled) = (Vec::new(), Vec::new());
         for number in 0..FAILURES {

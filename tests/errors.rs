@@ -1,9 +1,9 @@
-//! What a program can do with any error of the library: box it, send it to another thread, hand it on as `anyhow` does.
+//! Checks that every error type of the library can be boxed, sent to another thread and propagated, as `anyhow` requires.
 
 use raftyard::{Commands, GroupId, Node, NodeConfig, Responses, StateMachine};
 use std::error::Error;
 
-/// The compiler checks each of them; the list of their names is for the test below.
+/// Checks the trait bounds of each type at compile time, and lists the type names for the tests below.
 macro_rules! errors {
     ($name:ident: $($error:path),* $(,)?) => {
         const $name: &[&str] = &[$({
@@ -87,7 +87,7 @@ errors!(OF_THE_BEACON:
     raftyard::beacon::TlsError,
 );
 
-/// A new one belongs on the list.
+/// Fails if a newly exported error type is missing from the list.
 #[test]
 fn every_error_of_the_library_is_checked() {
     let exported = include_str!("../src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
@@ -115,7 +115,7 @@ impl StateMachine for Nothing {
 }
 
 #[test]
-fn a_function_hands_on_why_a_node_does_not_start() {
+fn open_error_propagates_as_a_boxed_error() {
     fn start() -> Result<Node, Box<dyn Error + Send + Sync>> {
         Ok(Node::open(NodeConfig::default(), |_: GroupId| Nothing)?)
     }

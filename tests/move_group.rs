@@ -1,5 +1,5 @@
-//! Groups move between the cores of real nodes while they are written to: nobody is refused, nothing is applied twice or
-//! lost, and the pause is printed (`cargo test --release --test move_group -- --nocapture`).
+//! Moves groups between the cores of real nodes under write load. No proposal may be rejected, lost or applied twice. The tests
+//! print the pause that a move causes (`cargo test --release --test move_group -- --nocapture`).
 
 #[path = "../src/bench/ports.rs"]
 mod ports;
@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 const GROUP: GroupId = GroupId(1);
 
-/// Answers each command with how many came before it.
+/// Responds to each command with the number of preceding commands.
 #[derive(Default)]
 struct Count(u64);
 
@@ -83,7 +83,7 @@ fn create(nodes: &[Node]) {
     }
 }
 
-/// Proposes one command after the other until told to stop; notes when each was answered, and what with.
+/// Proposes commands sequentially until `stop` is set. Records the time and value of each response.
 fn load(handles: &[GroupHandle], stop: &AtomicBool, answers: &Mutex<Vec<(Instant, u64)>>) {
     let mut leader = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -98,7 +98,7 @@ fn load(handles: &[GroupHandle], stop: &AtomicBool, answers: &Mutex<Vec<(Instant
     }
 }
 
-/// Moves the group's replica on every node back and forth; says between which moments.
+/// Moves each node's replica back and forth between two cores. Returns the start and end time of each move.
 fn moves(nodes: &[Node], rounds: usize) -> Vec<(Instant, Instant)> {
     let mut moved = Vec::new();
     for round in 0..rounds {
@@ -120,7 +120,7 @@ fn under_load(nodes: &[Node], rounds: usize) {
         for _ in 0..4 {
             scope.spawn(|| load(&handles, &stop, &answers));
         }
-        // As soon as somebody leads.
+        // Wait until there is a leader and the load is running.
         while answers.lock().expect("no panic holds it").len() < 100 {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -133,7 +133,7 @@ fn under_load(nodes: &[Node], rounds: usize) {
     let mut counts: Vec<u64> = answers.iter().map(|(_, count)| *count).collect();
     counts.sort_unstable();
     assert!(counts.iter().copied().eq(0..counts.len() as u64), "each command was applied once");
-    // The pause of a move: the longest time without an answer that began or ended in it.
+    // The pause of a move is the longest gap between responses that overlaps the move.
     let gaps: Vec<_> = answers.windows(2).map(|pair| (pair[0].0, pair[1].0)).collect();
     let pause = |(begun, ended): &(Instant, Instant)| {
         let touching = gaps.iter().filter(|(from, to)| from <= ended && to >= begun);
@@ -175,9 +175,8 @@ fn the_replicas_of_three_nodes_move_under_load() {
     under_load(&nodes, 60);
 }
 
-/// Where a group is outlives a restart.
 #[test]
-fn a_group_is_where_it_was_after_a_restart() {
+fn core_assignment_survives_a_restart() {
     let dir = temp_dir();
     let addresses = addresses(1);
     let node = open(NodeId(1), &addresses, &dir);
@@ -193,9 +192,9 @@ fn a_group_is_where_it_was_after_a_restart() {
     assert_eq!(node.core_of(GROUP), to);
 }
 
-/// A node starts with more cores, and with fewer: its groups go where they belong, with all that they had.
+/// After a restart with more or fewer cores, the groups are redistributed and keep their state.
 #[test]
-fn another_number_of_cores_takes_the_groups_along() {
+fn groups_are_redistributed_when_the_core_count_changes() {
     const GROUPS: u64 = 40;
     let dir = temp_dir();
     let addresses = addresses(1);

@@ -1,4 +1,4 @@
-//! Nodes in memory, as programs test with them.
+//! Tests of `TestCluster`, the in-memory cluster with which applications test their state machines.
 
 use raftyard::testing::TestCluster;
 use raftyard::{
@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const GROUP: GroupId = GroupId(1);
 
-/// Counts its commands, those of sessions once.
+/// Counts its commands, and deduplicates commands that belong to a session.
 struct Counter(u64, Sessions);
 
 impl Counter {
@@ -50,7 +50,7 @@ impl Engine for Counter {
     }
 }
 
-/// Proposes until somebody has applied it, also after an unknown outcome.
+/// Proposes the command until it is applied. It also retries after an unknown outcome.
 fn write(nodes: &[Option<Node>], command: &Bytes) -> Bytes {
     let began = Instant::now();
     loop {
@@ -70,7 +70,7 @@ fn read(node: &Node) -> Option<String> {
     Some(String::from_utf8_lossy(&answer.response).into_owned())
 }
 
-/// Every node loses power again and again, and another one is cut off; each command counts once.
+/// Checks that each command is applied once while nodes repeatedly lose power or are partitioned.
 fn survive(open: impl Fn(&TestCluster, NodeId) -> Node) {
     let cluster = TestCluster::new(3);
     let ids = [1, 2, 3].map(NodeId);
@@ -100,11 +100,11 @@ fn survive(open: impl Fn(&TestCluster, NodeId) -> Node) {
 }
 
 #[test]
-fn a_state_machine_is_tested_through_power_failures() {
+fn state_machine_survives_simulated_power_failures() {
     survive(|cluster, node| cluster.open(node, |_| Counter::new()));
 }
 
-/// A database in files: only one can have it open.
+/// Models a database whose files only one instance can open at a time.
 struct Locked(Arc<AtomicBool>, Counter);
 
 impl Locked {
@@ -129,9 +129,9 @@ impl Engine for Locked {
     }
 }
 
-/// The node loses power while its engine is at work, and has more to do.
+/// The node loses power while its engine is applying a command and has more commands queued.
 #[test]
-fn an_engine_has_ended_when_its_node_has_lost_power() {
+fn lose_power_closes_the_engines_before_it_returns() {
     let (cluster, lock) = (TestCluster::new(1), Arc::new(AtomicBool::new(false)));
     let open = || {
         let lock = Arc::clone(&lock);
@@ -142,7 +142,7 @@ fn an_engine_has_ended_when_its_node_has_lost_power() {
     node.group(GROUP).wait_for_leader(Duration::from_secs(10)).expect("it is alone");
     for _ in 0..3 {
         drop(node.group(GROUP).propose("x"));
-        // The engine begins with it, and the next ones wait.
+        // The engine starts applying the first command, and the later commands queue behind it.
         std::thread::sleep(Duration::from_millis(20));
     }
     cluster.lose_power(node);
@@ -151,9 +151,9 @@ fn an_engine_has_ended_when_its_node_has_lost_power() {
     assert_eq!(node.group(GROUP).status().wait().expect("there").failure, None);
 }
 
-/// Its members ask their leader, and then lose it.
+/// A follower serves one stale read while it has a leader, and then loses contact with all other members.
 #[test]
-fn an_engine_that_is_alone_serves_who_accepts_an_old_state() {
+fn isolated_engine_serves_stale_reads() {
     let cluster = TestCluster::new(3);
     let open = |node| cluster.open(NodeId(node), ApplyThreads::new(1, |_| Ok(Counter::new())));
     let mut nodes: Vec<Node> = (1..=3).map(open).collect();
@@ -177,6 +177,6 @@ fn an_engine_that_is_alone_serves_who_accepts_an_old_state() {
 }
 
 #[test]
-fn an_engine_is_tested_through_power_failures() {
+fn engine_survives_simulated_power_failures() {
     survive(|cluster, node| cluster.open(node, ApplyThreads::new(2, |_| Ok(Counter::new()))));
 }

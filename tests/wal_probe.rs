@@ -1,11 +1,11 @@
-//! `raftyard wal probe` as its users run it: what it prints, what it leaves behind (nothing), and what it refuses.
+//! End-to-end tests of `raftyard wal probe`: its output, its cleanup and invalid arguments.
 
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// A directory of this test on a real file system, unlike many a temporary directory.
+/// Creates a scratch directory under `target`, because the system's temporary directory is often not on a real disk.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory takes a directory")
 }
@@ -25,7 +25,7 @@ fn is_empty(directory: &Path) -> bool {
 }
 
 #[test]
-fn a_run_measures_every_way_and_recommends() {
+fn probe_measures_every_combination_and_recommends_settings() {
     let scratch = scratch();
     let output = run(scratch.path(), &["--seconds", "2", "--json"]);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -33,7 +33,7 @@ fn a_run_measures_every_way_and_recommends() {
     assert!(!stderr.contains('\u{1b}'), "no progress bar where nobody watches: {stderr:?}");
     let report: Value = serde_json::from_str(&stdout).expect("JSON");
     let cells = report.pointer("/cells").and_then(Value::as_array).expect("cells");
-    // 3 sizes, 2 modes, 3 depths, each registered or not, polled or not, busy or not; registering may be forbidden.
+    // 3 sizes, 2 modes and 3 depths, each with and without registration, polling and load. Registration may be forbidden.
     let allowed = report.pointer("/registration_allowed") == Some(&Value::Bool(true));
     assert_eq!(cells.len(), if allowed { 144 } else { 72 });
     for cell in cells {
@@ -60,14 +60,14 @@ fn the_table_names_the_settings() {
 }
 
 #[test]
-fn refusals_are_one_line_and_leave_everything_alone() {
+fn invalid_arguments_print_one_line_and_modify_no_files() {
     let scratch = scratch();
     std::fs::write(scratch.path().join("file"), b"data").expect("write");
     for (flags, words, code) in [
         (&["--dir", "missing"][..], "--dir missing: ", 1),
         (&["--dir", "file"], "--dir file: ", 1),
         (&["--dir", "/dev/shm"], "--dir /dev/shm: the directory is in memory (tmpfs)", 1),
-        // Nobody may make a file there, whoever asks.
+        // Not even root can create a file there.
         (&["--dir", "/proc/self"], "--dir /proc/self: ", 1),
         (&["--seconds", "1"], "--seconds", 2),
         (&["--seconds", "soon"], "--seconds", 2),
@@ -94,7 +94,7 @@ fn an_interrupted_run_leaves_nothing() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    // Once its file is open, which by then has no name.
+    // Wait until the probe has opened and unlinked its file.
     let descriptors = format!("/proc/{}/fd", child.id());
     let has_file = || {
         let links = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();

@@ -1,4 +1,4 @@
-//! Three members in this process.
+//! A cluster of beacons that run in this process.
 
 use crate::ports::free_runs;
 use raftyard::beacon::{Address, Beacon, BeaconConfig, MemberId, Role};
@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take that must come to pass. Generous: it only decides when a hanging test fails.
+/// Deadline for any condition that must eventually hold. It is generous, because it only determines when a hung test fails.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
-/// Waits until something holds.
+/// Polls until the condition holds, and panics at the deadline.
 pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
@@ -18,7 +18,7 @@ pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Free ports, others for each call: tests run beside each other.
+/// Returns free ports. Each call returns different ports, because tests run concurrently.
 pub(crate) fn free_ports(count: u16) -> Vec<SocketAddr> {
     free_runs(count, 1).expect("free ports")
 }
@@ -28,7 +28,7 @@ pub(crate) fn id(place: usize) -> MemberId {
 }
 
 pub(crate) struct Cluster {
-    /// Removed with it.
+    /// Removed when the cluster is dropped.
     _home: TempDir,
     pub(crate) configs: Vec<BeaconConfig>,
     pub(crate) beacons: Vec<Option<Beacon>>,
@@ -39,7 +39,7 @@ impl Cluster {
         Cluster::start_with(members, |_| {})
     }
 
-    /// Starts members whose configurations were changed.
+    /// Starts the members after applying `change` to each configuration.
     pub(crate) fn start_with(members: u16, change: impl Fn(&mut BeaconConfig)) -> Cluster {
         let home = tempfile::tempdir().expect("a directory");
         let ports = free_ports(members);
@@ -49,7 +49,7 @@ impl Cluster {
             config.members =
                 addresses.iter().cloned().enumerate().map(|(place, address)| (id(place), address)).collect();
             config.data_dir = home.path().join(place.to_string());
-            // Short, so that the tests are. Nothing here depends on them.
+            // Short timeouts keep the tests fast. No test depends on their values.
             config.heartbeat_interval = Duration::from_millis(50);
             config.election_timeout_min = Duration::from_millis(400);
             config.election_timeout_max = Duration::from_millis(800);
@@ -69,7 +69,7 @@ impl Cluster {
         self.configs[place].address.to_string()
     }
 
-    /// Waits until somebody leads and all that run know where.
+    /// Waits until there is a leader and every running member knows its address.
     pub(crate) fn leader(&self) -> usize {
         let mut leader = None;
         eventually("one leads and all know", || {

@@ -1,4 +1,4 @@
-//! What a program that links the library asks of it.
+//! Tests of the beacon's library API.
 
 use crate::cluster::{Cluster, eventually, free_ports, id};
 use raftyard::NodeId;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[test]
-fn everybody_knows_the_leader_and_gets_what_it_publishes() {
+fn every_member_knows_the_leader_and_receives_its_publications() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     assert_eq!((Role::Leader as i32, Role::Candidate as i32, Role::Follower as i32), (0, 1, 2));
@@ -36,7 +36,7 @@ fn everybody_knows_the_leader_and_gets_what_it_publishes() {
 }
 
 #[test]
-fn a_leader_that_ends_is_replaced_and_its_configuration_stays() {
+fn configuration_survives_shutdown_of_the_leader() {
     let mut cluster = Cluster::start(3);
     let old = cluster.leader();
     let stamp = cluster.beacon(old).publish("kept: yes\n").wait().expect("published");
@@ -47,14 +47,14 @@ fn a_leader_that_ends_is_replaced_and_its_configuration_stays() {
     let configuration = cluster.beacon(new).status().configuration;
     assert_eq!((configuration.stamp.version, &configuration.bytes[..]), (stamp.version, &b"kept: yes\n"[..]));
     assert!(configuration.stamp > stamp);
-    // And the old one comes back as a follower with what it had.
+    // The old leader restarts from its stored state and becomes a follower.
     cluster.beacons[old] =
         Some(Beacon::start(cluster.configs[old].clone()).expect("port and directory are free again"));
     assert_eq!(cluster.leader(), new, "it deposes nobody");
 }
 
 #[test]
-fn without_a_majority_nothing_is_confirmed_and_nobody_leads() {
+fn leader_without_a_majority_confirms_nothing_and_steps_down() {
     let mut cluster = Cluster::start_with(3, |config| config.publish_timeout = Duration::from_secs(30));
     let leader = cluster.leader();
     for place in (0..3).filter(|place| *place != leader) {
@@ -67,7 +67,7 @@ fn without_a_majority_nothing_is_confirmed_and_nobody_leads() {
 }
 
 #[test]
-fn a_member_with_an_emptied_directory_is_told_and_does_not_count() {
+fn member_with_a_wiped_directory_is_notified_and_excluded_from_the_quorum() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let emptied = (leader + 1) % 3;
@@ -81,7 +81,7 @@ fn a_member_with_an_emptied_directory_is_told_and_does_not_count() {
 }
 
 #[test]
-fn a_member_that_can_write_no_more_ends_and_says_why() {
+fn member_stops_and_reports_the_cause_when_a_write_fails() {
     let cluster = Cluster::start(1);
     cluster.leader();
     let beacon = cluster.beacon(0);
@@ -96,12 +96,12 @@ fn a_member_that_can_write_no_more_ends_and_says_why() {
 }
 
 #[test]
-fn a_member_that_hangs_holds_nobody_up_and_is_found_again() {
+fn hung_member_does_not_block_publishing_and_catches_up_later() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let hanging = (leader + 1) % 3;
     drop(cluster.beacons[hanging].take());
-    // Whatever is sent there is taken, and never answered.
+    // This listener accepts a connection but never replies.
     let listener = std::net::TcpListener::bind(cluster.address(hanging)).expect("its port is free");
     let deaf = std::thread::spawn(move || listener.accept().map(|(connection, _)| (listener, connection)));
     let first = cluster.beacon(leader).publish("x: 1\n").wait().expect("two of three are enough");
@@ -114,7 +114,7 @@ fn a_member_that_hangs_holds_nobody_up_and_is_found_again() {
 }
 
 #[test]
-fn a_flood_of_connections_takes_nothing_from_the_members() {
+fn connection_flood_does_not_disrupt_the_members() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let flood: Vec<_> = (0..400).map(|_| std::net::TcpStream::connect(cluster.address(leader))).collect();
@@ -126,7 +126,7 @@ fn a_flood_of_connections_takes_nothing_from_the_members() {
 }
 
 #[test]
-fn several_run_in_one_process_and_one_alone_leads_itself() {
+fn single_member_clusters_in_one_process_are_independent() {
     let cluster = Cluster::start(1);
     let second = Cluster::start(1);
     assert_eq!((cluster.leader(), second.leader()), (0, 0));
@@ -135,7 +135,7 @@ fn several_run_in_one_process_and_one_alone_leads_itself() {
 }
 
 #[test]
-fn what_is_in_use_is_refused_and_named() {
+fn start_reports_a_port_or_directory_that_is_in_use() {
     let cluster = Cluster::start(1);
     let config = cluster.configs[0].clone();
     let port = Beacon::start(config.clone()).expect_err("its port is taken");
@@ -148,9 +148,9 @@ fn what_is_in_use_is_refused_and_named() {
 }
 
 #[test]
-fn the_services_can_be_part_of_another_server_and_be_called_by_the_twins_name() {
+fn services_can_be_embedded_in_another_server_under_the_alternate_name() {
     use tonic::codegen::tokio_stream::wrappers::TcpListenerStream;
-    // Each member's services are on a server of this test, on a runtime of this test.
+    // The test provides the server and the runtime for each member's services.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let cluster = Cluster::start_with(3, |config| {
         config.listen = None;
@@ -175,7 +175,7 @@ fn the_services_can_be_part_of_another_server_and_be_called_by_the_twins_name() 
     assert!(!serving.is_finished());
 }
 
-/// What `tonic::transport::Server::add_service` asks of a service.
+/// Compiles only if the service satisfies the bounds of `tonic::transport::Server::add_service`.
 fn router_takes<S>(_: S)
 where
     S: tonic::codegen::Service<tonic::codegen::http::Request<tonic::body::Body>, Error = std::convert::Infallible>
@@ -214,7 +214,7 @@ fn a_beacon_started_on_a_pinned_thread_is_not_pinned() {
 }
 
 #[test]
-fn a_client_follows_to_the_leader_and_names_who_does_not_answer() {
+fn client_follows_redirects_and_names_an_unreachable_member() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let follower = cluster.address((leader + 1) % 3);
@@ -228,7 +228,7 @@ fn a_client_follows_to_the_leader_and_names_who_does_not_answer() {
 }
 
 #[test]
-fn a_node_that_tells_its_place_undoes_no_configuration() {
+fn announcing_a_node_address_never_reverts_a_publication() {
     let mut cluster = Cluster::start(1);
     cluster.leader();
     let beacon = Arc::new(cluster.beacons[0].take().expect("it runs"));
@@ -237,7 +237,7 @@ fn a_node_that_tells_its_place_undoes_no_configuration() {
     let directory = Directory::join(&beacon, None, NodeId(1), place, nodes).expect("a thread");
     let now = || String::from_utf8(beacon.status().configuration.bytes.to_vec()).expect("text");
     for number in 1..=300 {
-        // As a person publishes: without the nodes' lines.
+        // Publish as an operator would, without the lines that list the nodes.
         beacon.publish(format!("number: {number}\n")).wait().expect("published");
         std::thread::sleep(Duration::from_millis(number % 7));
         assert!(now().contains(&format!("number: {number}\n")), "{number} was confirmed, and now it says {}", now());

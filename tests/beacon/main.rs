@@ -1,5 +1,5 @@
-//! Beacons as programs use them: in one process, as processes that are killed, over TLS, and asked by whoever speaks gRPC.
-//! What needs time and luck is simulated in `src/beacon/simulation`.
+//! Integration tests of the beacon: embedded in one process, as processes that are killed, over TLS, and with raw gRPC calls.
+//! Behaviour that depends on timing or rare schedules is simulated in `src/beacon/simulation`.
 
 mod cluster;
 mod library;

@@ -1,4 +1,4 @@
-//! Messages that no member would send: each is answered as documented, and none changes anything.
+//! Messages that no member would send. Each must receive the documented response and leave the state unchanged.
 
 use crate::cluster::{Cluster, eventually, free_ports};
 use crate::raw::{call, number, term_and_flag, text};
@@ -8,7 +8,7 @@ use tonic::Code;
 const HEARTBEAT: &str = "/raft.Raft/heartbeat";
 const VOTE: &str = "/raft.Raft/requestVote";
 
-/// A member in term 1, which a majority of others that don't run can't move on.
+/// Starts a single-member cluster, which leads in term 1, and publishes a configuration.
 fn member() -> (Cluster, String) {
     let cluster = Cluster::start(1);
     cluster.leader();
@@ -17,13 +17,13 @@ fn member() -> (Cluster, String) {
     (cluster, address)
 }
 
-/// All that a message could change.
+/// Returns the status without the counters of rejected messages.
 fn what_counts(beacon: &Beacon) -> BeaconStatus {
     BeaconStatus { refused: Default::default(), ..beacon.status() }
 }
 
 #[test]
-fn malformed_messages_change_nothing_and_are_answered_as_documented() {
+fn malformed_messages_change_nothing_and_get_the_documented_response() {
     let (cluster, address) = member();
     let before = what_counts(cluster.beacon(0));
     let leader = |term| [number(1, term), text(2, b"2")].concat();
@@ -73,7 +73,8 @@ fn random_bytes_change_nothing() {
                 (seed >> 56) as u8
             })
             .collect();
-        // Whatever is no vote is refused without an error; whatever is no heartbeat is at most a question.
+        // An invalid vote request is denied without a gRPC error. An invalid heartbeat fails or is treated as a query for the
+        // term.
         assert!(!term_and_flag(&call(&address, VOTE, bytes.clone()).expect("never an error")).1);
         assert!(call(&address, HEARTBEAT, bytes).map_or(true, |answer| !term_and_flag(&answer).1));
     }
@@ -81,8 +82,8 @@ fn random_bytes_change_nothing() {
 }
 
 #[test]
-fn both_names_answer_votes_and_heartbeats_of_a_foreign_member() {
-    // The foreign member is this test: it never answers, and speaks as the other make does.
+fn member_interoperates_with_a_foreign_implementation_under_both_service_names() {
+    // The test acts as a member of another implementation. It sends that implementation's messages and never replies.
     let home = tempfile::tempdir().expect("a directory");
     let ports = free_ports(2);
     let address = |place: usize| ports[place].to_string().parse().expect("an address");

@@ -1,5 +1,5 @@
-//! Three `raftyard beacon` processes, of which one is killed with SIGKILL and started again every second, while a publisher
-//! publishes and subscribers watch. `RAFTYARD_BEACON_KILLS` sets how often (`scripts/beacon.sh kills`).
+//! Runs three `raftyard beacon` processes with a publisher and subscribers. Every second, one process is killed with SIGKILL
+//! and restarted. `RAFTYARD_BEACON_KILLS` sets the number of kills (see `scripts/beacon.sh kills`).
 
 use crate::cluster::{WITHIN, eventually, free_ports};
 use raftyard::beacon::{Client, ClientError, Stamp};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Kills where nobody says otherwise.
+/// Default number of kills.
 const KILLS: u32 = 8;
 const BETWEEN_KILLS: Duration = Duration::from_secs(1);
 
@@ -19,7 +19,7 @@ struct Processes {
     home: TempDir,
     addresses: Vec<String>,
     children: Vec<Option<Child>>,
-    /// Heartbeat and election time-outs in milliseconds; none: the defaults.
+    /// The heartbeat interval and the minimum and maximum election timeouts, in milliseconds. `None` selects the defaults.
     times: Option<[u32; 3]>,
 }
 
@@ -68,7 +68,7 @@ impl Processes {
         std::fs::read_to_string(self.log(place)).expect("a log")
     }
 
-    /// Who leads, when all that run say the same.
+    /// Waits until all running members report the same leader, and returns its index.
     fn leader(&self) -> usize {
         let mut leader = None;
         eventually("all name the same leader", || {
@@ -93,10 +93,10 @@ impl Drop for Processes {
     }
 }
 
-/// Numbers and stamps, as confirmed to a publisher or seen by a subscriber.
+/// The stamps and numbers that were confirmed to a publisher or seen by a subscriber.
 type Seen = Vec<(Stamp, u64)>;
 
-/// Publishes one number after the other until told to stop.
+/// Publishes increasing numbers until `stop` is set.
 fn publish(addresses: &[String], stop: &AtomicBool) -> (Seen, u64) {
     let (mut confirmed, mut number) = (Seen::new(), 0);
     while !stop.load(Ordering::Relaxed) {
@@ -104,7 +104,7 @@ fn publish(addresses: &[String], stop: &AtomicBool) -> (Seen, u64) {
         let mut client = Client::new(&addresses[number as usize % 3], None).expect("an address");
         match client.publish(format!("number: {number}\n")) {
             Ok(stamp) => confirmed.push((stamp, number)),
-            // The next number says it again, at another member.
+            // Do not retry. The next number goes to another member.
             Err(ClientError::Unknown { .. } | ClientError::NoLeader { .. } | ClientError::Refused { .. }) => {
                 std::thread::sleep(Duration::from_millis(20));
             }
@@ -114,7 +114,7 @@ fn publish(addresses: &[String], stop: &AtomicBool) -> (Seen, u64) {
     (confirmed, number)
 }
 
-/// Subscribes to one member, whatever happens to it, until it sees the last number.
+/// Watches one member, reconnecting after failures, until it delivers the `last` configuration.
 fn subscribe(address: &str, last: &str) -> Seen {
     let (mut seen, mut newest, began) = (Seen::new(), Stamp::default(), Instant::now());
     loop {
@@ -136,9 +136,9 @@ fn subscribe(address: &str, last: &str) -> Seen {
 }
 
 #[test]
-fn processes_that_are_killed_keep_their_promises() {
+fn confirmed_publications_survive_killed_processes() {
     let kills = std::env::var("RAFTYARD_BEACON_KILLS").map_or(KILLS, |kills| kills.parse().expect("a number of kills"));
-    // Short time-outs: a cluster that is always looking for a leader would prove little.
+    // Use short timeouts, because a cluster that spends most of its time in elections would prove little.
     let mut processes = Processes::start(Some([30, 150, 300]));
     processes.leader();
     let addresses = processes.addresses.clone();
@@ -149,7 +149,7 @@ fn processes_that_are_killed_keep_their_promises() {
         let subscribers: Vec<_> = addresses.iter().map(|address| scope.spawn(|| subscribe(address, last))).collect();
         for round in 0..kills as usize {
             std::thread::sleep(BETWEEN_KILLS);
-            // Every other time the leader, if one is known.
+            // In every other round, kill the leader if it is known.
             let status = Client::new(&addresses[round % 3], None).expect("an address").status();
             let leader =
                 status.ok().and_then(|status| addresses.iter().position(|url| Some(url) == status.leader_url.as_ref()));
@@ -171,7 +171,7 @@ fn processes_that_are_killed_keep_their_promises() {
     assert!(!confirmed.is_empty());
 }
 
-/// Nobody led a term that another led, and no member's configuration ever went back. Returns how many terms were led.
+/// Checks that no term had two leaders and that no member's stamp decreased. Returns the number of terms that had a leader.
 fn judge_logs(processes: &Processes) -> usize {
     let mut leaders = BTreeMap::new();
     for place in 0..3 {
@@ -193,7 +193,8 @@ fn judge_logs(processes: &Processes) -> usize {
     leaders.len()
 }
 
-/// Whoever saw something newer than what was confirmed saw at least that: the publisher's numbers only rise.
+/// Checks that no confirmed publication was lost. The published numbers only increase, so a configuration with a newer stamp
+/// must contain at least the confirmed number.
 fn judge_publications(confirmed: &Seen, seen: &[Seen]) {
     for (newer, number) in seen.iter().flatten() {
         let lost = confirmed.iter().find(|(stamp, confirmed)| stamp < newer && confirmed > number);
@@ -202,7 +203,7 @@ fn judge_publications(confirmed: &Seen, seen: &[Seen]) {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_and_its_configuration_stays() {
+fn configuration_survives_a_killed_leader() {
     let mut processes = Processes::start(None);
     let old = processes.leader();
     let mut client = Client::new(&processes.addresses[old], None).expect("an address");
@@ -219,7 +220,7 @@ fn a_killed_leader_is_replaced_and_its_configuration_stays() {
     assert!(began.elapsed() < WITHIN);
 }
 
-/// Runs a command of the program: its exit code, standard output and standard error.
+/// Runs a `raftyard beacon` command and returns its exit code, stdout and stderr.
 fn command(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
     let ended = command.arg("beacon").args(arguments).envs(variables.iter().copied()).output().expect("it starts");
@@ -228,7 +229,7 @@ fn command(arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, Stri
 }
 
 #[test]
-fn the_command_line_publishes_watches_and_tells() {
+fn command_line_publishes_watches_and_reports_status() {
     let processes = Processes::start(Some([50, 400, 800]));
     let leader = processes.leader();
     let follower = &processes.addresses[(leader + 1) % 3];
@@ -248,7 +249,7 @@ fn the_command_line_publishes_watches_and_tells() {
 }
 
 #[test]
-fn the_command_line_refuses_in_one_line_that_says_what_is_wrong() {
+fn command_line_errors_are_one_line_and_name_the_cause() {
     let home = tempfile::tempdir().expect("a directory");
     let file = home.path().join("beacon.toml");
     std::fs::write(&file, "id = 1\naddres = \"127.0.0.1:1\"\n").expect("written");

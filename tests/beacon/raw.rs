@@ -1,5 +1,5 @@
-//! Calls with any bytes for a message: what no generated client would send. The few messages it needs are written by hand,
-//! from the documentation, not by the code under test.
+//! Sends arbitrary bytes as gRPC messages, including bytes that no generated client would send. The few valid messages are
+//! encoded by hand from the documentation, independently of the code under test.
 
 use bytes::{Buf, BufMut, Bytes};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -43,7 +43,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Calls a method and returns the answer's bytes, or the status.
+/// Calls a method and returns the response bytes or the error code.
 pub(crate) fn call(address: &str, path: &'static str, message: impl Into<Bytes>) -> Result<Bytes, Code> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let message = message.into();
@@ -56,7 +56,7 @@ pub(crate) fn call(address: &str, path: &'static str, message: impl Into<Bytes>)
     })
 }
 
-/// A field of a message: a number.
+/// Encodes a varint field.
 pub(crate) fn number(field: u8, value: i64) -> Vec<u8> {
     let mut bytes = vec![field << 3];
     let mut rest = value as u64;
@@ -68,13 +68,13 @@ pub(crate) fn number(field: u8, value: i64) -> Vec<u8> {
     bytes
 }
 
-/// A field of a message: text or bytes.
+/// Encodes a string or bytes field.
 pub(crate) fn text(field: u8, value: &[u8]) -> Vec<u8> {
     let length = number(0, value.len() as i64);
     [&[field << 3 | 2], &length[1..], value].concat()
 }
 
-/// Of an answer, which begins with them, the term and the flag.
+/// Decodes the term and the boolean, which are the first two fields of a response.
 pub(crate) fn term_and_flag(answer: &[u8]) -> (u8, bool) {
     let (term, rest) = if answer.first() == Some(&0x08) { (answer[1], &answer[2..]) } else { (0, answer) };
     (term, rest.starts_with(&[0x10, 1]))

@@ -1,11 +1,11 @@
-//! Mutual TLS: members with certificates understand each other, and nobody else is heard.
+//! Mutual TLS: members with valid certificates can communicate, and all other callers are rejected.
 
 use crate::cluster::{Cluster, free_ports};
 use raftyard::beacon::{Beacon, BeaconConfig, Client, TlsFiles};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use std::path::{Path, PathBuf};
 
-/// An authority, and a certificate for 127.0.0.1 that it signed.
+/// Generates a certificate authority and a certificate for 127.0.0.1 that it signed.
 fn certificates(home: &Path, name: &str) -> TlsFiles {
     let mut authority = CertificateParams::new(Vec::new()).expect("no names");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -26,7 +26,7 @@ fn certificates(home: &Path, name: &str) -> TlsFiles {
 }
 
 #[test]
-fn members_with_certificates_hear_each_other_and_nobody_else() {
+fn only_callers_with_a_trusted_certificate_are_accepted() {
     let home = tempfile::tempdir().expect("a directory");
     let files = certificates(home.path(), "ours");
     let cluster = Cluster::start_with(3, |config| config.tls = Some(files.clone()));
@@ -42,7 +42,7 @@ fn members_with_certificates_hear_each_other_and_nobody_else() {
 }
 
 #[test]
-fn files_that_do_not_go_together_are_refused_also_inside_another_runtime() {
+fn mismatched_key_is_rejected_inside_an_async_runtime() {
     let home = tempfile::tempdir().expect("a directory");
     let files = certificates(home.path(), "ours");
     let mixed = TlsFiles { key: certificates(home.path(), "theirs").key, ..files.clone() };
@@ -63,7 +63,7 @@ fn files_that_do_not_go_together_are_refused_also_inside_another_runtime() {
 }
 
 #[test]
-fn a_file_that_is_none_is_named() {
+fn error_names_an_invalid_key_file() {
     let home = tempfile::tempdir().expect("a directory");
     let files = certificates(home.path(), "ours");
     std::fs::write(&files.key, "no key").expect("written");

@@ -1,4 +1,4 @@
-//! What the tools do while a configuration changes, connections break, and others want theirs.
+//! Tests of the command-line tools under configuration changes, broken connections and competing clients.
 
 use crate::cluster::{Cluster, eventually, free_ports};
 use raftyard::beacon::{Beacon, Client, ClientError, ReplaceError, Stamp};
@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Who watches beside silent connections has its configuration by then: those are closed after ten seconds.
+/// Deadline for a watcher that competes with idle connections. The member closes idle connections after ten seconds.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `raftyard beacon ..`, ended with this.
+/// A `raftyard beacon` process that is killed on drop.
 struct Tool(Child);
 
 impl Tool {
@@ -42,14 +42,14 @@ fn publish(beacon: &Beacon, text: &str) -> Stamp {
 }
 
 #[test]
-fn whoever_names_what_it_replaces_undoes_nothing_else() {
+fn replace_fails_if_the_expected_stamp_is_outdated() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let read = publish(cluster.beacon(leader), "color: red\n");
     let current = cluster.beacon(leader).replace(read, "color: blue\n").wait().expect("it counts");
     let late = cluster.beacon(leader).replace(read, "color: green\n").wait();
     assert_eq!(late, Err(ReplaceError::Outdated { current }));
-    // The same from outside, at any member.
+    // A remote client gets the same result, through any member.
     let follower = cluster.address((leader + 1) % 3);
     let mut client = Client::new(&follower, None).expect("an address");
     let late = client.replace(read, "color: green\n").expect_err("another one counts");
@@ -69,7 +69,7 @@ fn whoever_names_what_it_replaces_undoes_nothing_else() {
     );
     assert!(tool(current).status.success());
     assert_eq!(cluster.beacon(leader).status().configuration.bytes, "color: green\n");
-    // Reading tells the stamp, in words that are understood, too.
+    // `watch` prints the stamp in a form that `--replaces` also accepts.
     let url = cluster.address(leader);
     let file = file.to_str().expect("text");
     let read = beacon(&["watch", "--once", "--to", file, "--url", &url]).output().expect("it runs");
@@ -80,13 +80,13 @@ fn whoever_names_what_it_replaces_undoes_nothing_else() {
 }
 
 #[test]
-fn a_connection_that_breaks_before_the_answer_leaves_it_open_whether_it_was_published() {
+fn publish_outcome_is_unknown_if_the_connection_breaks_before_the_response() {
     let cluster = Cluster::start(1);
     cluster.leader();
     let gate = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = gate.local_addr().expect("an address").to_string();
     let member = cluster.address(0);
-    // It lets everything through to the member, and nothing back.
+    // The relay forwards requests to the member, but forwards no responses.
     let relay = std::thread::spawn(move || {
         let (mut client, _) = gate.accept().expect("somebody calls");
         let mut server = TcpStream::connect(member).expect("the member listens");
@@ -98,13 +98,13 @@ fn a_connection_that_breaks_before_the_answer_leaves_it_open_whether_it_was_publ
     drop(relay.join());
     assert!(matches!(broken, ClientError::Unknown { .. }) && broken.to_string().contains("may have been"), "{broken}");
     assert_eq!(cluster.beacon(0).status().configuration.bytes, "color: red\n", "it does count");
-    // Where nobody listens nothing can have been published.
+    // If the connection is refused, the client knows that nothing was published.
     let nobody = Client::new(&free_ports(1)[0].to_string(), None).expect("an address").publish("x: 1\n");
     assert!(matches!(nobody, Err(ClientError::Refused { .. })), "{nobody:?}");
 }
 
 #[test]
-fn who_watches_sees_each_one_or_how_many_it_missed_and_ends_with_its_reader() {
+fn watch_reports_every_update_or_the_number_missed_and_exits_when_its_reader_closes() {
     let cluster = Cluster::start(1);
     cluster.leader();
     publish(cluster.beacon(0), "number: 0\n");
@@ -119,7 +119,7 @@ fn who_watches_sees_each_one_or_how_many_it_missed_and_ends_with_its_reader() {
         assert_eq!(lines.find(|line| !line.starts_with('#')), Some(format!("number: {number}")));
     }
     drop(lines);
-    // Nothing is published any more: it notices by itself.
+    // The tool must notice the closed pipe although nothing more is published.
     assert!(watch.0.wait().expect("a child").success(), "that is no failure");
 
     let mut client = Client::new(&url, None).expect("an address");
@@ -134,7 +134,7 @@ fn who_watches_sees_each_one_or_how_many_it_missed_and_ends_with_its_reader() {
 }
 
 #[test]
-fn a_file_and_a_command_follow_the_configuration_from_any_member_that_answers() {
+fn watch_updates_a_file_and_runs_a_command_across_member_restarts() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     publish(cluster.beacon(leader), "number: 0\n");
@@ -142,7 +142,7 @@ fn a_file_and_a_command_follow_the_configuration_from_any_member_that_answers() 
     let (file, log) = (home.path().join("now.yaml"), home.path().join("log"));
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let urls = (0..3).map(|place| cluster.address(place)).collect::<Vec<_>>().join(",");
-    // It fails for one of them, and reads that one only in part.
+    // The script reads only the first line of each configuration, and fails for one configuration.
     let script = format!("read -r line; echo \"$line\" >> '{}'; [ \"$line\" != 'number: 1' ]", log.display());
     let to = file.to_str().expect("text");
     let mut watch = Tool::start(&mut beacon(&["watch", "--to", to, "--url", &urls, "--", "sh", "-c", &script]));
@@ -150,7 +150,7 @@ fn a_file_and_a_command_follow_the_configuration_from_any_member_that_answers() 
     assert_eq!(read(&file), "number: 0\n");
     publish(cluster.beacon(leader), "number: 1\n");
     eventually("the next", || read(&log).ends_with("number: 1\n"));
-    // The members restart one after the other; the third, so that it is asked for by nobody, comes last.
+    // Restart the members one at a time, in the order of `--url`.
     for place in 0..3 {
         drop(cluster.beacons[place].take());
         let now = cluster.leader();
@@ -164,22 +164,22 @@ fn a_file_and_a_command_follow_the_configuration_from_any_member_that_answers() 
     watch.0.stderr.take().expect("piped").read_to_string(&mut said).expect("text");
     assert!(said.contains("sh failed for the configuration with ") && said.contains("exit status: 1"), "{said}");
     let numbers: Vec<_> = read(&log).lines().map(str::to_owned).collect();
-    // A failed one is tried again with the next leader's stamp; an older one never comes after a newer one.
+    // A failed configuration is retried under the next leader's stamp, but an older one never follows a newer one.
     assert!(numbers.is_sorted(), "{numbers:?}");
 }
 
 #[test]
-fn neither_silent_connections_nor_many_who_watch_keep_anybody_out() {
+fn idle_connections_and_many_watchers_do_not_lock_out_clients() {
     let home = tempfile::tempdir().expect("a directory");
     let address = free_ports(1)[0].to_string();
-    // So few files that everybody else's connections would fill them.
+    // The descriptor limit is low enough that the connections below could exhaust it.
     let member = format!("ulimit -n 100; exec '{}' beacon", env!("CARGO_BIN_EXE_raftyard"));
     let mut command = Command::new("sh");
     command.args(["-c", &member]).current_dir(home.path()).env("BROKER_ID", "1").env("NODE_ADDRESS", &address);
     let _member = Tool::start(&mut command);
     let status = || Client::new(&address, None).expect("an address").status();
     eventually("it leads", || status().is_ok_and(|status| status.role == "leader"));
-    // There are more of them than connections, so that some are sent away. They come again, as the tools do.
+    // There are more watchers than connection slots, so some are rejected. They reconnect, as the tools do.
     let watch = |address: String| {
         std::thread::spawn(move || {
             let (mut seen, end) = (Stamp::default(), Instant::now() + WATCH_TIMEOUT);
@@ -198,7 +198,7 @@ fn neither_silent_connections_nor_many_who_watch_keep_anybody_out() {
     };
     let watching: Vec<_> = (0..60).map(|_| watch(address.clone())).collect();
     let mut silent: Vec<_> = (0..100).filter_map(|_| TcpStream::connect(&address).ok()).collect();
-    // Some say as much as that they speak HTTP/2, and nothing more.
+    // Half of the idle connections send the HTTP/2 preface and nothing else.
     for connection in silent.iter_mut().step_by(2) {
         let _ = connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
     }

@@ -1,4 +1,4 @@
-//! `raftyard bench` as its users run it: a short run, what it leaves behind, and what it refuses.
+//! End-to-end tests of `raftyard bench`: short runs, cleanup and invalid arguments.
 
 #[cfg(feature = "serve")]
 #[path = "../../src/bench/ports.rs"]
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-/// A directory of this test on a real file system, unlike many a temporary directory.
+/// Creates a scratch directory under `target`, because the system's temporary directory is often not on a real disk.
 fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory takes a directory")
 }
@@ -61,7 +61,7 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
 }
 
 #[test]
-fn a_reader_of_the_table_that_leaves_is_no_failure() {
+fn closed_stdout_does_not_fail_the_run() {
     let scratch = scratch();
     let flags = [&SHORT[..], &["--json", "report.json", "--data-dir", "a/b/c"]].concat();
     let mut child = bench(scratch.path(), &flags)
@@ -69,7 +69,7 @@ fn a_reader_of_the_table_that_leaves_is_no_failure() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    // Before the table is printed, and maybe before the first line.
+    // Close the pipe before the table is printed, and possibly before the first line.
     drop(child.stdout.take());
     let output = child.wait_with_output().expect("it ends");
     assert!(output.status.success(), "{}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
@@ -79,7 +79,7 @@ fn a_reader_of_the_table_that_leaves_is_no_failure() {
 }
 
 #[test]
-fn several_cores_and_no_durability_are_verified_as_well() {
+fn run_with_several_cores_and_no_durability_is_verified() {
     let scratch = scratch();
     let flags = [&SHORT[..], &["--cores-per-node", "2", "--durability", "none", "--data-dir", "data"]].concat();
     let output = run(scratch.path(), &flags);
@@ -90,7 +90,7 @@ fn several_cores_and_no_durability_are_verified_as_well() {
 }
 
 #[test]
-fn refusals_are_one_line_and_leave_everything_alone() {
+fn invalid_arguments_print_one_line_and_modify_no_files() {
     let scratch = scratch();
     let precious = scratch.path().join("full/precious");
     std::fs::create_dir(scratch.path().join("full")).expect("mkdir");
@@ -125,7 +125,7 @@ fn an_interrupted_run_cleans_up() {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the program starts");
-    // As soon as its directory is there: in the midst of the floor, of the creation, or of the load.
+    // Interrupt as soon as the data directory exists. The run may be measuring the baseline, creating groups or applying load.
     while entries(scratch.path()).is_empty() {
         assert_eq!(child.try_wait().expect("a child"), None, "it ended by itself");
         std::thread::sleep(Duration::from_millis(1));
@@ -137,7 +137,7 @@ fn an_interrupted_run_cleans_up() {
     assert_eq!(entries(scratch.path()), Vec::<PathBuf>::new());
 }
 
-/// Runs for a moment, and returns the JSON report.
+/// Runs a short benchmark and returns the JSON report.
 fn report_of(directory: &Path, flags: &str) -> Value {
     let flags = format!("--duration 400ms --warmup 50ms --json a.json {flags}");
     let output = run(directory, &flags.split(' ').collect::<Vec<_>>());
@@ -150,7 +150,7 @@ fn number(report: &Value, path: &str) -> f64 {
 }
 
 #[test]
-fn an_open_loop_has_stages_that_add_up_and_floors_around_it() {
+fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
     let scratch = scratch();
     let report = report_of(scratch.path(), "--groups 8 --rate 500 --reads 30 --stages --hgrm h --html a.html");
     assert_eq!(number(&report, "/open_loop/offered"), 200.0);
@@ -174,7 +174,7 @@ fn an_open_loop_has_stages_that_add_up_and_floors_around_it() {
 }
 
 #[test]
-fn a_sweep_ends_at_half_the_knee_and_reports_are_compared_on_like_floors_only() {
+fn sweep_ends_at_half_the_knee_and_comparison_requires_similar_baselines() {
     let scratch = scratch();
     let mut report =
         report_of(scratch.path(), "--groups 1 --nodes 1 --concurrency 1 --sweep 100,2000000 --step-duration 100ms");
@@ -193,7 +193,7 @@ fn a_sweep_ends_at_half_the_knee_and_reports_are_compared_on_like_floors_only() 
     }
 }
 
-/// The one line with which these flags are refused.
+/// Asserts that the run fails with `code` and a one-line error, and returns that line.
 fn refusal(flags: &str, code: i32) -> String {
     let flags = format!("--duration 400ms --warmup 0s {flags}");
     let output = run(scratch().path(), &flags.split(' ').collect::<Vec<_>>());
@@ -203,7 +203,7 @@ fn refusal(flags: &str, code: i32) -> String {
 }
 
 #[test]
-fn a_bad_number_is_told_what_is_allowed() {
+fn invalid_number_error_states_the_allowed_range() {
     for flags in ["--rate x", "--rate -5", "--rate 0", "--sweep 10,1k", "--stages all", "--seed 1.5", "--reads 5%"] {
         let line = refusal(flags, 2);
         assert!(line.contains("must be a whole number from"), "{line}");
@@ -211,7 +211,7 @@ fn a_bad_number_is_told_what_is_allowed() {
 }
 
 #[test]
-fn flags_that_would_be_ignored_are_refused() {
+fn flags_that_would_be_ignored_are_rejected() {
     assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
     assert!(refusal("--groups 1 --password-file p", 2).contains("--target"));
     assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
@@ -225,7 +225,7 @@ fn a_file_name_need_not_be_utf8() {
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
 }
 
-/// HdrHistogram's plotter takes the percentiles of all files from the first, by the number of the row.
+/// HdrHistogram's plotter reads the percentiles from the first file only, and matches the other files by row number.
 #[test]
 fn all_histograms_have_their_percentiles_in_the_same_rows() {
     let scratch = scratch();
@@ -238,7 +238,7 @@ fn all_histograms_have_their_percentiles_in_the_same_rows() {
 }
 
 #[test]
-fn a_run_that_fails_leaves_no_histogram_of_an_earlier_one() {
+fn failed_run_removes_histograms_of_an_earlier_run() {
     let scratch = scratch();
     let old = scratch.path().join("stage-apply.hgrm");
     std::fs::write(&old, "old").expect("written");
@@ -247,7 +247,7 @@ fn a_run_that_fails_leaves_no_histogram_of_an_earlier_one() {
 }
 
 #[test]
-fn what_was_not_measured_does_not_pass_for_zero() {
+fn missing_measurements_are_not_reported_as_zero() {
     let scratch = scratch();
     let mut report = report_of(scratch.path(), "--groups 1 --nodes 1 --rate 100 --stages 4000000000");
     assert!(report["stages"].is_null());
@@ -259,6 +259,6 @@ fn what_was_not_measured_does_not_pass_for_zero() {
 
 #[cfg(feature = "serve")]
 #[test]
-fn nodes_that_speak_tls_are_verified_as_well() {
+fn run_with_tls_is_verified() {
     assert_eq!(report_of(scratch().path(), "--groups 8 --tls")["config"]["tls"], true);
 }

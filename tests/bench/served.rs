@@ -14,7 +14,7 @@ impl Drop for Server {
 }
 
 #[test]
-fn a_node_with_a_password_tls_and_a_port_for_each_core_is_measured() {
+fn target_with_a_password_tls_and_per_core_ports_is_measured() {
     let scratch = scratch();
     let raftyard = |line: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
@@ -36,7 +36,7 @@ fn a_node_with_a_password_tls_and_a_port_for_each_core_is_measured() {
         assert!(output.status.code() == Some(1) && began.elapsed() < Duration::from_secs(30), "{output:?}");
         std::thread::sleep(Duration::from_millis(100));
     }
-    // Values of many TLS records.
+    // Use values that span many TLS records.
     let report = report_of(scratch.path(), &format!("{flags} --reads 50 --value-bytes-max 100000 --no-pause"));
     let config = &report["config"];
     assert!(config["nodes"] == 1 && config["tls"] == true && config["durability"] == "none", "{config}");

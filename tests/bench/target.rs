@@ -1,4 +1,4 @@
-//! `--target` against mocks of nodes, also of those that misbehave.
+//! Tests of `--target` against mock nodes, some of which misbehave.
 
 use crate::{number, refusal, report_of, run, scratch};
 use std::collections::HashMap;
@@ -14,12 +14,12 @@ enum Quirk {
     LosesWrites,
     DoesNotSync,
     CutsValues,
-    /// The second node joins after the question for the slots.
+    /// The second node joins after the client has fetched the slot map.
     Grows,
     RefusesReads,
 }
 
-/// Two nodes that speak like `raftyard serve`. The first claims to lead, and sends everybody on to the second.
+/// Starts two mocks of `raftyard serve`. The first claims to be the leader, but redirects every data command to the second.
 fn mock_nodes(quirk: Quirk) -> (String, Keys) {
     let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let ports = listeners.each_ref().map(|listener| listener.local_addr().expect("bound").port());
@@ -69,7 +69,7 @@ fn mock_connection(socket: TcpStream, ports: [u16; 2], keys: Option<Keys>, quirk
 }
 
 #[test]
-fn running_nodes_are_found_followed_and_left_without_keys() {
+fn target_run_discovers_nodes_follows_redirects_and_deletes_its_keys() {
     let (address, keys) = mock_nodes(Quirk::None);
     let report = report_of(scratch().path(), &format!("--target {address} --reads 50 --concurrency 4"));
     assert_eq!(["/config/nodes", "/config/groups"].map(|path| number(&report, path)), [2.0, 5.0]);
@@ -79,7 +79,7 @@ fn running_nodes_are_found_followed_and_left_without_keys() {
 }
 
 #[test]
-fn running_nodes_that_lose_writes_are_not_verified() {
+fn target_that_loses_writes_fails_verification() {
     let output = run(
         scratch().path(),
         &["--target", &mock_nodes(Quirk::LosesWrites).0, "--duration", "400ms", "--warmup", "0s"],
@@ -88,7 +88,7 @@ fn running_nodes_that_lose_writes_are_not_verified() {
 }
 
 #[test]
-fn running_nodes_are_not_called_durable_unless_they_say_so() {
+fn target_is_not_reported_as_durable_unless_it_confirms_fsync() {
     for (quirk, durability) in [(Quirk::DoesNotSync, "none"), (Quirk::None, "unknown")] {
         let report = report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(quirk).0));
         assert_eq!(report["config"]["durability"], durability);
@@ -96,17 +96,17 @@ fn running_nodes_are_not_called_durable_unless_they_say_so() {
 }
 
 #[test]
-fn running_nodes_that_damage_values_are_not_verified() {
+fn target_that_corrupts_values_fails_verification() {
     refusal(&format!("--target {} --rate 100", mock_nodes(Quirk::CutsValues).0), 3);
 }
 
 #[test]
-fn a_node_that_joins_during_the_run_is_followed() {
+fn redirect_to_a_node_that_joins_during_the_run_is_followed() {
     report_of(scratch().path(), &format!("--target {} --rate 100", mock_nodes(Quirk::Grows).0));
 }
 
 #[test]
-fn groups_that_fail_at_the_end_cost_neither_the_report_nor_the_cleanup() {
+fn report_and_cleanup_complete_when_groups_fail_at_the_end() {
     let (address, keys) = mock_nodes(Quirk::RefusesReads);
     let output =
         run(scratch().path(), &["--target", &address, "--rate", "100", "--duration", "400ms", "--warmup", "0s"]);

@@ -1,8 +1,8 @@
-"""Runs redis-benchmark against three nodes and against one Redis with `appendfsync always`, in interleaved rounds.
-A Redis with two replicas shows what three copies cost on this machine, even if no reply waits for them.
+"""Runs redis-benchmark against three nodes and against one Redis with `appendfsync always`, in interleaved rounds. A
+Redis with two replicas shows what three copies cost on this host, even though no reply waits for the replicas.
 
-Prints the median of requests a second, its ratio to that of Redis, and the 99th percentile of latency. Against a
-cluster redis-benchmark rounds its time up to a quarter of a second, so short measurements understate the nodes.
+Prints the median requests per second, its ratio to that of Redis, and the p99 latency. In cluster mode, redis-benchmark
+rounds its elapsed time up to a quarter of a second, so short runs understate the nodes' throughput.
 """
 
 import csv
@@ -17,7 +17,7 @@ import servers
 
 VALUE_BYTES = 128
 KEYS = 100_000
-# Whether the cores have ports of their own, and further flags.
+# For each setup: whether each core has a dedicated port, and additional flags.
 SETUPS = {
     "one-port": (False, []),
     "core-ports": (True, []),
@@ -37,7 +37,7 @@ class Result(NamedTuple):
 
 
 def measure(port: int, is_cluster: bool, case: Case, requests: int) -> Result:
-    # With a last pipeline that is not full, redis-benchmark may take its own end for a failure.
+    # If the last pipeline is not full, redis-benchmark may mistake its own shutdown for a failure.
     requests += -requests % case.pipeline
     flags = f"-h {servers.HOST} -p {port} -c {case.connections} -P {case.pipeline} -n {requests} -r {KEYS} --csv"
     command = ["redis-benchmark", *flags.split(), "-t", case.command, "-d", str(VALUE_BYTES)]
@@ -50,7 +50,7 @@ def measure(port: int, is_cluster: bool, case: Case, requests: int) -> Result:
 
 def compare(ports: dict[str, int], case: Case, rounds: int, seconds: float) -> list[str]:
     results: dict[str, list[Result]] = {name: [] for name in ports}
-    # The first round warms up, and finds out how many requests fill the time.
+    # The first round warms up and estimates how many requests fill the measurement time.
     requests = dict.fromkeys(ports, min(1000 * case.connections * case.pipeline, 30_000))
     for _, (name, port) in itertools.product(range(1 + rounds), ports.items()):
         results[name].append(measure(port, name in SETUPS, case, requests[name]))

@@ -1,7 +1,7 @@
-"""Runs client libraries against three nodes while these are killed, paused and restarted.
+"""Runs client libraries against three nodes while the nodes are killed, paused and restarted.
 
-Fails if an acknowledged write is lost, a read goes back, a lock is held twice, a transaction is done in part, or a
-library does not recover by itself.
+Fails if an acknowledged write is lost, a read is stale, a lock has two holders, a transaction is partly applied, or a
+library does not recover automatically.
 """
 
 import re
@@ -28,7 +28,7 @@ def inject_faults(cluster: Cluster, first: int, recover: Callable[[str], None]) 
     recover(f"node {killed + 1} is killed")
     cluster.start(killed)
     cluster.wait_until_served()
-    # A node that has failed repeatedly gets its share back only after minutes.
+    # A node that has failed repeatedly regains its share of the leaders only after several minutes.
     if first == 0:
         cluster.wait_until_even()
     cluster.processes[paused].send_signal(signal.SIGSTOP)
@@ -69,7 +69,7 @@ def run_under_faults(cluster: Cluster, workloads: list[Workload], rounds: int) -
 
 
 def replica_readers(cluster: Cluster) -> set[str]:
-    """The connections that have just read at the port of a node whose cores are the masters."""
+    """Returns the connections that just read from a node's main port while the per-core ports act as masters."""
     lists = "".join(cluster.ask(node, "CLIENT LIST") for node in NODES)
     readers = re.findall(r" addr=(\S+) laddr=\S+:(\d+) .* flags=r .* cmd=get ", lists)
     return {address for address, port in readers if cluster.core_ports and int(port) in cluster.ports}

@@ -1,7 +1,7 @@
-"""A client library in a process of its own.
+"""Runs a client library in a separate process.
 
-A driver in drivers/ gets the password and the nodes' ports as arguments. For each line `operation key value` it calls
-its library as an application would, and prints `ok result` or `error message`. It checks nothing itself.
+A driver in drivers/ receives the password and the nodes' ports as arguments. For each line `operation key value`, it
+calls its library as an application would, and prints `ok result` or `error message`. Drivers check nothing.
 """
 
 import os
@@ -27,7 +27,7 @@ DRIVERS = {
 
 
 class Refused(Exception):
-    """The library reported an error. The operation may have been done, or not."""
+    """The library reported an error. The operation may or may not have been applied."""
 
 
 class Library:
@@ -59,7 +59,7 @@ class Library:
         if status == "error":
             raise Refused(f"{self.name}: {operation}: {result}")
         if not line and self.name == "php-redis" and self.process.wait() == -signal.SIGSEGV:
-            # Version 5.3 can crash when a node comes back. PHP's process manager would replace the worker too.
+            # Version 5.3 can crash when a node restarts. PHP's process manager would also replace the worker.
             self.process = self.start()
             raise Refused(f"{self.name}: {operation}: the library crashed")
         if status != "ok":

@@ -1,4 +1,4 @@
-"""Servers on loopback, with free ports and a folder of their own."""
+"""Starts servers on loopback, with free ports and a dedicated directory."""
 
 import argparse
 import random
@@ -18,7 +18,7 @@ HOST = "127.0.0.1"
 WAIT_MAX_S = 60
 NODES = range(3)
 CORES_MAX = 4
-# For clients, for the clients of each core, and for the peers of each core.
+# One main client port, plus a client port and a peer port per core.
 PORTS_PER_NODE = 1 + 2 * CORES_MAX
 
 
@@ -35,7 +35,7 @@ def require(program: str | Path, remedy: str) -> None:
 
 
 def free_ports(count: int) -> int:
-    """The first of `count` free ports, below those that the kernel gives to outgoing connections."""
+    """Returns the first of `count` consecutive free ports below the ephemeral range."""
     while True:
         first = random.randrange(10_000, 30_000)
         try:
@@ -47,7 +47,7 @@ def free_ports(count: int) -> int:
 
 
 def ask(port: int, request: str, password: str = "") -> str:
-    """The raw reply to an inline request; empty if the server is not there."""
+    """Returns the raw reply to an inline command, or an empty string if the server is unreachable."""
     login = f"AUTH {password}\r\n" if password else ""
     try:
         with socket.create_connection((HOST, port), timeout=5) as connection:
@@ -67,7 +67,7 @@ def wait_until(what: str, holds: Callable[[], bool]) -> None:
 
 @contextmanager
 def folder() -> Iterator[Path]:
-    """A folder on the disk. It is kept, with the logs, if something fails."""
+    """Yields a directory on disk. After a failure, the directory and its logs are kept."""
     (ROOT / "target").mkdir(exist_ok=True)
     path = Path(tempfile.mkdtemp(prefix="servers-", dir=ROOT / "target"))
     try:
@@ -129,7 +129,7 @@ def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str 
 
 @contextmanager
 def redis_server(*more_flags: str) -> Iterator[int]:
-    """The port of a Redis that syncs every write."""
+    """Starts a Redis that fsyncs every write, and yields its port."""
     require("redis-server", "run apt-get install redis-server")
     port = free_ports(1)
     flags = f"--bind {HOST} --port {port} --appendonly yes --appendfsync always --logfile log".split()
@@ -144,7 +144,7 @@ def redis_server(*more_flags: str) -> Iterator[int]:
 
 @contextmanager
 def replicated_redis() -> Iterator[int]:
-    """The port of such a Redis with two such replicas. It answers without waiting for them."""
+    """Like `redis_server`, with two replicas that also fsync. The primary replies without waiting for them."""
     with redis_server("--repl-diskless-sync-delay", "0") as port:
         flags = ["--replicaof", HOST, str(port)]
         with redis_server(*flags), redis_server(*flags):

@@ -1,4 +1,4 @@
-"""The ordinary work of an application, and what must hold of it whatever happens to the nodes."""
+"""A typical application workload, and the invariants that must hold under any node failure."""
 
 import threading
 import time
@@ -7,19 +7,19 @@ from collections import Counter
 from library import Library, Refused
 from servers import wait_until
 
-# The drivers take locks for this long.
+# Expiry of the locks that the drivers acquire.
 LOCK_S = 3
-# Keys of each kind, so that every node leads some of them.
+# Number of keys of each kind. There are enough that every node leads some of them.
 SPREAD = 8
 PAUSE_S = 0.03
 
 
 class Violation(Exception):
-    """The cluster has broken a promise."""
+    """The cluster violated a guarantee."""
 
 
 class Lock:
-    """Who must hold the lock for which all libraries compete."""
+    """Tracks the holder of the lock for which all libraries compete."""
 
     def __init__(self) -> None:
         self.mutex = threading.Lock()
@@ -43,12 +43,12 @@ class Workload:
         self.steps = [self.write, self.count, self.session, self.transaction, self.locked]
         self.round = self.clean_rounds = self.writes = self.locks = 0
         self.errors: Counter[str] = Counter()
-        # How to read each acknowledged value, and the highest value that each counter has shown.
+        # The read operation, key and value of each acknowledged write, and the highest value seen for each counter.
         self.values: list[tuple[str, str, str]] = []
         self.counters: Counter[str] = Counter()
 
     def run_calm(self) -> None:
-        """While all nodes are well, nothing may fail."""
+        """Runs the workload on a healthy cluster, where no operation may fail."""
         for _ in range(SPREAD):
             self.round += 1
             for step in [*self.steps, self.expire]:
@@ -67,7 +67,7 @@ class Workload:
                     self.clean_rounds = 0
 
     def verify(self) -> bool:
-        """Reads all that was acknowledged. False if an error has interrupted that."""
+        """Reads back every acknowledged write. Returns False if an error interrupted the check."""
         try:
             while self.values:
                 self.expect_value(*self.values[-1])
@@ -120,7 +120,7 @@ class Workload:
         self.expect_value(read, key, value)
 
     def observe(self, key: str, result: str, increment: int = 0) -> None:
-        """A counter may skip values, because libraries repeat requests. It never goes back."""
+        """Checks that a counter never decreases. It may skip values, because libraries retry requests."""
         value, least = int(result or 0), self.counters[key] + increment
         self.expect(value >= least, f"{key} is {value} instead of at least {least}")
         self.counters[key] = value

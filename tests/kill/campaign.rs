@@ -1,4 +1,5 @@
-//! The rounds: load, move groups, kill, load on, start again with perhaps another number of cores, serve again, compare.
+//! The kill campaign. Each round applies load, moves groups between cores, kills nodes, and restarts them, possibly with a
+//! different core count. It then waits until all groups serve and compares the replicas.
 
 use crate::cluster::{ALL, CORES_MAX, Cluster, Plan};
 use crate::connection::Connection;
@@ -10,38 +11,40 @@ use raftyard::{GroupId, NodeId};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Groups on all nodes: several a leader, and few enough that each has a history worth comparing.
+/// Number of groups that are replicated on all nodes. Each node leads several, and each group still gets a history that is long
+/// enough to be worth comparing.
 const GROUPS: u64 = 8;
-/// Groups on each node alone: what it forgets of them no other node gives back.
+/// Number of single-replica groups per node. If the node loses their data, no other node can hide the loss by repairing it.
 const GROUPS_ALONE: u64 = 4;
-/// Cores that a node mostly has.
+/// The usual core count of a node.
 const CORES: u16 = 3;
-/// Rounds until everything starts from nothing again.
+/// Number of rounds before the campaign starts again with empty directories.
 const ROUNDS_A_DIRECTORY: u32 = 20;
-/// How often the first start of fresh directories is killed, before the rounds in the last of them.
+/// Number of times that the first startup on empty directories is killed. The rounds use the last set of directories.
 const FIRST_STARTS: u32 = 4;
-/// After so many rounds all that is counted must have happened.
+/// In a campaign of at least this many rounds, every event in `Counts` must have occurred.
 const ROUNDS_MANY: u32 = 200;
-/// Who dies, by round: each, each two, all.
+/// The nodes to kill in successive rounds: each single node, each pair, and all three.
 const VICTIMS: [&[usize]; 7] = [&[0], &[1], &[2], &[0, 1], &[1, 2], &[2, 0], &[0, 1, 2]];
 
-/// How often something happened that the campaign is there for.
+/// Counts the events that the campaign is meant to exercise.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
-    /// Replicas that went to another core of their node, under load.
+    /// Replicas that moved to another core of their node under load.
     moves: u64,
-    /// Replicas that were on their way when their node was killed.
+    /// Moves that were in progress when the node was killed.
     moves_killed: u64,
-    /// Nodes that served with another number of cores than before.
+    /// Restarts with a different core count.
     cores_changed: u64,
-    /// Nodes that were killed while they started.
+    /// Nodes that were killed during startup.
     starts_killed: u64,
-    /// Of these, with another number of cores than before.
+    /// Nodes that were killed during a startup with a different core count.
     changes_killed: u64,
 }
 
-/// Which way groups go round the cores of their node. Moves that a kill may cut short go on, all others back: so the same move
-/// is tried again after a kill, and groups come to cores from which they were about to leave, or where they nearly came.
+/// The direction in which groups rotate through the cores of a node. Moves that a kill may interrupt go forward, and all other
+/// moves go backward. As a result, an interrupted move is retried after the kill, and groups arrive at cores that were the
+/// source or the target of an interrupted move.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Way {
     On,
@@ -52,15 +55,15 @@ struct Campaign {
     cluster: Cluster,
     record: Arc<Record>,
     random: Random,
-    /// With how many cores each node served last.
+    /// The core count with which each node last served.
     served_with: [u16; ALL.len()],
-    /// What the last start of nodes took.
+    /// Duration of the most recent startup.
     start_took: Duration,
     counts: Counts,
 }
 
-/// Runs the campaign; panics at the first broken promise. Each new directory has a seed of its own, from `seed` on: with that
-/// one as the first its rounds can be run again, as alike as processes can be.
+/// Runs the campaign and panics at the first violation. Each new set of directories uses the next seed, starting at `seed`.
+/// Passing that seed as the first one repeats its rounds, as closely as real processes allow.
 pub(crate) fn run(rounds: u32, seed: u32) {
     let began = Instant::now();
     let mut counts = Counts::default();
@@ -99,8 +102,8 @@ impl Campaign {
         campaign
     }
 
-    /// Kills all nodes during the very first start of fresh directories, before anything was acknowledged: what is half made
-    /// must not keep the next start from serving.
+    /// Kills all nodes during their first startup on empty directories, before anything is acknowledged. Partly created files
+    /// must not prevent the next startup.
     fn kill_first_starts(&mut self) {
         for _ in 0..FIRST_STARTS {
             self.cluster.kill(&ALL);
@@ -110,7 +113,7 @@ impl Campaign {
         }
     }
 
-    /// Kills the victims while operations are under way and groups move, and starts them again while more are.
+    /// Kills the victims while operations and moves are in flight, and restarts them under load.
     fn kill_under_load(&mut self, victims: &[usize]) {
         let load = Load::start(&self.record, self.random.next());
         let more = 100 + self.random.below(500);
@@ -126,7 +129,7 @@ impl Campaign {
         self.cluster.kill(victims);
         self.end_moves(moves);
         if let [victim] = victims {
-            // The other two are a majority: they must serve on while the third is gone, whatever moves.
+            // The other two nodes form a majority. They must keep serving while the third is down, even when their groups move.
             let others = ALL.into_iter().filter(|place| place != victim).collect::<Vec<_>>();
             let moves = self.begin_moves(&others, 3, Way::Back);
             self.end_moves(moves);
@@ -141,7 +144,8 @@ impl Campaign {
         load.stop();
     }
 
-    /// Asks nodes to move their groups to the next core, one in so many of them, all at the same time.
+    /// Asks the nodes to move groups to an adjacent core, all concurrently. Each group is selected with probability
+    /// `1 / one_in`.
     fn begin_moves(&mut self, places: &[usize], one_in: u32, way: Way) -> Vec<Connection> {
         let mut moves = Vec::new();
         for &place in places {
@@ -167,7 +171,7 @@ impl Campaign {
         }
     }
 
-    /// Mostly with as many cores as ever.
+    /// Chooses the core count for the next startup, which is usually `CORES`.
     fn choose_cores(&mut self, places: &[usize]) {
         for &place in places {
             let another = self.random.below(8) == 0;
@@ -188,7 +192,7 @@ impl Campaign {
         }
     }
 
-    /// Kills nodes at any moment of their start: in the midst of recovery, of opening, of giving groups to other cores.
+    /// Kills nodes at a random point of their startup: during recovery, while opening, or while redistributing groups to cores.
     fn start_and_kill(&mut self, places: &[usize]) {
         self.choose_cores(places);
         places.iter().for_each(|place| self.cluster.spawn_node(*place));
@@ -223,14 +227,14 @@ impl Campaign {
     }
 }
 
-/// One acknowledged operation in every group.
+/// Waits until every group has acknowledged one operation.
 fn serve_again(cluster: &mut Cluster, record: &Record) {
     for group in (1..=record.groups).map(GroupId) {
         cluster.wait_for(&format!("group {group} to serve again"), |_| record.serves(group));
     }
 }
 
-/// Waits until the replicas agree on how much they hold, and judges what.
+/// Waits until the replicas of each group have applied the same number of operations, and then checks their contents.
 pub(crate) fn compare(cluster: &mut Cluster, record: &Record, when: &str) {
     let mut groups = Vec::new();
     for group in (1..=record.groups).map(GroupId) {
@@ -244,10 +248,11 @@ pub(crate) fn compare(cluster: &mut Cluster, record: &Record, when: &str) {
     judge(&groups, record, when);
 }
 
-/// Panics unless all replicas of each group hold the same, with what was acknowledged in it once, and no byte that nobody proposed.
+/// Panics unless the replicas of each group are identical, contain each acknowledged operation exactly once, and contain only
+/// bytes that were proposed.
 pub(crate) fn judge(groups: &[(GroupId, Vec<(NodeId, AppliedSequence)>)], record: &Record, when: &str) {
     for (group, replicas) in groups {
-        // That the others hold the same is judged below.
+        // Checking the first replica is enough, because the replicas are compared below.
         let (node, sequence) = &replicas[0];
         let expected = node::digest_of(sequence);
         assert_eq!(sequence.digest, expected, "group {group}, node {node}: bytes that nobody proposed");
@@ -262,8 +267,8 @@ pub(crate) fn judge(groups: &[(GroupId, Vec<(NodeId, AppliedSequence)>)], record
     assert!(kept, "{when}: {} and {} faults\n{told}", verdict.unequal, verdict.broken);
 }
 
-/// A node that lost its disk and comes back empty must not pass for the node it was: it could vote again in terms where
-/// its old self had voted, and so undo what was acknowledged.
+/// A node that restarts with an empty directory must not be accepted under its old identity. It could vote a second time in a
+/// term, and so cause the loss of acknowledged writes.
 pub(crate) fn empty_a_directory() {
     let mut cluster = Cluster::start("emptied");
     cluster.create_groups(GROUPS);

@@ -1,4 +1,4 @@
-//! The processes: starts them, kills those it started, and asks them what they hold.
+//! Starts and kills the node processes, and queries their state.
 
 use crate::connection::Connection;
 use crate::node::{self, Place, Settings};
@@ -12,31 +12,31 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long anything may take that must come to pass. Generous: it only decides when a hanging test fails.
+/// Deadline for any condition that must eventually hold. It is generous, because it only determines when a hung test fails.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
-/// Pause between two looks.
+/// Polling interval.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(2);
 
-/// Nodes of a cluster.
+/// Number of nodes in a cluster.
 const NODES: usize = 3;
-/// The places of all of them.
+/// The indexes of all nodes.
 pub(crate) const ALL: [usize; NODES] = [0, 1, 2];
-/// Most cores that a node is started with where the number changes.
+/// Maximum core count in tests that vary the core count.
 pub(crate) const CORES_MAX: u16 = 4;
 
 /// How the nodes are set up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     pub(crate) cores: u16,
-    /// The shortest; the longest is twice as long.
+    /// The minimum election timeout. The maximum is twice as long.
     pub(crate) election_timeout: Duration,
-    /// Whether the nodes reach each other by ways that can be blocked.
+    /// Whether the nodes connect to each other through relays that can be blocked.
     pub(crate) relayed: bool,
 }
 
 impl Default for Plan {
     fn default() -> Plan {
-        // Short, so that a round is: correctness doesn't depend on it.
+        // A short timeout keeps the rounds fast. Correctness does not depend on it.
         Plan { cores: 1, election_timeout: Duration::from_millis(200), relayed: false }
     }
 }
@@ -46,7 +46,7 @@ pub(crate) struct Cluster {
     settings: Vec<Settings>,
     relays: Arc<Relays>,
     processes: Processes,
-    /// By group, from 1 on: the places of its members.
+    /// The node indexes of each group's members, starting with group 1.
     members: Vec<Vec<usize>>,
 }
 
@@ -56,7 +56,7 @@ impl Cluster {
         Cluster::start_as(name, Plan::default(), |_| {})
     }
 
-    /// The same, set up otherwise. `prepare` is given the directory before any node is.
+    /// Starts three nodes according to `plan`. `prepare` is called with the new directory before any node starts.
     pub(crate) fn start_as(name: &str, plan: Plan, prepare: impl Fn(&Path)) -> Cluster {
         let processes = Processes::new(name, NODES);
         prepare(processes.root());
@@ -77,7 +77,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts nodes that don't run, and waits until they serve.
+    /// Starts stopped nodes, and waits until they serve.
     pub(crate) fn start_nodes(&mut self, places: &[usize]) {
         places.iter().for_each(|place| self.spawn_node(*place));
         places.iter().for_each(|place| self.wait_to_serve(*place));
@@ -91,33 +91,33 @@ impl Cluster {
         });
     }
 
-    /// Starts a node that doesn't run. It may still be recovering when this returns.
+    /// Starts a stopped node. It may still be recovering when this returns.
     pub(crate) fn spawn_node(&mut self, place: usize) {
         self.processes.spawn(place, node::ENVIRONMENT, &self.settings[place].to_environment());
     }
 
-    /// Removes the directories of all nodes, none of which runs.
+    /// Removes the directories of all nodes. The nodes must be stopped.
     pub(crate) fn remove_directories(&mut self) {
         for place in ALL {
             let directory = self.directory(place);
-            // A start may have been killed before it made it.
+            // The node may have been killed before it created the directory.
             if directory.exists() {
                 std::fs::remove_dir_all(directory).expect("nobody uses it");
             }
         }
     }
 
-    /// SIGKILL for all of them before waiting for any.
+    /// Sends SIGKILL to all the given nodes before waiting for any of them.
     pub(crate) fn kill(&mut self, places: &[usize]) {
         self.processes.kill(places);
     }
 
-    /// With how many cores a node runs, or is started next.
+    /// The core count with which a node runs or will next be started.
     pub(crate) fn cores(&mut self, place: usize) -> &mut u16 {
         &mut self.settings[place].cores
     }
 
-    /// Where clients reach the nodes.
+    /// Returns the addresses at which clients reach the nodes.
     pub(crate) fn control(&self) -> Vec<SocketAddr> {
         self.settings.iter().map(|settings| settings.control).collect()
     }
@@ -127,29 +127,29 @@ impl Cluster {
         &self.settings[place].directory
     }
 
-    /// A connection to a node that runs.
+    /// Connects to a running node.
     pub(crate) fn connect(&self, place: usize) -> Connection {
         let connection = Connection::open(self.settings[place].control);
         connection.unwrap_or_else(|e| panic!("node {}: {e}\n{}", place + 1, self.log_of(place)))
     }
 
-    /// Asks a node that runs.
+    /// Sends a request to a running node and returns the response.
     pub(crate) fn ask(&self, place: usize, request: &str) -> String {
         let answer = self.connect(place).ask(request);
         answer.unwrap_or_else(|e| panic!("node {} to {request}: {e}\n{}", place + 1, self.log_of(place)))
     }
 
-    /// What a node knows of groups 1 to `groups`.
+    /// Returns a node's view of groups 1 to `groups`.
     pub(crate) fn places(&self, place: usize, groups: u64) -> Vec<Place> {
         node::parse_places(&self.ask(place, &format!("places {groups}")))
     }
 
-    /// The ways between the nodes.
+    /// Returns the relays between the nodes.
     pub(crate) fn relays(&self) -> Arc<Relays> {
         Arc::clone(&self.relays)
     }
 
-    /// Creates so many groups on all nodes. Ids are given out from 1 on.
+    /// Creates `groups` groups on all nodes. Ids are assigned sequentially from 1.
     pub(crate) fn create_groups(&mut self, groups: u64) {
         (0..groups).for_each(|_| self.create_group(&ALL));
     }
@@ -169,14 +169,14 @@ impl Cluster {
         groups.filter(|(_, members)| members.contains(&place)).map(|(group, _)| group).collect()
     }
 
-    /// What every member holds of a group.
+    /// Returns the operations that each member of a group has applied.
     pub(crate) fn replicas(&self, group: GroupId) -> Vec<(NodeId, AppliedSequence)> {
         let dump = |place: usize| node::parse_dump(&self.ask(place, &format!("dump {group}")));
         let members = &self.members[group.0 as usize - 1];
         members.iter().map(|&place| (self.settings[place].node, dump(place))).collect()
     }
 
-    /// Waits until something holds.
+    /// Polls until the condition holds, and panics with the nodes' logs at the deadline.
     pub(crate) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Cluster) -> bool) {
         let began = Instant::now();
         while !holds(self) {
@@ -187,7 +187,7 @@ impl Cluster {
         }
     }
 
-    /// The end of what a node wrote.
+    /// Returns the tail of a node's log output.
     pub(crate) fn log_of(&self, place: usize) -> String {
         self.processes.log_of(place)
     }

@@ -1,4 +1,4 @@
-//! A connection to a node process: a line out, a line in.
+//! A connection to a node process. Each request and each response is one line.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,13 +13,13 @@ impl Connection {
         Ok(Connection(BufReader::new(stream)))
     }
 
-    /// Asks and waits for the answer. An error leaves open whether the request was heard.
+    /// Sends a request and waits for the response. After an error, the node may or may not have received the request.
     pub(crate) fn ask(&mut self, request: &str) -> io::Result<String> {
         self.send(request)?;
         self.receive()
     }
 
-    /// Asks only; [`receive`](Self::receive) waits for the answer.
+    /// Sends a request without waiting. Call [`receive`](Self::receive) for the response.
     pub(crate) fn send(&mut self, request: &str) -> io::Result<()> {
         self.0.get_mut().write_all(format!("{request}\n").as_bytes())
     }
@@ -29,13 +29,13 @@ impl Connection {
         self.0.read_line(&mut answer)?;
         match answer.pop() {
             Some('\n') => Ok(answer),
-            // Cut off in the middle: half an answer is none.
+            // Treat a truncated response as no response.
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
         }
     }
 }
 
-/// The other end: answers each line with another, whoever asks. Every connection has a thread of its own. Never returns.
+/// The server side: replies to each line with one line, using a thread per connection.
 pub(crate) fn serve(control: SocketAddr, answer: impl Fn(&str) -> String + Send + Sync + 'static) -> ! {
     let listener = TcpListener::bind(control).expect("the control port is free");
     let answer = Arc::new(answer);

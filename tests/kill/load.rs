@@ -1,5 +1,5 @@
-//! The client of the campaign: some threads that propose without pause, follow the leaders, and write down what they
-//! were told. They go on while nodes die and come back.
+//! The campaign's client threads. They propose continuously, follow the leaders and record each outcome. They keep running
+//! while nodes are killed and restarted.
 
 use crate::connection::Connection;
 use crate::random::Random;
@@ -11,20 +11,21 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Operations under way at a time.
+/// Number of client threads, each with one operation in flight.
 const WORKERS: u64 = 16;
-/// Pause before an operation is tried again where nobody led or listened.
+/// Delay before a retry when the node is unreachable, knows no leader or rejects the proposal.
 const BACK_OFF: Duration = Duration::from_millis(5);
-/// After this long an operation of a group that nobody serves is given up, so that not all clients wait for the same groups.
+/// A client abandons an operation that no node accepts within this time. Otherwise all clients would end up waiting for the
+/// same unavailable groups.
 const PATIENCE: Duration = Duration::from_millis(30);
 
-/// What all clients of one cluster were told, and believe.
+/// State shared by all clients of a cluster: the outcomes of their operations and the presumed leaders.
 pub(crate) struct Record {
     pub(crate) groups: u64,
     control: Vec<SocketAddr>,
     operations: Mutex<Vec<Operation>>,
     acknowledged: AtomicU64,
-    /// By group: the place of the node that is asked first.
+    /// For each group, the index of the node to try first.
     leaders: Vec<AtomicUsize>,
 }
 
@@ -39,7 +40,7 @@ impl Record {
         self.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Everything that was proposed so far, by id.
+    /// Returns all operations issued so far, indexed by id.
     pub(crate) fn operations(&self) -> Vec<Operation> {
         self.operations.lock().expect("nobody panicked with it").clone()
     }
@@ -88,7 +89,7 @@ impl Load {
         Load { workers: (0..WORKERS).map(worker).collect(), stop }
     }
 
-    /// Ends when the last operation under way was answered.
+    /// Stops the load and waits for the operations in flight.
     pub(crate) fn stop(self) {
         self.stop.store(true, Ordering::Relaxed);
         for worker in self.workers {
@@ -97,7 +98,7 @@ impl Load {
     }
 }
 
-/// One client: a connection to each node where it could get one.
+/// A client with at most one connection to each node.
 pub(crate) struct Client<'a> {
     record: &'a Record,
     connections: Vec<Option<Connection>>,
@@ -108,7 +109,8 @@ impl<'a> Client<'a> {
         Client { record, connections: record.control.iter().map(|_| None).collect() }
     }
 
-    /// Proposes one operation until something final is known of it, or until `give_up` while it surely is not proposed.
+    /// Retries one operation until it is acknowledged or its outcome is unknown. `give_up` ends the retries only while the
+    /// operation has definitely not been proposed.
     pub(crate) fn operate(&mut self, group: GroupId, give_up: &dyn Fn() -> bool) -> Outcome {
         let id = self.record.issue(group);
         let outcome = loop {
@@ -122,7 +124,8 @@ impl<'a> Client<'a> {
         outcome
     }
 
-    /// `None`: certainly not proposed; the next attempt goes where this one learnt.
+    /// Returns `None` if the operation was definitely not proposed. In that case it updates the presumed leader for the next
+    /// attempt.
     fn attempt(&mut self, group: GroupId, id: OperationId) -> Option<Outcome> {
         let leader = &self.record.leaders[group.0 as usize - 1];
         let asked = leader.load(Ordering::Relaxed);
@@ -136,7 +139,7 @@ impl<'a> Client<'a> {
             return None;
         };
         let Ok(answer) = connection.ask(&format!("propose {group} {}", id.0)) else {
-            // Killed with the request on its way: it may have been heard.
+            // The node was killed with the request in flight, so it may have proposed the operation.
             self.connections[asked] = None;
             return Some(Outcome::Unknown);
         };

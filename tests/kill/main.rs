@@ -1,11 +1,11 @@
-//! kill -9 for real nodes: three processes with real disks and sockets, load from this one, and SIGKILL for each in
-//! turn, for two, and for all three; while groups move between their cores, while they start with another number of cores, and
-//! during the first start of fresh directories. After every round everything serves again, all replicas hold the same, and no
-//! acknowledged operation is lost or doubled. Likewise where nobody is killed, but a disk stands still or a way between nodes is
-//! blocked for a while (`troubles`).
+//! Crash tests with three node processes that use real disks and sockets. This process generates load and sends SIGKILL to one,
+//! two or all three nodes. The kills hit nodes that are moving groups between cores, restarting with a different core count, or
+//! starting for the first time. After every round, all groups must serve again, all replicas must be identical, and no
+//! acknowledged operation may be lost or duplicated. The `troubles` module checks the same properties when a disk stalls or a
+//! link is temporarily blocked.
 //!
-//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (scripts/kill.sh). The node
-//! processes are this very test program, started again with [`node::ENVIRONMENT`] set.
+//! `RAFTYARD_KILL_ROUNDS` and `RAFTYARD_KILL_SEED` set the number of rounds and the first seed (see scripts/kill.sh). Each node
+//! process is this test binary, re-executed with [`node::ENVIRONMENT`] set.
 
 mod campaign;
 mod churn;
@@ -28,10 +28,10 @@ mod verify;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Rounds where nobody says otherwise: enough for every kind of kill, short enough for every change.
+/// Default number of rounds. It covers every kind of kill, and is small enough to run on every change.
 const ROUNDS: u32 = 20;
 
-/// Not a test: the node of the processes that the tests start. Run as a test by itself it does nothing.
+/// The entry point of the node processes that the tests spawn. It does nothing when it runs as an ordinary test.
 #[test]
 fn node_process() {
     if let Some(settings) = node::Settings::from_environment() {
@@ -50,31 +50,31 @@ fn nothing_acknowledged_is_lost_when_processes_are_killed() {
 
 #[test]
 #[ignore = "takes minutes: scripts/churn.sh"]
-fn engines_keep_everything_while_nodes_come_and_go() {
+fn engines_lose_no_writes_while_nodes_are_killed_and_replaced() {
     let _alone = alone();
     churn::run(number("RAFTYARD_CHURN_KILLS", 50), number("RAFTYARD_CHURN_SEED", 1));
 }
 
 #[test]
-fn a_node_whose_directory_was_emptied_is_refused() {
+fn node_with_a_wiped_directory_is_rejected() {
     let _alone = alone();
     campaign::empty_a_directory();
 }
 
-/// One cluster at a time: who has to wait for a processor may be taken for dead.
+/// Allows only one cluster to run at a time, because a node that is starved of CPU may be mistaken for a dead node.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A number that a script sets.
+/// Reads a number from an environment variable.
 fn number(name: &str, default: u32) -> u32 {
     let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number"));
     std::env::var(name).ok().map_or(default, parse)
 }
 
 #[test]
-fn only_groups_that_a_blocked_way_concerns_get_other_leaders() {
+fn blocked_link_changes_only_the_leaders_of_affected_groups() {
     let _alone = alone();
     let watched = Duration::from_millis(number("RAFTYARD_STALL_WATCHED_MS", 1000).into());
     troubles::block_ways(number("RAFTYARD_STALL_GROUPS", 24).into(), watched);
@@ -82,7 +82,7 @@ fn only_groups_that_a_blocked_way_concerns_get_other_leaders() {
 
 #[test]
 #[ignore = "scripts/stall.sh makes the disk"]
-fn only_groups_on_a_stalled_disk_get_other_leaders() {
+fn stalled_disk_changes_only_the_leaders_of_affected_groups() {
     let told = |name: &str| std::env::var(name).unwrap_or_else(|_| panic!("{name}: set by scripts/stall.sh"));
     let disk =
         troubles::Disk { directory: told("RAFTYARD_STALL_DISK").into(), process: told("RAFTYARD_STALL_PROCESS") };

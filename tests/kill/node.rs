@@ -1,14 +1,14 @@
-//! One node process: a node, a state machine that keeps what it applied, and a line protocol on a loopback port.
+//! A node process whose state machine records the applied commands. It is controlled through a line protocol on a loopback port.
 //!
-//! Every connection is served by a thread of its own, one request after the other: a line in, a line out.
+//! Each connection has a thread that serves its requests sequentially. Each request and each response is one line.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
 //! | `create GROUP NODE,NODE,..` | `created`, or `failed WHY` |
-//! | `propose GROUP ID` | `applied INDEX`, `elsewhere NODE` (0: nobody known), `refused WHY`, `unknown WHY` |
-//! | `places GROUPS` | `places PLACE PLACE ..` of groups 1 to GROUPS: `LEADER:TERM:CORE` (LEADER 0: nobody known), or `none` |
-//! | `give GROUP NODE` | `given`, or `failed WHY`: who leads the group hands it over |
-//! | `move GROUP STEP` | `moved`, or `failed WHY`: this node's replica goes to the core so many further on |
+//! | `propose GROUP ID` | `applied INDEX`, `elsewhere NODE` (0: no known leader), `refused WHY`, `unknown WHY` |
+//! | `places GROUPS` | `places PLACE PLACE ..` of groups 1 to GROUPS: `LEADER:TERM:CORE` (LEADER 0: no known leader), or `none` |
+//! | `give GROUP NODE` | `given`, or `failed WHY`: the leader transfers leadership to NODE |
+//! | `move GROUP STEP` | `moved`, or `failed WHY`: this node's replica moves STEP cores forward |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
 use crate::cluster::Plan;
@@ -28,29 +28,30 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Set for a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF NODE 1,ADDRESS OF NODE 2,..;CORES;ELECTION_MS`.
+/// The variable that configures a node process:
+/// `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF NODE 1,ADDRESS OF NODE 2,..;CORES;ELECTION_MS`.
 pub(crate) const ENVIRONMENT: &str = "RAFTYARD_KILL_NODE";
 
-/// What a node process is told.
+/// The settings of a node process.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) node: NodeId,
     pub(crate) directory: PathBuf,
     pub(crate) control: SocketAddr,
-    /// Replication addresses of all nodes, from node 1 on, as this one reaches them.
+    /// The replication addresses at which this node reaches all nodes, starting with node 1.
     pub(crate) listen: Vec<SocketAddr>,
     pub(crate) cores: u16,
-    /// The shortest election time-out.
+    /// The minimum election timeout.
     pub(crate) election_timeout: Duration,
 }
 
-/// Where a group is led, and by whom, as far as a node knows.
+/// One node's view of a group's leader, term and core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Zero: nobody known.
+    /// Zero if no leader is known.
     pub(crate) leader: NodeId,
     pub(crate) term: u64,
-    /// Its core, on every node.
+    /// The core that hosts the group on the queried node.
     pub(crate) core: u16,
 }
 
@@ -89,18 +90,18 @@ impl Settings {
             election_timeout_min: self.election_timeout,
             election_timeout_max: self.election_timeout * 2,
             proposal_timeout: Duration::from_secs(2),
-            // Small, so that logs are compacted and nodes that come back need snapshots.
+            // Small, so that logs are compacted and restarted nodes need snapshots.
             retain_bytes: 64 << 10,
             retain_entries: 200,
             ..NodeConfig::default()
         }
-        // Small, so that a campaign goes through many.
+        // Small, so that a campaign uses many segments.
         .with_segment_bytes(1 << 20)
     }
 }
 
-/// The command of an operation: its id, then bytes that follow from it, so that whoever reads it back can tell whether
-/// they are the right ones. Sizes from 8 bytes to beyond a block.
+/// Builds the command of an operation: its id, followed by bytes derived from the id, so that a reader can verify them. Sizes
+/// range from 8 bytes to more than a block.
 pub(crate) fn command_of(id: OperationId) -> Vec<u8> {
     let mut random = Random::new(id.0);
     let bytes = match random.below(20) {
@@ -164,7 +165,7 @@ struct Served {
     sequences: Sequences,
 }
 
-/// Serves until it is killed, or until whoever started it is gone. Never returns.
+/// Serves until the process is killed or its parent exits.
 pub(crate) fn run(settings: Settings) -> ! {
     std::thread::spawn(end_with_parent);
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
@@ -183,7 +184,7 @@ pub(crate) fn run(settings: Settings) -> ! {
     connection::serve(settings.control, move |request| served.answer(request))
 }
 
-/// The other end of standard input is held by the process that started this one.
+/// Exits when the parent process does. The parent holds the other end of stdin.
 pub(crate) fn end_with_parent() {
     let _ = std::io::stdin().read(&mut [0]);
     std::process::exit(2);
@@ -240,7 +241,7 @@ impl Served {
     }
 
     fn places(&self, groups: u64) -> String {
-        // Asked all at once, so that the core answers all in one turn.
+        // Send all requests before waiting, so that the core handles them in one turn.
         let asked = (1..=groups).map(GroupId).map(|group| (group, self.node.group(group).status()));
         let mut text = "places".to_owned();
         for (group, status) in asked.collect::<Vec<_>>() {
@@ -264,12 +265,12 @@ impl Served {
     }
 }
 
-/// Who leads a group of all nodes at first.
+/// Returns the initial leader of a group that is replicated on all nodes.
 pub(crate) fn preferred_leader(group: GroupId, nodes: usize) -> NodeId {
     NodeId(group.0 % nodes as u64 + 1)
 }
 
-/// Reads what [`Served::places`] wrote, of groups that are all there.
+/// Parses the output of [`Served::places`]. All groups must exist.
 pub(crate) fn parse_places(text: &str) -> Vec<Place> {
     let place = |word: &str| {
         let mut numbers = word.split(':').map(|number| number.parse::<u64>().expect("a number"));
@@ -279,7 +280,7 @@ pub(crate) fn parse_places(text: &str) -> Vec<Place> {
     text.split(' ').skip(1).map(place).collect()
 }
 
-/// All that a replica holds, as one line.
+/// Formats a replica's applied operations as one line.
 pub(crate) fn dump_of(sequence: &AppliedSequence) -> String {
     let mut text = format!("dump {}", sequence.digest);
     for operation in &sequence.operations {
@@ -288,7 +289,7 @@ pub(crate) fn dump_of(sequence: &AppliedSequence) -> String {
     text
 }
 
-/// Reads what [`dump_of`] wrote.
+/// Parses the output of [`dump_of`].
 pub(crate) fn parse_dump(text: &str) -> AppliedSequence {
     let mut words = text.split(' ').skip(1);
     let number = |text: &str| text.parse::<u64>().expect("a number");
@@ -300,7 +301,7 @@ pub(crate) fn parse_dump(text: &str) -> AppliedSequence {
     AppliedSequence { operations: operations.collect(), digest }
 }
 
-/// Not only equal on all replicas but equal to what was proposed: the digest that these operations must have.
+/// Computes the expected digest of these operations. It shows that the replicas match the proposals, and not just each other.
 pub(crate) fn digest_of(sequence: &AppliedSequence) -> u64 {
     let mut expected = AppliedSequence::default();
     for operation in &sequence.operations {
@@ -309,7 +310,7 @@ pub(crate) fn digest_of(sequence: &AppliedSequence) -> u64 {
     expected.digest
 }
 
-/// All nodes of a cluster, as their settings say.
+/// Builds the settings of every node in a cluster.
 pub(crate) fn settings_of_all(
     root: &std::path::Path,
     listen: &[SocketAddr],

@@ -1,11 +1,11 @@
-//! Node processes in a directory of their own, and what each of them wrote. Each runs at a place, one at a time.
+//! Manages node processes and their log output in a dedicated directory. Each slot runs one process at a time.
 
 use std::fs::OpenOptions;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// Lines that are shown of what a process wrote.
+/// Number of log lines to show per process.
 const LINES: usize = 40;
 
 pub(crate) struct Processes {
@@ -14,9 +14,9 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    /// Makes the directory, for so many processes.
+    /// Creates the directory, and `places` empty process slots.
     pub(crate) fn new(name: &str, places: usize) -> Processes {
-        // The target directory is on a real file system, unlike many a temporary directory.
+        // Use the target directory, because the system's temporary directory is often not on a real disk.
         let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("kill-{name}-{}", std::process::id()));
         let _ = std::fs::remove_dir_all(&root);
         std::fs::create_dir_all(&root).expect("the target directory takes a directory");
@@ -27,7 +27,7 @@ impl Processes {
         &self.root
     }
 
-    /// Starts this very program as a node, which finds its settings in a variable.
+    /// Re-executes this binary as a node, and passes its settings in an environment variable.
     pub(crate) fn spawn(&mut self, place: usize, variable: &str, settings: &str) {
         assert!(self.children[place].is_none(), "it runs");
         let log = OpenOptions::new().append(true).create(true).open(self.log_path(place)).expect("a log file");
@@ -42,7 +42,7 @@ impl Processes {
         self.children[place] = Some(child);
     }
 
-    /// Panics if a process that was started has ended by itself.
+    /// Panics if the process has exited unexpectedly.
     pub(crate) fn check(&mut self, place: usize) {
         let ended = self.children[place].as_mut().expect("just started").try_wait().expect("a child");
         if let Some(status) = ended {
@@ -50,7 +50,7 @@ impl Processes {
         }
     }
 
-    /// SIGKILL for all of them before waiting for any.
+    /// Sends SIGKILL to all the given processes before waiting for any of them.
     pub(crate) fn kill(&mut self, places: &[usize]) {
         for &place in places {
             let child = self.children[place].as_mut().expect("it runs");
@@ -58,19 +58,19 @@ impl Processes {
         }
         for &place in places {
             let status = self.children[place].take().expect("it ran").wait().expect("a child");
-            // A node that ended by itself before the signal is a failure of its own.
+            // It is a failure if the node exited before it received the signal.
             assert!(status.signal() == Some(9), "a node ended with {status}:\n{}", self.log_of(place));
         }
     }
 
-    /// The end of what the processes at a place wrote.
+    /// Returns the tail of the log output of a slot's processes.
     pub(crate) fn log_of(&self, place: usize) -> String {
         let text = std::fs::read_to_string(self.log_path(place)).unwrap_or_default();
         let lines = text.lines().collect::<Vec<_>>();
         lines[lines.len().saturating_sub(LINES)..].join("\n") + "\n"
     }
 
-    /// The same of all places.
+    /// Returns the log tails of all slots.
     pub(crate) fn logs(&self) -> String {
         (0..self.children.len()).map(|place| format!("place {}:\n{}", place + 1, self.log_of(place))).collect()
     }

@@ -1,15 +1,15 @@
-//! The ways between the nodes, each of which can be blocked: a core dials a port of this program, which hands its bytes on
-//! to the core that it means. What a blocked way has taken stays where it is, and goes on when the way is free again.
-//! Answers to a handshake come back over the connection that asked, and always pass.
+//! TCP relays between the nodes, each of which can be blocked. A core dials a port of this process, which forwards the bytes to
+//! the target core. A blocked relay holds the bytes that it has read, and forwards them when it is unblocked. Handshake replies
+//! travel back over the dialling connection and are never blocked.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 
-/// Bytes handed on at once.
+/// Size of the forwarding buffer.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The way from all cores of a node to one core of another.
+/// The relay from all cores of one node to one core of another node.
 struct Way {
     from: usize,
     to: usize,
@@ -23,12 +23,13 @@ struct Gate {
     changed: Condvar,
 }
 
-/// All ways between the nodes of a cluster.
+/// All relays between the nodes of a cluster.
 #[derive(Default)]
 pub(crate) struct Relays(Vec<Way>);
 
 impl Relays {
-    /// Makes the ways from a node to the cores of another, which listen from `target` on. They are entered at `listen`.
+    /// Adds relays from one node to each core of another node. The cores use consecutive ports starting at `target`, and the
+    /// relays use consecutive ports starting at `listen`.
     pub(crate) fn add(&mut self, (from, to): (usize, usize), cores: u16, listen: SocketAddr, target: SocketAddr) {
         for core in 0..cores {
             let gate = Arc::new(Gate::default());
@@ -37,7 +38,7 @@ impl Relays {
             let (inner, target) = (Arc::clone(&gate), on_core(target));
             std::thread::spawn(move || {
                 for dialler in listener.incoming() {
-                    // Refused there is refused here, as far as that can be told: the connection ends at once.
+                    // If the target refuses the connection, approximate that by closing the accepted connection immediately.
                     if let (Ok(dialler), Ok(listener)) = (dialler, TcpStream::connect(target)) {
                         connect(&dialler, &listener, &inner);
                     }
@@ -47,7 +48,7 @@ impl Relays {
         }
     }
 
-    /// Blocks the ways that `which` names by the nodes' places and the core, and frees all others.
+    /// Blocks the relays for which `which(from, to, core)` is true, and unblocks all others.
     pub(crate) fn block(&self, which: impl Fn(usize, usize, u16) -> bool) {
         for way in &self.0 {
             *way.gate.blocked.lock().expect("nobody panicked with it") = which(way.from, way.to, way.core);
@@ -63,7 +64,7 @@ impl Gate {
     }
 }
 
-/// Hands bytes on in both directions until either side ends.
+/// Forwards bytes in both directions until either side closes.
 fn connect(dialler: &TcpStream, listener: &TcpStream, gate: &Arc<Gate>) {
     let copies = || Some((dialler.try_clone().ok()?, listener.try_clone().ok()?));
     for there in [true, false] {
@@ -84,7 +85,7 @@ fn hand_on(mut from: TcpStream, mut to: TcpStream, wait: impl Fn()) {
             break;
         }
     }
-    // Nobody hears of an end before what was said before it.
+    // A blocked relay also delays the close, so that it cannot overtake earlier data.
     wait();
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }

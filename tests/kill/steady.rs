@@ -1,4 +1,4 @@
-//! A steady load: every group has a client of its own, so that of each it is known how long nothing was acknowledged.
+//! A steady load with one client per group, which measures how long each group was unavailable.
 
 use crate::load::{Client, Record};
 use crate::verify::Outcome;
@@ -15,18 +15,18 @@ pub(crate) struct Steady {
     clients: Vec<JoinHandle<Vec<Span>>>,
 }
 
-/// From asking to the acknowledgement.
+/// The interval from a request to its acknowledgement.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     asked: Instant,
     answered: Instant,
 }
 
-/// What was acknowledged when, by group.
+/// The intervals of all acknowledged operations, by group.
 pub(crate) struct Times(Vec<Vec<Span>>);
 
 impl Steady {
-    /// Each client pauses after each operation.
+    /// Starts the clients. Each client sleeps for `pause` after every operation.
     pub(crate) fn start(record: &Arc<Record>, pause: Duration) -> Steady {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged: Arc<[AtomicU64]> = (0..record.groups).map(|_| AtomicU64::new(0)).collect();
@@ -54,7 +54,7 @@ impl Steady {
         self.acknowledged.iter().map(|count| count.load(Ordering::Relaxed)).collect()
     }
 
-    /// Ends when the last operation under way was answered.
+    /// Stops the load and waits for the operations in flight.
     pub(crate) fn stop(self) -> Times {
         self.stop.store(true, Ordering::Relaxed);
         Times(self.clients.into_iter().map(|client| client.join().expect("a client doesn't panic")).collect())
@@ -62,7 +62,7 @@ impl Steady {
 }
 
 impl Times {
-    /// The longest time without an acknowledgement that touches a span, of each of these groups, in order of length.
+    /// Returns each group's longest gap between acknowledgements that overlaps the interval, in ascending order.
     pub(crate) fn gaps(&self, groups: &[GroupId], (from, to): (Instant, Instant)) -> Vec<Duration> {
         let longest = |group: &GroupId| {
             let pairs = self.0[group.0 as usize - 1].windows(2).map(|pair| (pair[0].answered, pair[1].answered));
@@ -71,7 +71,7 @@ impl Times {
         sorted(groups.iter().filter_map(longest))
     }
 
-    /// How long the operations took that these groups were asked for in a span, in order of length.
+    /// Returns the latencies of the groups' operations that started within the interval, in ascending order.
     pub(crate) fn took(&self, groups: &[GroupId], (from, to): (Instant, Instant)) -> Vec<Duration> {
         let spans = groups.iter().flat_map(|group| &self.0[group.0 as usize - 1]);
         sorted(spans.filter(|span| (from..to).contains(&span.asked)).map(|span| span.answered - span.asked))

@@ -1,8 +1,8 @@
-//! Trouble that goes by: part of a cluster stalls, or isn't heard, under load on every group, and is well again. The groups
-//! that it concerns must get other leaders, all others keep theirs, and nothing acknowledged is lost.
+//! Injects transient faults while every group is under load: part of the cluster stalls or is partitioned, and then recovers.
+//! The affected groups must change leaders, all other groups must keep theirs, and no acknowledged write may be lost.
 //!
-//! Times are told, not judged. That a leader was kept is judged only where this machine didn't stand still meanwhile, for
-//! whoever is not heard because it doesn't run is rightly replaced.
+//! Times are reported but not asserted. The check that leaders were kept is skipped if the host itself stalled, because it is
+//! correct to replace a leader that does not get to run.
 
 use crate::campaign;
 use crate::cluster::{Cluster, Plan};
@@ -16,28 +16,28 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Acknowledged in every group before the trouble begins, and after it has ended.
+/// Number of operations that every group must acknowledge before, during and after the fault.
 const MORE: u64 = 5;
-/// What the clients pause after each operation, times the number of groups: so the load depends on it little.
+/// Multiplied by the number of groups, this is a client's pause after each operation. It keeps the total load roughly constant.
 const PAUSE_A_GROUP: Duration = Duration::from_micros(400);
 
-/// What goes wrong.
+/// A fault to inject.
 pub(crate) struct Trouble<'a> {
     pub(crate) name: &'a str,
     pub(crate) begin: &'a dyn Fn(),
     pub(crate) end: &'a dyn Fn(),
-    /// Whether a group that is led there must get another leader.
+    /// Returns whether a group with this leader and core must change leaders.
     pub(crate) concerns: &'a dyn Fn(&Place) -> bool,
-    /// The place of a node that has no part in it.
+    /// The index of a node that the fault does not affect.
     pub(crate) witness: usize,
 }
 
-/// A cluster on which one trouble follows the other.
+/// A cluster into which faults are injected one at a time.
 pub(crate) struct Course {
     cluster: Cluster,
     plan: Plan,
     record: Arc<Record>,
-    /// How long the load is watched before the trouble, and how long that lasts at least.
+    /// How long the load is observed before the fault. This is also the minimum duration of the fault.
     watched: Duration,
     random: Random,
 }
@@ -68,13 +68,13 @@ impl Course {
         Course { cluster, plan, record, watched, random: Random::new(crate::number("RAFTYARD_STALL_SEED", 1).into()) }
     }
 
-    /// One trouble, from the calm before it to the comparison of all replicas after it.
+    /// Observes the healthy cluster, injects one fault, ends the fault, and compares all replicas.
     pub(crate) fn run(&mut self, trouble: &Trouble<'_>) {
         self.spread_leaders(trouble.witness);
         let steady = Steady::start(&self.record, PAUSE_A_GROUP * self.record.groups as u32);
         self.wait_for_more(&steady, trouble.name);
         let calm = Instant::now();
-        // A little longer each time: at any place of a segment, and in any step of the next one's making.
+        // The random delay lets the fault hit any offset in a segment, and any step of preparing the next segment.
         std::thread::sleep(self.watched + Duration::from_millis(self.random.below(300).into()));
         let before = self.cluster.places(trouble.witness, self.record.groups);
         let concerned = |place: &Place| (trouble.concerns)(place);
@@ -121,7 +121,7 @@ impl Course {
         );
     }
 
-    /// Each node leads a third of the groups again.
+    /// Transfers leadership until each node leads a third of the groups again.
     fn spread_leaders(&mut self, witness: usize) {
         let groups = self.record.groups;
         self.cluster.wait_for("every node to lead its share", |cluster| {
@@ -145,7 +145,7 @@ impl Course {
     }
 }
 
-/// Ends the trouble however the test ends: no process can be killed while its disk stands still.
+/// Ends the fault even if the test panics, because a process cannot be killed while its disk is stalled.
 struct AtEnd<'a>(&'a dyn Fn());
 
 impl Drop for AtEnd<'_> {
@@ -181,7 +181,7 @@ fn quantiles(times: &[Duration]) -> String {
     if times.is_empty() { "-".to_owned() } else { format!("{}/{}/{}", at(50), at(99), at(100)) }
 }
 
-/// Notices when this machine lets nobody run, or nobody write: a core whose disk stands still gives its leaderships away.
+/// Detects CPU and disk stalls of the host. Disk stalls matter because a core with a stalled disk transfers leadership away.
 struct Standstill {
     longest_us: Arc<AtomicU64>,
     over: Arc<AtomicBool>,
@@ -206,7 +206,7 @@ impl Standstill {
         standstill
     }
 
-    /// Measures again and again, on a thread of its own, and keeps the longest.
+    /// Calls `measure` repeatedly on a separate thread, and records the maximum.
     fn note(&self, mut measure: impl FnMut() -> Duration + Send + 'static) {
         let (longest, over) = (Arc::clone(&self.longest_us), Arc::clone(&self.over));
         std::thread::spawn(move || {

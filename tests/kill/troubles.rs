@@ -1,5 +1,4 @@
-//! Which troubles there are: ways between the nodes that are blocked in one direction, and a disk that doesn't finish what it
-//! was given.
+//! The injected faults: links that are blocked in one direction, and a disk that does not complete its requests.
 
 use crate::cluster::{Cluster, Plan};
 use crate::trouble::{Course, Trouble};
@@ -8,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The node that has the trouble, by its place.
+/// The index of the faulty node.
 const TROUBLED: usize = 0;
-/// One that has nothing to do with it.
+/// The index of an unaffected node.
 const WITNESS: usize = 2;
 
-/// Blocks ways to and from the first of three nodes, in one direction.
+/// Blocks links to or from the first of three nodes, in one direction at a time.
 pub(crate) fn block_ways(groups: u64, watched: Duration) {
     let plan = Plan { cores: 2, election_timeout: Duration::from_millis(500), relayed: true };
     let cluster = Cluster::start_as("ways", plan, |_| {});
@@ -33,7 +32,7 @@ pub(crate) fn block_ways(groups: u64, watched: Duration) {
     block("core 1 of node 1 hears nobody", &|_, to, core| (to, core) == (TROUBLED, 1), &[1]);
 }
 
-/// A disk that a process of `scripts/stall.sh` serves, and which stands still when that does.
+/// A disk that is served by a process of `scripts/stall.sh`. Stopping that process stalls the disk.
 pub(crate) struct Disk {
     pub(crate) directory: PathBuf,
     pub(crate) process: String,

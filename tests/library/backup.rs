@@ -1,4 +1,4 @@
-//! Groups that are written to files, and begin anew from them.
+//! Exporting groups to files, and creating new groups from those files.
 
 use crate::text::{Text, eventually, read, write};
 use raftyard::testing::TestCluster;
@@ -17,7 +17,7 @@ use std::time::Duration;
 const OLD: GroupId = GroupId(1);
 const NEW: GroupId = GroupId(2);
 
-/// A group of one node with a state of 500,000 bytes, written to a file.
+/// Creates a single-node group with 500,000 bytes of state, exports it to `path`, and returns the state.
 fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) -> Node) -> Bytes {
     let node = [open(cluster, 4)];
     let members = vec![Member { replica: ReplicaId(1), node: NodeId(4) }];
@@ -35,7 +35,7 @@ fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) 
     text
 }
 
-/// A new group begins with the old one's state, through the power failure of each of its nodes, and a later member gets it, too.
+/// Checks that an imported state survives a power failure of each node, and reaches a member that joins later.
 fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("group");
@@ -45,7 +45,7 @@ fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
     let configuration = Configuration::new(members).expect("valid members");
     let config = raftyard::GroupConfig { group: NEW, configuration, preferred_leader: None };
     let mut nodes: Vec<Node> = (1..=3).map(|id| open(&cluster, id)).collect();
-    // The third gets it from the others.
+    // Only two nodes import. The third receives the state from them.
     for node in &nodes[..2] {
         node.import_group(config.clone(), &path).wait().expect("created");
         node.import_group(config.clone(), &path).wait().expect("that was so before");
@@ -73,16 +73,16 @@ fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
 }
 
 #[test]
-fn a_group_begins_with_what_another_one_was() {
+fn imported_group_starts_with_the_exported_state() {
     copy(|cluster, id| cluster.open(NodeId(id), |_| Text::default()));
 }
 
 #[test]
-fn a_group_with_engines_begins_with_what_another_one_was() {
+fn imported_group_with_engines_starts_with_the_exported_state() {
     copy(|cluster, id| cluster.open(NodeId(id), ApplyThreads::new(2, |_| Ok(Text::default()))));
 }
 
-/// Its first snapshot ends when it may.
+/// A state machine whose first snapshot does not finish until the flag is cleared.
 struct Slow(Text, Option<Arc<AtomicBool>>);
 
 impl StateMachine for Slow {
@@ -107,9 +107,9 @@ impl SnapshotSource for Slow {
     }
 }
 
-/// A backup is made every hour, and one takes longer than that. The next one goes to the same file.
+/// Models a periodic backup that takes longer than its period, so that the next backup writes to the same file.
 #[test]
-fn of_two_who_write_to_the_same_file_neither_damages_it() {
+fn concurrent_exports_to_one_file_leave_it_intact() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("group");
     let (cluster, waits) = (TestCluster::new(1), Arc::new(AtomicBool::new(true)));
@@ -129,7 +129,7 @@ fn of_two_who_write_to_the_same_file_neither_damages_it() {
 }
 
 #[test]
-fn a_file_that_is_not_whole_begins_nothing() {
+fn corrupt_file_is_rejected_and_creates_no_group() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("group");
     let open = |cluster: &TestCluster, id| cluster.open(NodeId(id), |_| Text::default());
@@ -155,7 +155,7 @@ fn a_file_that_is_not_whole_begins_nothing() {
 }
 
 #[test]
-fn data_from_before_the_group_is_refused_unless_it_is_imported() {
+fn preexisting_data_is_rejected_unless_it_is_imported() {
     let (cluster, old) = (TestCluster::new(3), || Text(b"old".to_vec()));
     let engines = ApplyThreads::new(1, move |_| Ok(old()));
     for node in [cluster.open(NodeId(1), move |_| old()), cluster.open(NodeId(2), engines)] {
@@ -178,7 +178,7 @@ fn data_from_before_the_group_is_refused_unless_it_is_imported() {
 }
 
 #[test]
-fn a_member_with_another_file_is_refused_and_can_take_the_right_one() {
+fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
     let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(2));
     let [right, wrong] = ["right", "wrong"].map(|text| {
         let path = dir.path().join(text);
@@ -196,7 +196,7 @@ fn a_member_with_another_file_is_refused_and_can_take_the_right_one() {
 }
 
 #[test]
-fn a_file_that_is_replaced_after_its_check_is_refused() {
+fn file_replaced_after_validation_is_rejected() {
     let (dir, cluster) = (tempfile::tempdir().expect("a directory"), TestCluster::new(1));
     let path = dir.path().join("group");
     raftyard::export_state(&mut Text(b"old".to_vec()), &path).expect("written");
@@ -212,7 +212,7 @@ fn a_file_that_is_replaced_after_its_check_is_refused() {
 }
 
 #[test]
-fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() {
+fn bulk_export_and_import_work_when_one_node_imports_late() {
     let dir = tempfile::tempdir().expect("a directory");
     let directory = dir.path().join("backups/today");
     let (groups, text) =
@@ -223,7 +223,7 @@ fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() 
         node[0].create_group(cluster.group_of_all(group)).wait().expect("created");
         write(&node, group, &text(group));
     }
-    // One is not there, and one has no state yet.
+    // Group 98 does not exist, and group 99 has no state yet.
     node[0].join_group(GroupId(99), ReplicaId(2)).wait().expect("created");
     let exported = node[0].export_groups([&[GroupId(98), GroupId(99)], &groups[..]].concat(), &directory).wait();
     let Err(BackupGroupsError::Failed(failed)) = exported else { panic!("{exported:?}") };
@@ -248,7 +248,7 @@ fn many_groups_go_through_a_directory_to_a_cluster_whose_last_node_comes_late() 
 }
 
 #[test]
-fn a_path_without_a_file_name_is_refused() {
+fn export_to_a_path_without_a_file_name_is_rejected() {
     let dir = tempfile::tempdir().expect("a directory");
     std::fs::create_dir(dir.path().join("below")).expect("created");
     let cluster = TestCluster::new(1);
@@ -260,7 +260,7 @@ fn a_path_without_a_file_name_is_refused() {
 }
 
 #[test]
-fn exports_that_can_not_be_written_leave_their_places_to_the_next() {
+fn failed_exports_release_their_slots() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(1);
     let node = [cluster.open(NodeId(1), |_| Text::default())];
@@ -273,9 +273,9 @@ fn exports_that_can_not_be_written_leave_their_places_to_the_next() {
     node[0].group(OLD).export(dir.path().join("group")).wait().expect("written");
 }
 
-/// A large state takes thousands of requests, so on a busy node one of them finds the mailbox full.
+/// A large state takes thousands of requests, so on a busy node some request will find the mailbox full.
 #[test]
-fn a_backup_waits_for_room_in_a_full_mailbox() {
+fn export_and_import_wait_while_the_mailbox_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let old = dir.path().join("old");
     raftyard::export_state(&mut Text(b"old".to_vec()), &old).expect("written");
@@ -302,7 +302,7 @@ fn a_backup_waits_for_room_in_a_full_mailbox() {
 }
 
 #[test]
-fn data_that_is_put_under_a_group_later_stops_it() {
+fn group_fails_if_its_state_machine_has_foreign_data_after_a_restart() {
     let cluster = TestCluster::new(1);
     let node = [cluster.open(NodeId(1), |_| Text::default())];
     node[0].create_group(cluster.group_of_all(NEW)).wait().expect("created");

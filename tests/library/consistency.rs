@@ -56,7 +56,7 @@ fn start(cluster: &TestCluster, engines: bool, steps: [u64; 3], witness: Option<
     nodes
 }
 
-/// The first report in which every replica was reached, or the number of unreachable replicas is `unavailable`.
+/// Repeats the check until exactly `unavailable` replicas are unreachable or timed out, and returns that report.
 fn verify(nodes: &[Node], unavailable: usize) -> ConsistencyReport {
     let is_final = |report: &ConsistencyReport| {
         let missing = |outcome| matches!(outcome, ChecksumOutcome::Unavailable | ChecksumOutcome::TimedOut);
@@ -71,7 +71,7 @@ fn outcome_on(report: &ConsistencyReport, node: u64) -> ChecksumOutcome {
 }
 
 #[test]
-fn equal_replicas_agree_while_they_are_written_to() {
+fn identical_replicas_are_consistent_under_concurrent_writes() {
     for engines in [false, true] {
         let (cluster, done) = (TestCluster::new(3), AtomicBool::new(false));
         let nodes = start(&cluster, engines, [1; 3], None);

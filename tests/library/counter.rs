@@ -55,7 +55,7 @@ impl SnapshotSink for Encoded {
     }
 }
 
-/// A file with the state of a counter. The file exists until the directory is dropped.
+/// Exports a counter to a file, which exists until the returned directory is dropped.
 pub(crate) fn exported(count: u64) -> (tempfile::TempDir, PathBuf) {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("counter.state");
@@ -90,7 +90,7 @@ pub(crate) fn count_on(node: &Node) -> u64 {
     String::from_utf8_lossy(&read.response).parse().expect("a number")
 }
 
-/// Adds exactly `count` to the counter, through the node that leads.
+/// Adds exactly `count` to the counter, through the leader.
 #[track_caller]
 pub(crate) fn add(nodes: &[Node], count: u64) {
     let read = |node: &Node| node.group(GroupId(1)).read(ReadMode::Index, "").wait().ok().map(|read| read.response);

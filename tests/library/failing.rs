@@ -1,4 +1,4 @@
-//! What a state machine is told when its group fails.
+//! How a state machine is notified that its group has failed.
 
 use crate::text::write;
 use raftyard::testing::TestCluster;
@@ -6,7 +6,7 @@ use raftyard::{ApplyThreads, Bytes, Commands, Engine, GroupId, NodeId, Responses
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 
-/// Fails at the command "fail", and has snapshots that can't be read.
+/// Panics on the command "fail", and returns snapshots that cannot be read.
 struct Frail(Sender<String>);
 
 impl StateMachine for Frail {
@@ -48,7 +48,7 @@ impl SnapshotSource for Unreadable {
 }
 
 #[test]
-fn a_machine_is_told_once_why_its_group_failed() {
+fn on_fatal_is_called_once_with_the_reason() {
     for engines in [false, true] {
         let (cluster, (tell, told)) = (TestCluster::new(1), channel());
         let node = match engines {
@@ -69,7 +69,7 @@ fn a_machine_is_told_once_why_its_group_failed() {
 }
 
 #[test]
-fn an_engine_that_returns_an_error_when_it_is_created_is_not_said_to_have_panicked() {
+fn engine_factory_error_is_not_reported_as_a_panic() {
     let cluster = TestCluster::new(1);
     let node = cluster.open(NodeId(1), ApplyThreads::new(1, |_| Err::<Frail, _>(io::Error::other("no room"))));
     let refused = node.create_group(cluster.group_of_all(GroupId(1))).wait().expect_err("it has no engine");

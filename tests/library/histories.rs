@@ -1,4 +1,4 @@
-//! Two histories of one group id never mix, and the odd replica says so.
+//! Two histories of one group id never mix. The replica with the other history stops and reports the reason.
 
 use crate::counter::{Counter, add, count_on, eventually, exported, members};
 use raftyard::testing::TestCluster;
@@ -11,7 +11,7 @@ fn three_nodes(cluster: &TestCluster) -> [Node; 3] {
     [1, 2, 3].map(|node| cluster.open(NodeId(node), |_| Counter::default()))
 }
 
-/// Waits until the replica is stopped for its history.
+/// Waits until the replica has stopped because it belongs to another history.
 fn await_odd(node: &Node) {
     let reason = eventually(|| node.group(GROUP).status().wait().expect("it has the group").failure).reason;
     assert!(reason.contains("belongs to another history") && reason.contains("remove_group_anyway"), "{reason}");
@@ -19,7 +19,7 @@ fn await_odd(node: &Node) {
 }
 
 #[test]
-fn a_member_that_imports_while_the_others_create_is_stopped_also_after_a_restart() {
+fn lone_importing_member_is_stopped_and_stays_stopped_after_a_restart() {
     let (cluster, (_dir, file)) = (TestCluster::new(3), exported(100));
     let [first, second, third] = three_nodes(&cluster);
     let created = [second, third];

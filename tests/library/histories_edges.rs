@@ -157,7 +157,7 @@ fn members_that_disagree_about_the_initial_voters_do_not_mix() {
 }
 
 #[test]
-fn a_campaigning_witness_is_no_reason_to_discard_a_log() {
+fn campaigning_witness_does_not_allow_a_restart_to_discard_the_log() {
     let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
     let nodes = open(&cluster, &disks, 3);
     create(&nodes, &members([1, 2, 3]));
@@ -171,7 +171,7 @@ fn a_campaigning_witness_is_no_reason_to_discard_a_log() {
 }
 
 #[test]
-fn one_of_two_members_is_refilled_after_its_files_are_deleted() {
+fn member_of_a_two_node_group_is_repaired_after_its_files_are_deleted() {
     let (cluster, disks) = (TestCluster::new(2), <[Disk; 2]>::default());
     let nodes = open(&cluster, &disks, 0);
     create(&nodes, &config(&[1, 2], &[]));
@@ -204,7 +204,7 @@ fn a_lost_replica_that_was_removed_can_be_deleted() {
 }
 
 #[test]
-fn a_replica_that_was_removed_while_its_node_was_down_says_so() {
+fn replica_removed_while_its_node_was_down_learns_of_its_removal() {
     for (learner, witness, fails) in [(true, 0, false), (false, 3, false), (true, 0, true), (false, 0, true)] {
         let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
         let mut nodes = Vec::from(open(&cluster, &disks, witness));
@@ -245,7 +245,7 @@ fn a_replica_learns_of_its_removal_after_all_members_that_it_knows_have_left() {
 }
 
 #[test]
-fn a_learner_that_is_removed_before_it_caught_up_says_so() {
+fn learner_removed_before_it_caught_up_reports_its_removal() {
     let cluster = TestCluster::new(2);
     let nodes = [1, 2].map(|node| cluster.open(NodeId(node), |_| Counter::default()));
     create(&nodes[..1], &config(&[1], &[]));
@@ -281,7 +281,7 @@ fn one_change_cannot_remove_or_demote_all_data_voters() {
 }
 
 #[test]
-fn a_witness_that_the_leader_has_not_heard_from_is_not_left_alone() {
+fn witness_that_was_never_in_contact_cannot_become_the_only_voter() {
     let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
     let nodes = open(&cluster, &disks, 3);
     cluster.cut_off(NodeId(3), true);
@@ -292,7 +292,7 @@ fn a_witness_that_the_leader_has_not_heard_from_is_not_left_alone() {
 }
 
 #[test]
-fn engines_import_while_their_witness_and_a_learner_create() {
+fn witness_and_learner_can_create_a_group_that_the_data_voters_import() {
     let (cluster, disks, (_dir, file)) = (TestCluster::new(4), <[Disk; 4]>::default(), exported(100));
     let (nodes, config) = (open(&cluster, &disks, 3), config(&[1, 2, 3], &[4]));
     create(&nodes[2..], &config);
@@ -304,7 +304,7 @@ fn engines_import_while_their_witness_and_a_learner_create() {
 }
 
 #[test]
-fn the_remedy_for_two_members_with_different_files_works() {
+fn removing_and_reimporting_repairs_members_that_imported_different_files() {
     let cluster = TestCluster::new(2);
     let nodes = [1, 2].map(|node| cluster.open(NodeId(node), |_| Counter::default()));
     let files = [100, 200].map(exported);

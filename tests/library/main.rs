@@ -1,4 +1,4 @@
-//! What a program can do with groups, on nodes in the memory of the test.
+//! Tests of the group API on in-memory nodes.
 
 mod backup;
 mod consistency;

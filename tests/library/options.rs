@@ -1,4 +1,4 @@
-//! Settings of single groups and of a running node, and what a program can tell of them.
+//! Per-group options, timeouts and status reporting.
 
 use crate::text::{eventually, write};
 use raftyard::testing::TestCluster;
@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Holds nothing, and has a snapshot of that.
+/// A state machine with no state and an empty snapshot.
 struct Nothing;
 
 impl StateMachine for Nothing {
@@ -49,7 +49,7 @@ fn node(cluster: &TestCluster) -> Node {
     node
 }
 
-/// Where the group's log begins.
+/// Returns the first index in the group's log.
 fn first(group: &GroupHandle) -> LogIndex {
     match group.entries(LogIndex(1).., 1).wait() {
         Err(EntriesError::Compacted { first }) => first,
@@ -58,7 +58,7 @@ fn first(group: &GroupHandle) -> LogIndex {
 }
 
 #[test]
-fn a_group_keeps_as_much_of_its_log_as_its_own_options_say() {
+fn log_retention_follows_the_group_options() {
     let cluster = TestCluster::new(1);
     let node = node(&cluster);
     for number in 0..100 {
@@ -78,7 +78,7 @@ fn a_group_keeps_as_much_of_its_log_as_its_own_options_say() {
 }
 
 #[test]
-fn an_answer_is_awaited_for_as_long_as_the_caller_likes() {
+fn wait_timeout_leaves_the_request_pending() {
     let cluster = TestCluster::new(2);
     let node = cluster.open(NodeId(1), |_| Nothing);
     node.create_group(cluster.group_of_all(SHORT)).wait().expect("created");
@@ -114,7 +114,7 @@ fn a_status_can_be_written_as_json() {
 }
 
 #[test]
-fn of_those_who_are_left_the_one_with_the_higher_priority_leads() {
+fn running_member_with_the_highest_priority_leads() {
     let cluster = TestCluster::new(3);
     let groups = || (1..=20).map(GroupId);
     let open = |id: u8| {
@@ -122,7 +122,7 @@ fn of_those_who_are_left_the_one_with_the_higher_priority_leads() {
         options.election_priority = id;
         cluster.open(NodeId(id.into()), (|_: GroupId| Nothing).with_options(move |_| options))
     };
-    // The third never runs, so nobody is elected without the consent of both.
+    // Node 3 never runs, so an election needs the votes of both other nodes.
     let nodes = [open(1), open(2)];
     for node in &nodes {
         node.create_groups(groups().map(|group| cluster.group_of_all(group)).collect()).wait().expect("created");
@@ -134,7 +134,7 @@ fn of_those_who_are_left_the_one_with_the_higher_priority_leads() {
     });
 }
 
-/// Holds its core until the test lets it go on.
+/// Blocks its core in `apply` while the test holds the lock.
 struct Stuck(Arc<Mutex<()>>);
 
 impl StateMachine for Stuck {
@@ -144,7 +144,7 @@ impl StateMachine for Stuck {
 }
 
 #[test]
-fn a_proposal_is_answered_at_its_own_deadline_though_its_core_stands_still() {
+fn proposal_deadline_expires_while_the_core_is_stalled() {
     let (cluster, gate) = (TestCluster::new(1), Arc::new(Mutex::new(())));
     let shared = Arc::clone(&gate);
     let node = [cluster.open(NodeId(1), move |_| Stuck(Arc::clone(&shared)))];

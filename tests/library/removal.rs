@@ -1,4 +1,4 @@
-//! Replicas that are removed from their group say so, and requests that cannot succeed fail at once.
+//! Replicas report their removal from a group, and requests that cannot succeed fail immediately.
 
 use crate::counter::{Counter, add, count_on, eventually, members};
 use raftyard::health::GroupProblem;
@@ -19,7 +19,7 @@ fn three_counters(cluster: &TestCluster) -> [Node; 3] {
     nodes
 }
 
-/// Removes replica 3 through the node that leads.
+/// Removes replica 3 through the leader.
 fn remove_third(nodes: &[Node]) {
     eventually(|| {
         for node in nodes {
@@ -30,7 +30,7 @@ fn remove_third(nodes: &[Node]) {
     });
 }
 
-/// All events of a node, which is shut down for that.
+/// Shuts the node down and returns all its events.
 fn events_of(node: Node, mut events: Events) -> Vec<Event> {
     node.shutdown().expect("it runs");
     std::iter::from_fn(|| events.wait()).collect()
@@ -101,7 +101,7 @@ fn the_error_of_a_factory_reaches_subscribers() {
     assert!(events_of(node, events).iter().any(has_reason));
 }
 
-/// A counter that has no snapshot to give while the flag is set.
+/// A counter that returns no snapshot while the flag is set.
 struct Withholding(Counter, Arc<AtomicBool>);
 
 impl StateMachine for Withholding {
@@ -139,7 +139,7 @@ fn reads_and_transfers_fail_without_waiting_while_a_replica_needs_a_snapshot() {
     eventually(|| status(&nodes[2]).leader);
     let read = nodes[2].group(GROUP).read(ReadMode::Follower, "").wait();
     assert!(matches!(read, Err(ReadError::LeaderChanged | ReadError::NotLeader { .. })), "{read:?}");
-    // The core handles both requests in order, so the transfer was answered without waiting for anything.
+    // The core handles both requests in order, so the transfer must already have failed, without waiting for a timeout.
     let transfer = leader.group(GROUP).transfer_leadership(NodeId(3));
     status(leader);
     let answer = transfer.wait_timeout(std::time::Duration::ZERO).ok();

@@ -81,7 +81,7 @@ fn compacted(cluster: &TestCluster, disks: &[Disk; 3]) -> LogPosition {
 }
 
 #[test]
-fn a_restart_that_would_cost_the_majority_keeps_the_log() {
+fn restart_keeps_the_log_if_discarding_it_would_lose_the_majority() {
     let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
     let old = compacted(&cluster, &disks);
     let newest = disks[1].position();
@@ -92,7 +92,7 @@ fn a_restart_that_would_cost_the_majority_keeps_the_log() {
     let failure = nodes[1].group(GROUP).status().wait().expect("it has the group").failure.expect("it is stopped");
     assert!(failure.reason.contains("kept the log"), "{failure:?}");
 
-    // With the newer files of one engine the group has a leader again, which re-replicates the other one.
+    // Restoring one engine's newer files gives the group a leader again, which re-replicates the other engine.
     disks[1].set(newest);
     nodes[1].group(GROUP).restart().wait().expect("its log is intact");
     write(&nodes);
@@ -102,7 +102,7 @@ fn a_restart_that_would_cost_the_majority_keeps_the_log() {
 }
 
 #[test]
-fn two_empty_engines_are_refilled_from_the_third_member() {
+fn two_empty_engines_are_repaired_from_the_third_member() {
     let (cluster, disks) = (TestCluster::new(3), <[Disk; 3]>::default());
     compacted(&cluster, &disks);
     disks[1..].iter().for_each(|disk| disk.set(LogPosition::default()));

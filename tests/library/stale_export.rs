@@ -1,4 +1,4 @@
-//! An export beside a snapshot that an engine made for somebody else.
+//! An export must not reuse an older snapshot that the engine took for a peer.
 
 use crate::text::{Text, write};
 use raftyard::testing::TestCluster;
@@ -9,7 +9,7 @@ use raftyard::{
 use std::io;
 use std::sync::{Arc, Barrier};
 
-/// Its second snapshot takes until the test says so.
+/// An engine whose second snapshot blocks until the test releases it.
 struct Slow(u32, Arc<Barrier>);
 
 impl Engine for Slow {
@@ -28,7 +28,7 @@ impl Engine for Slow {
 }
 
 #[test]
-fn an_export_has_all_that_was_acknowledged_though_a_peer_left_an_older_snapshot() {
+fn export_includes_all_acknowledged_writes_despite_an_abandoned_snapshot() {
     let (cluster, gate) = (TestCluster::new(2), Arc::new(Barrier::new(2)));
     let shared = Arc::clone(&gate);
     let node = [cluster.open(NodeId(1), ApplyThreads::new(1, move |_| Ok(Slow(0, Arc::clone(&shared)))))];

@@ -61,7 +61,7 @@ fn a_stall_timeout_of_zero_is_rejected() {
 }
 
 #[test]
-fn a_follower_of_the_log_fails_instead_of_skipping_entries_after_a_restore() {
+fn log_subscription_fails_instead_of_skipping_entries_after_a_restore() {
     let (cluster, (_dir, file)) = (TestCluster::new(3), exported(10));
     let nodes = [1, 2, 3].map(|node| cluster.open(NodeId(node), |_| Counter::default()));
     nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));

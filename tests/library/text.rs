@@ -1,4 +1,4 @@
-//! A state machine that is also an engine, and the ways to write to it and read it.
+//! A state machine that is also an engine, with helpers to write and read it.
 
 pub(crate) use crate::waiting::eventually;
 use raftyard::{
@@ -7,7 +7,7 @@ use raftyard::{
 };
 use std::io;
 
-/// All its commands, one behind the other.
+/// The concatenation of all applied commands.
 #[derive(Clone, Default)]
 pub(crate) struct Text(pub(crate) Vec<u8>);
 

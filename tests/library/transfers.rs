@@ -1,4 +1,4 @@
-//! Snapshots for a member that comes late.
+//! Snapshot transfers to a member that starts late.
 
 use crate::text::{Text, eventually, read, write};
 use raftyard::testing::TestCluster;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
 
-/// Node 1 votes, node 2 learns.
+/// Node 1 is a voter, and node 2 is a learner.
 fn config() -> GroupConfig {
     let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
     let configuration = Configuration::with_learners(voters, learners).expect("valid members");
@@ -18,7 +18,7 @@ fn config() -> GroupConfig {
 }
 
 #[test]
-fn a_log_is_compacted_for_its_bytes_and_either_end_limits_the_rate_of_its_snapshot() {
+fn snapshot_after_size_based_compaction_is_rate_limited_by_either_side() {
     for limited in [0, 1] {
         let (cluster, mut options) = (TestCluster::new(2), GroupOptions::default());
         options.retain_bytes = Some(100_000);

@@ -1,8 +1,8 @@
-//! Waits for what a cluster does in its own time.
+//! Polling for asynchronous changes in a cluster.
 
 use std::time::{Duration, Instant};
 
-/// Asks until there is an answer, and fails the test after 30 seconds without one.
+/// Polls until `ask` returns a value. Fails the test after 30 seconds.
 pub(crate) fn eventually<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {

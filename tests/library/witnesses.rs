@@ -35,7 +35,7 @@ fn begin(preferred: u64, engines: bool) -> (TestCluster, Vec<Node>) {
 }
 
 #[test]
-fn what_only_the_witness_has_reaches_the_member_that_is_left() {
+fn entries_held_only_by_the_witness_reach_the_surviving_member() {
     for engines in [false, true] {
         let (cluster, mut nodes) = begin(1, engines);
         cluster.lose_power(nodes.remove(1));
@@ -48,7 +48,7 @@ fn what_only_the_witness_has_reaches_the_member_that_is_left() {
 }
 
 #[test]
-fn a_witness_answers_no_client_even_if_it_is_the_preferred_leader() {
+fn witness_rejects_client_requests_even_as_the_preferred_leader() {
     let (_cluster, nodes) = begin(3, false);
     let witness = nodes[2].group(GROUP);
     let proposed = witness.propose("x").wait();
@@ -60,7 +60,7 @@ fn a_witness_answers_no_client_even_if_it_is_the_preferred_leader() {
 }
 
 #[test]
-fn a_witness_catches_up_without_data_and_gets_them_when_it_is_one_no_more() {
+fn witness_catches_up_without_data_and_receives_it_as_a_full_member() {
     for engines in [false, true] {
         let (cluster, mut nodes) = begin(1, engines);
         cluster.lose_power(nodes.remove(2));
@@ -88,7 +88,7 @@ fn a_change_that_leaves_only_witnesses_is_rejected() {
     let (_cluster, nodes) = begin(1, false);
     let remove = |replica| nodes[0].group(GROUP).change_membership(vec![MemberChange::Remove(ReplicaId(replica))], "");
     crate::counter::eventually(|| remove(2).wait().ok());
-    // The witness must acknowledge this write, and has named itself by then.
+    // This write needs the witness's acknowledgement, so afterwards the leader knows that it is a witness.
     write(&nodes[..1], GROUP, "b");
     let rejected = ChangeError::NotChanged(NotChanged::Configuration(ConfigurationError::Empty));
     let is_leading = |error: &ChangeError| !matches!(error, ChangeError::NotChanged(NotChanged::NotProposed(_)));

@@ -1,4 +1,4 @@
-"""The steps of scripts/life.sh, in rounds until the time is over."""
+"""Repeats the steps of scripts/life.sh in rounds until the time limit."""
 
 import argparse
 import json
@@ -16,7 +16,7 @@ from machines import Machine, make_bridge, wait
 from writers import Tally, Writers, connect, verify
 
 BALLAST_VALUE_BYTES = 100_000
-# After a step each client makes so many writes that still count for it.
+# Number of writes per client after a step that are still attributed to that step.
 WRITES_AFTER_STEP = 400
 
 
@@ -160,7 +160,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1, help="chooses the nodes")
     parser.add_argument("--ballast-mb", type=int, default=30, help="data that is there from the beginning")
     arguments = parser.parse_args()
-    # The first process of a namespace ignores signals that it has no handler for.
+    # PID 1 of a namespace ignores signals for which it has no handler.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     home, began = Path(tempfile.mkdtemp(dir=arguments.work)), time.monotonic()
     print(f"data and logs are in {home}, and stay if this fails", flush=True)

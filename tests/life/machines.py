@@ -36,7 +36,7 @@ def make_bridge() -> None:
 
 
 class Machine:
-    """An address and a disk, on which one node after the other may run."""
+    """A host with an address and a disk. It runs one node at a time."""
 
     def __init__(self, number: int, home: Path) -> None:
         self.host = f"10.77.0.{number}"
@@ -72,7 +72,8 @@ class Machine:
             return True
 
     def leads(self) -> bool:
-        """The first release has no probe. It is given groups to lead when it has caught up."""
+        """Readiness check for the first release, which has no probe. A node leads groups only after it has caught up.
+        """
         with redis.Redis(self.host, PORT, protocol=2, socket_timeout=5) as client:
             info = client.info()
         return bool(info["groups_led"] and not info["groups_without_leader"])

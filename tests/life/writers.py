@@ -1,4 +1,4 @@
-"""Clients that write new keys through redis-py's cluster client, and note how long each write kept them waiting."""
+"""Clients that write new keys through redis-py's cluster client and record the latency of each write."""
 
 import logging
 import threading
@@ -18,31 +18,31 @@ WRITERS = 4
 PAUSE_SECONDS = 0.01
 BATCH = 2000
 
-# The table counts the errors.
+# Silence the library's error log, because the final table counts the errors.
 logging.getLogger("redis").setLevel(logging.CRITICAL)
 
 
 @dataclass
 class Tally:
-    """What clients went through during one kind of step."""
+    """Client statistics for one kind of step."""
 
     runs: int = 0
     writes: int = 0
     longest_wait: float = 0
-    # Of clients that repeat nothing, and of those with the retries that the library has by default.
+    # `errors` covers the clients without retries, and `errors_after_retries` the client with the default retries.
     errors: Counter[str] = field(default_factory=Counter)
     errors_after_retries: int = 0
 
 
 def connect(hosts: list[str], retries: bool = False) -> RedisCluster:
-    """Without `retries` a client only follows redirects, so that every error is seen."""
+    """Without `retries`, the client only follows redirects, so every error is visible."""
     nodes = [ClusterNode(host, PORT) for host in hosts]  # type: ignore[no-untyped-call]
     retry = None if retries else Retry(NoBackoff(), 0)
     return RedisCluster(startup_nodes=nodes, protocol=2, socket_timeout=10, retry=retry)
 
 
 def key(writer: int, number: int) -> str:
-    """Neighbours in time are in different slots; those of one slot can be read together."""
+    """Consecutive keys fall into different slots. Keys with the same hash tag can be read together."""
     return f"{{{number % 499}}}{writer}:{number}"
 
 
@@ -73,7 +73,7 @@ class Writers:
                 with suppress(RedisError, RedisClusterException):
                     client = connect(self.hosts, retries)
             else:
-                # Pauses between retries are the library's, not the cluster's.
+                # Skip the retrying client, because its backoff is caused by the library and not by the cluster.
                 if not retries:
                     self.tally.longest_wait = max(self.tally.longest_wait, time.monotonic() - began)
                 self.tally.writes += 1

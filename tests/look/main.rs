@@ -1,5 +1,4 @@
-//! `raftyard wal` as its users run it: on the directory of a node that was stopped, of one that runs, on damaged ones, and
-//! on what is none.
+//! End-to-end tests of `raftyard wal` on the directories of stopped and running nodes, and on corrupt and invalid directories.
 
 mod refused;
 
@@ -40,13 +39,13 @@ fn create(node: &Node, group: u64) {
 }
 
 fn propose(node: &Node, group: u64, command: &str) {
-    // Before the leader is elected, proposals are refused.
+    // Proposals are rejected until a leader is elected.
     while node.group(GroupId(group)).propose(command.to_owned()).wait().is_err() {
         std::thread::yield_now();
     }
 }
 
-/// A node that ran: three groups, ten commands each, one after the other.
+/// Returns the directory of a stopped node that has three groups with ten interleaved commands each.
 fn data_dir() -> TempDir {
     let dir = temp_dir();
     let node = open(dir.path());
@@ -64,7 +63,7 @@ fn wal(arguments: &[&str], dir: &Path) -> Output {
     command.output().expect("the program starts")
 }
 
-/// What it said, and that it said no more than that.
+/// Asserts that the command succeeded with an empty stderr, and returns its stdout.
 fn succeeded(output: &Output) -> String {
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && stderr.is_empty(), "{}\n{stdout}\n{stderr}", output.status);
@@ -85,7 +84,7 @@ fn files(dir: &Path) -> BTreeSet<PathBuf> {
     paths.flat_map(|path| if path.is_dir() { files(&path) } else { BTreeSet::from([path]) }).collect()
 }
 
-/// The same, with their bytes and when they were changed. Not of a node that runs: its files come and go.
+/// Returns the contents and modification time of every file. The node must be stopped, because it creates and deletes files.
 fn content(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
     let changed = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).expect("it is there");
     let read = |path: PathBuf| {
@@ -96,7 +95,7 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
 }
 
 #[test]
-fn a_stopped_node_s_directory_is_looked_at_and_left_alone() {
+fn wal_commands_read_a_stopped_node_without_modifying_it() {
     let dir = data_dir();
     let before = content(dir.path());
     let text = succeeded(&wal(&["inspect", "--groups"], dir.path()));
@@ -129,7 +128,7 @@ fn a_stopped_node_s_directory_is_looked_at_and_left_alone() {
     assert_eq!(content(dir.path()), before, "nothing was changed");
 }
 
-/// Ends the writing also when a check fails: who waits for the writer would wait for ever.
+/// Stops the writer thread even if an assertion fails. Otherwise the thread scope would wait forever.
 struct Stopping<'a>(&'a AtomicBool);
 
 impl Drop for Stopping<'_> {
@@ -139,7 +138,7 @@ impl Drop for Stopping<'_> {
 }
 
 #[test]
-fn a_running_node_s_directory_can_be_looked_at() {
+fn wal_commands_work_while_the_node_is_running() {
     let dir = temp_dir();
     let node = open(dir.path());
     (1..=3).for_each(|group| create(&node, group));
@@ -148,7 +147,7 @@ fn a_running_node_s_directory_can_be_looked_at() {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // More than a segment, so that files come and go.
+            // Write more than one segment, so that files are created and deleted.
             for number in 0.. {
                 propose(&node, number % 3 + 1, &"x".repeat(3000));
                 if stop.load(Ordering::Relaxed) {
@@ -178,7 +177,7 @@ fn a_running_node_s_directory_can_be_looked_at() {
     assert!(!succeeded(&wal(&["inspect"], dir.path())).contains("a node is running"));
 }
 
-/// The file below `dir` that holds `words`, and the first byte of them in it.
+/// Returns the file below `dir` that contains `words`, and the offset of the match.
 fn place_of(words: &str, dir: &Path) -> (PathBuf, u64) {
     let places = content(dir).into_iter().filter_map(|(file, (bytes, _))| {
         let at = bytes.windows(words.len()).position(|window| window == words.as_bytes())?;
@@ -208,7 +207,7 @@ fn a_flipped_byte_is_found_with_its_batch_and_groups() {
         (&serde_json::json!([2]), &serde_json::json!([2])),
         "{found:#}"
     );
-    // The batch before and the one after are there, this one isn't.
+    // The dump contains the preceding and following batches, but not the corrupt batch.
     let (first, last) = (number(finding, "/first"), number(finding, "/last"));
     let dumped = succeeded(&wal(&["dump"], dir.path()));
     let has = |sequence: u64| dumped.contains(&format!("batch sequence {sequence} "));

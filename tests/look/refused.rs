@@ -1,11 +1,11 @@
-//! What the commands refuse, in one line; and logs of other versions.
+//! One-line errors of the `wal` commands, and logs in other format versions.
 
 use crate::{json, number, succeeded, temp_dir, wal};
 use std::path::Path;
 
 const SEGMENT_BYTES: usize = 256 << 10;
 
-/// The complaint, which is one line, and that the code says failure.
+/// Asserts that the command fails with exit code 1 and a one-line error, and returns that line.
 fn complaint(arguments: &[&str], dir: &Path) -> String {
     let output = wal(arguments, dir);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -34,7 +34,7 @@ fn directory(manifest: &str, segments: &[(u64, Vec<u8>)]) -> tempfile::TempDir {
 }
 
 #[test]
-fn a_directory_that_is_none() {
+fn invalid_data_directory_is_rejected() {
     let dir = temp_dir();
     for command in ["inspect", "verify", "dump"] {
         let line = complaint(&[command], &dir.path().join("nowhere"));
@@ -50,7 +50,7 @@ fn a_directory_that_is_none() {
 }
 
 #[test]
-fn logs_that_are_not_there() {
+fn missing_logs_and_segments_are_reported() {
     // The manifest names two logs.
     let dir = directory("v2-manifest.bin", &[(2, golden("v2-segment.bin"))]);
     for command in ["inspect", "verify"] {
@@ -61,7 +61,7 @@ fn logs_that_are_not_there() {
     assert!(
         complaint(&["dump", "--wal", "--segment", "3"], &log).contains("segment-0000000000000003.wal: open failed")
     );
-    // And one without a segment, which a node that served never leaves.
+    // Add a log without segments, which a node that has served never leaves behind.
     std::fs::create_dir(dir.path().join("wal-257")).expect("made");
     let output = wal(&["verify", "--json"], dir.path());
     assert_eq!(output.status.code(), Some(4), "{output:?}");
@@ -69,7 +69,7 @@ fn logs_that_are_not_there() {
 }
 
 #[test]
-fn version_1_and_2_are_read() {
+fn format_versions_1_and_2_are_readable() {
     let dir = directory("v1-manifest.bin", &[(1, golden("v1-segment.bin"))]);
     let log = dir.path().join("wal-0");
     let verified = json(&wal(&["verify", "--json", "--wal"], &log));
@@ -97,7 +97,7 @@ fn version_1_and_2_are_read() {
 }
 
 #[test]
-fn a_version_to_come_is_no_damage() {
+fn future_format_version_is_not_reported_as_corruption() {
     let mut bytes = golden("v2-segment.bin");
     for block in bytes[..8192].chunks_mut(4096) {
         block[8] = 3;

@@ -1,4 +1,4 @@
-//! Engines that await on their groups' cores.
+//! Engines that run on their groups' cores and await asynchronous I/O.
 
 use raftyard::glommio::io::{BufferedFile, OpenOptions};
 use raftyard::glommio::timer::sleep;
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Bytes of the file.
+/// Size of the file in bytes.
 const PAGE: usize = 24;
 
 /// Counts commands in a file that belongs to its core.
@@ -24,7 +24,7 @@ struct Counter {
     path: PathBuf,
     /// The count, and the index and term of the last command.
     state: [u64; 3],
-    /// What a slow command waits for.
+    /// The command "slow" waits until this is set.
     gate: Gate,
 }
 
@@ -118,7 +118,7 @@ fn read(node: &Node, group: GroupId) -> Bytes {
 }
 
 #[test]
-fn an_engine_that_awaits_makes_nobody_else_wait_and_keeps_its_thread() {
+fn awaiting_engine_does_not_block_other_groups_and_stays_on_its_thread() {
     let (directory, listen, gate) = (crate::temp_dir(), crate::two_free_ports(), Gate::default());
     let node = open(directory.path(), listen, &gate);
     let mut on_first = (1..).map(GroupId).filter(|group| node.core_of(*group) == CoreId(0));
@@ -133,7 +133,7 @@ fn an_engine_that_awaits_makes_nobody_else_wait_and_keeps_its_thread() {
     gate.store(true, Ordering::Relaxed);
     assert_eq!(awaited.wait().expect("applied").response, "1");
 
-    // Its engine stays where its file can be used.
+    // The group moves, but its engine stays on the thread that owns its file.
     node.move_group(slow, CoreId(1)).wait().expect("moved");
     assert_eq!(write(&node, slow, "x"), "2");
     assert_eq!([read(&node, slow), read(&node, quick)], ["2", "20"]);
@@ -150,7 +150,7 @@ fn an_engine_that_awaits_makes_nobody_else_wait_and_keeps_its_thread() {
 }
 
 #[test]
-fn an_engine_that_panics_while_it_awaits_stops_its_group_alone() {
+fn panic_in_an_awaiting_engine_stops_only_its_group() {
     let directory = crate::temp_dir();
     let node = open(directory.path(), crate::two_free_ports(), &Gate::default());
     let [wrong, right] = [1, 2].map(GroupId);
@@ -163,7 +163,7 @@ fn an_engine_that_panics_while_it_awaits_stops_its_group_alone() {
     node.shutdown().expect("no core was lost");
 }
 
-/// Never awaits, and has the next read waiting whenever it has answered one, as long as it has a handle.
+/// An engine that never awaits and always has work. While the handle is set, each read submits another read.
 struct Busy(Arc<Mutex<Option<GroupHandle>>>);
 
 impl Engine for Busy {
@@ -178,7 +178,7 @@ impl Engine for Busy {
 }
 
 #[test]
-fn an_engine_that_always_has_work_lets_those_go_on_who_await() {
+fn busy_engine_does_not_starve_awaiting_tasks() {
     let (directory, handle) = (crate::temp_dir(), Arc::new(Mutex::new(None)));
     let shared = Arc::clone(&handle);
     let engines = ApplyThreads::on_cores(move |_| Ok(Busy(Arc::clone(&shared))));
@@ -193,7 +193,7 @@ fn an_engine_that_always_has_work_lets_those_go_on_who_await() {
 }
 
 #[test]
-fn an_engine_that_awaits_for_ever_is_closed_with_its_node() {
+fn engine_that_awaits_forever_is_closed_on_shutdown() {
     let (directory, gate) = (crate::temp_dir(), Gate::default());
     let node = open(directory.path(), crate::two_free_ports(), &gate);
     create(&node, GroupId(1));

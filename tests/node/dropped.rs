@@ -1,4 +1,4 @@
-//! Nodes that are dropped.
+//! Dropping and shutting down nodes.
 
 use crate::{config, echo, free_addresses, group_config, temp_dir};
 use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, NodeId, Responses, StateMachine};
@@ -6,7 +6,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Barrier, Mutex};
 use std::time::Duration;
 
-/// Takes long to close: until the test says so, or its patience ends. Then it tells which it was.
+/// Delays the drop of a state machine until the test signals `go` or `patience` expires. `closed` reports which happened.
 #[derive(Clone)]
 struct Closing {
     go: Arc<Mutex<Receiver<()>>>,
@@ -29,7 +29,7 @@ impl Drop for Machine {
 }
 
 #[test]
-fn a_dropped_node_blocks_a_plain_thread_and_no_executor() {
+fn dropping_a_node_blocks_a_plain_thread_but_not_an_executor() {
     for on_executor in [true, false] {
         let (dir, (go, wait), (closed, has_closed)) = (temp_dir(), channel(), channel());
         let config = config(NodeId(1), &free_addresses(1), &dir);
@@ -53,7 +53,7 @@ fn a_dropped_node_blocks_a_plain_thread_and_no_executor() {
     }
 }
 
-/// Stands still in its first command until the test says so.
+/// Blocks in `apply` until the test releases it.
 struct Stalled(Arc<Barrier>);
 
 impl Engine for Stalled {
@@ -64,9 +64,10 @@ impl Engine for Stalled {
     }
 }
 
-/// A core gives up on its engines after ten seconds. The next node would open them again, beside those that still write.
+/// A core stops waiting for its engines after ten seconds. If shutdown completed then, the next node would reopen the engines
+/// while the old instances are still writing.
 #[test]
-fn a_node_has_not_ended_while_one_of_its_engines_is_at_work() {
+fn shutdown_does_not_complete_while_an_engine_is_busy() {
     let (dir, gate) = (temp_dir(), Arc::new(Barrier::new(2)));
     let shared = Arc::clone(&gate);
     let engines = ApplyThreads::new(1, move |_| Ok(Stalled(Arc::clone(&shared))));

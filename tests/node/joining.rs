@@ -1,4 +1,4 @@
-//! Nodes that come to a cluster that runs, and leave it.
+//! Nodes that join and leave a running cluster.
 
 use crate::{Echo, config, free_addresses};
 use raftyard::{
@@ -12,7 +12,7 @@ use std::time::Duration;
 const GROUP: GroupId = GroupId(1);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The nodes that can be found now.
+/// A resolver whose addresses the test changes at run time.
 #[derive(Clone, Default)]
 struct Known(Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>);
 
@@ -27,10 +27,10 @@ fn member(id: u64) -> Member {
 }
 
 #[test]
-fn every_node_of_a_cluster_is_exchanged_while_it_runs() {
+fn every_node_of_a_running_cluster_can_be_replaced() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     let (addresses, known) = (free_addresses(6), Known::default());
-    // No node is told of any other.
+    // No node has static peers. They find each other only through the resolver.
     let open = |id: u64| {
         let config = raftyard::NodeConfig { peers: BTreeMap::new(), ..config(NodeId(id), &addresses, &dir) };
         known.0.lock().expect("no panic while it is held").insert(NodeId(id), addresses[&NodeId(id)]);

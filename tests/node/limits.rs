@@ -1,4 +1,4 @@
-//! Limits that hold for all cores of a node together.
+//! Limits that apply to all cores of a node together.
 
 use crate::{config, temp_dir, two_free_ports};
 use raftyard::{
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How many snapshots a node receives now, and the most that it ever did.
+/// The current and the peak number of snapshots that a node receives concurrently.
 #[derive(Clone, Default)]
 struct Gauge(Arc<(AtomicUsize, AtomicUsize)>);
 
@@ -58,7 +58,7 @@ impl Drop for Receiving {
 }
 
 #[test]
-fn either_end_limits_the_snapshots_of_all_its_cores() {
+fn snapshot_transfer_limit_spans_all_cores_of_the_sender_or_receiver() {
     for limited in [1, 2] {
         let (dir, gauge) = (temp_dir(), Gauge::default());
         let addresses = BTreeMap::from([1, 2].map(|id| (NodeId(id), two_free_ports())));
@@ -88,7 +88,7 @@ fn either_end_limits_the_snapshots_of_all_its_cores() {
     }
 }
 
-/// Fails if it is given several commands at a time.
+/// Panics if it receives more than one command in a batch.
 struct OneByOne;
 
 impl Engine for OneByOne {
@@ -99,14 +99,14 @@ impl Engine for OneByOne {
 }
 
 #[test]
-fn with_the_lowest_options_commands_come_one_by_one_also_from_the_disk() {
+fn minimal_limits_apply_commands_singly_even_during_replay() {
     let (dir, addresses, mut options) = (temp_dir(), crate::free_addresses(3), NodeOptions::default());
     (options.append_bytes_max, options.apply_bytes_max) = (1, 1);
     (options.inflight_appends_max, options.inflight_bytes_max) = (1, 1);
     let open = |id| {
         let engines = ApplyThreads::new(1, |_| Ok(OneByOne));
         let node = Node::open_with_options(config(NodeId(id), &addresses, &dir), options.clone(), engines);
-        // The second time the group is there.
+        // Ignore the error, because the group already exists after a restart.
         node.inspect(|node| _ = node.create_group(crate::group_config(1, 3)).wait()).expect("it starts")
     };
     let nodes = [1, 2].map(open);

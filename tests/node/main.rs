@@ -1,4 +1,4 @@
-//! Whole nodes on real sockets and disks, in one process.
+//! Tests of complete nodes with real sockets and disks, in one process.
 
 #[cfg(feature = "executor")]
 mod awaiting;
@@ -28,7 +28,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Answers each command with the number of commands before it and the command itself.
+/// Responds to each command with the number of preceding commands, followed by the command itself.
 #[derive(Default)]
 struct Echo {
     applied: u64,
@@ -53,12 +53,12 @@ fn temp_dir() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
 }
 
-/// Addresses nobody listens at, for `count` nodes.
+/// Returns free addresses for `count` nodes.
 fn free_addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
     (1..).map(NodeId).zip(ports::free_runs(count as u16, 2).expect("free ports")).collect()
 }
 
-/// An address nobody listens at, nor one port higher.
+/// Returns an address whose port and the next port are free.
 fn two_free_ports() -> SocketAddr {
     ports::free_runs(1, 2).expect("free ports")[0]
 }
@@ -91,13 +91,13 @@ fn group_config(group: u64, nodes: u64) -> GroupConfig {
     }
 }
 
-/// Proposes to whoever leads, until it is applied.
+/// Proposes the command to each node in turn until it is applied.
 fn propose(nodes: &[Node], group: u64, command: &[u8]) -> Vec<u8> {
     for round in 0.. {
         let handle = nodes[round % nodes.len()].group(GroupId(group));
         match handle.propose(command.to_vec()).wait() {
             Ok(applied) => return applied.response.to_vec(),
-            // On a busy machine a leader may lose its office meanwhile. No test here minds a command that is applied twice.
+            // On a busy host, the leader may step down during the proposal. The tests here tolerate a duplicate command.
             Err(ProposeError::NotProposed(NotProposed::NotLeader { .. }) | ProposeError::Unknown(_)) => {
                 std::thread::yield_now();
             }
@@ -112,7 +112,7 @@ fn applied(handle: &GroupHandle) -> u64 {
 }
 
 #[test]
-fn three_nodes_replicate_and_come_back() {
+fn three_nodes_replicate_and_recover_after_a_restart() {
     let dir = temp_dir();
     let addresses = free_addresses(3);
     let nodes = open_all(&addresses, &dir);
@@ -128,7 +128,7 @@ fn three_nodes_replicate_and_come_back() {
             assert_eq!(&response[8..], b"hello");
         }
     }
-    // Every replica gets there, not only the leader's.
+    // Every replica applies the commands, not only the leader.
     for node in &nodes {
         let handle = node.group(GroupId(1));
         while applied(&handle) < 20 {
@@ -152,7 +152,7 @@ fn three_nodes_replicate_and_come_back() {
 }
 
 #[test]
-fn a_single_node_commits_by_itself_on_several_cores() {
+fn single_node_commits_on_several_cores() {
     let dir = temp_dir();
     let addresses = BTreeMap::from([(NodeId(1), two_free_ports())]);
     let config = NodeConfig { cores: 2, ..config(NodeId(1), &addresses, &dir) };
@@ -171,7 +171,7 @@ fn a_single_node_commits_by_itself_on_several_cores() {
 }
 
 #[test]
-fn whoever_waits_for_a_leader_is_told_who_leads_or_that_nobody_does() {
+fn wait_for_leader_returns_the_leader_or_none_on_timeout() {
     let dir = temp_dir();
     let addresses = free_addresses(3);
     let node = Node::open(config(NodeId(1), &addresses, &dir), echo).expect("the node starts");
@@ -203,9 +203,9 @@ fn many_groups_are_created_at_once_and_serve() {
     assert!(nodes[0].group(GroupId(GROUPS + 1)).status().wait().is_ok());
 }
 
-/// The core stands still in a state machine, so nobody takes what is sent to it.
+/// The core is blocked in a state machine, so it does not drain its mailbox.
 #[test]
-fn a_full_queue_refuses_at_once_and_all_that_it_took_is_answered() {
+fn full_mailbox_rejects_immediately_and_resolves_all_accepted_requests() {
     struct Gate(Arc<Barrier>);
     impl StateMachine for Gate {
         fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
@@ -241,10 +241,10 @@ fn a_full_queue_refuses_at_once_and_all_that_it_took_is_answered() {
     waiting.into_iter().for_each(|answer| drop(answer.wait()));
 }
 
-/// A follower that missed more than the smallest send buffer holds still catches up, and commands of the largest size
-/// pass: nothing that is sent at once exceeds the buffer.
+/// No single message may exceed the send buffer. A follower that missed more than the smallest buffer holds must still catch
+/// up, even with commands of the maximum size.
 #[test]
-fn a_laggard_catches_up_through_the_smallest_send_buffer() {
+fn lagging_follower_catches_up_through_the_smallest_send_buffer() {
     const ENTRY_BYTES_MAX: usize = 4096;
     let dir = temp_dir();
     let addresses = free_addresses(3);
@@ -273,8 +273,8 @@ fn a_laggard_catches_up_through_the_smallest_send_buffer() {
     }
 }
 
-/// Three nodes with group 1, of which the third has ended and has an older copy of its directory: it lacks the last commands, of which it
-/// had acknowledged some. Returns the two that run, and how many commands there are.
+/// Runs group 1 on three nodes, stops node 3, and rolls its directory back to an older copy, which lacks commands that the node
+/// had acknowledged. Returns the two running nodes and the last applied index.
 fn put_back(addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> (Vec<Node>, u64) {
     let mut nodes = open_all(addresses, dir);
     for node in &nodes {
@@ -300,7 +300,7 @@ fn put_back(addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> (Vec<Nod
     (nodes, last)
 }
 
-/// Waits until a node has heard that its directory is an older copy.
+/// Waits until the node stops because its peers reported that its directory is outdated.
 fn is_found_out(outdated: Node) {
     let began = Instant::now();
     while !outdated.has_ended() {
@@ -311,16 +311,17 @@ fn is_found_out(outdated: Node) {
     assert!(matches!(error, CoreLost::Outdated { .. }), "{error}");
 }
 
-/// A virtual machine that is put back to what it was: the node is told by its peers, and refilled by them when it starts again.
+/// Models a virtual machine that is restored from a snapshot. The peers detect the rollback, and re-replicate the node after
+/// its next restart.
 #[test]
-fn a_node_with_an_older_copy_of_its_directory_is_refilled() {
+fn node_with_a_rolled_back_directory_is_detected_and_repaired() {
     let dir = temp_dir();
     let addresses = free_addresses(3);
     let (mut nodes, last) = put_back(&addresses, &dir);
     is_found_out(Node::open(config(NodeId(3), &addresses, &dir), echo).expect("it knows nothing yet"));
 
     nodes.push(Node::open(config(NodeId(3), &addresses, &dir), echo).expect("the node starts"));
-    // For a moment there is none, when the new replica takes the place of the old one.
+    // The group is briefly absent while the new replica replaces the old one.
     let refilled = || nodes[2].group(GroupId(1)).status().wait().ok().filter(|status| status.applied_index.0 >= last);
     let status = loop {
         if let Some(status) = refilled() {
@@ -332,9 +333,10 @@ fn a_node_with_an_older_copy_of_its_directory_is_refilled() {
     propose(&nodes, 1, b"and on");
 }
 
-/// Each start counts, also one that meets nobody: so the next one has a higher number than its peers have met.
+/// Every startup increments the incarnation number, even if it contacts no peer. After a failed startup, the rolled-back node
+/// therefore has a higher number than its peers have seen.
 #[test]
-fn an_older_copy_is_found_out_also_after_a_start_that_failed() {
+fn rolled_back_directory_is_detected_after_a_failed_startup() {
     let dir = temp_dir();
     let addresses = free_addresses(3);
     let (_others, _) = put_back(&addresses, &dir);

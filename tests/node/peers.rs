@@ -1,4 +1,4 @@
-//! Peers that have several addresses, or other limits.
+//! Peers that have several addresses or different limits.
 
 use crate::{config, echo, free_addresses, group_config, propose, temp_dir};
 use raftyard::{CoreId, GroupId, Node, NodeConfig, NodeId, Resolver};
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Gives every address for every node: first one where nobody listens, and among the others a wrong node's.
+/// Returns all addresses for every node. The first address has no listener, and another belongs to the wrong node.
 struct Everywhere(BTreeMap<NodeId, SocketAddr>);
 
 impl Resolver for Everywhere {
@@ -33,7 +33,7 @@ fn all_addresses_of_a_peer_are_tried() {
 }
 
 #[test]
-fn a_node_with_low_limits_takes_a_command_larger_than_its_segments_and_passes_it_on() {
+fn node_with_low_limits_stores_and_replicates_a_command_larger_than_its_segments() {
     let (addresses, dir, group) = (free_addresses(3), temp_dir(), GroupId(3));
     let open = |node| {
         let config = config(NodeId(node), &addresses, &dir);
@@ -42,7 +42,7 @@ fn a_node_with_low_limits_takes_a_command_larger_than_its_segments_and_passes_it
             _ => NodeConfig { send_buffer_bytes_max: 128 << 10, ..config.with_segment_bytes(256 << 10) },
         };
         let node = Node::open(config, echo).expect("it starts");
-        // It exists after a restart.
+        // Ignore the error, because the group already exists after a restart.
         let _ = node.create_group(group_config(group.0, 3)).wait();
         node
     };

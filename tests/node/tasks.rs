@@ -1,4 +1,4 @@
-//! Tasks of an application on the cores' own threads.
+//! Application tasks that run on the core threads.
 
 use raftyard::glommio::{io::DmaFile, timer::sleep};
 use raftyard::{
@@ -26,7 +26,7 @@ impl StateMachine for Sum {
     }
 }
 
-/// A node alone, with a group on each of its two cores.
+/// Opens a single node with one group on each of its two cores.
 fn open(directory: &Path) -> (Node, [GroupId; 2]) {
     let config = NodeConfig {
         node: NodeId(1),
@@ -50,7 +50,7 @@ fn open(directory: &Path) -> (Node, [GroupId; 2]) {
 }
 
 #[test]
-fn tasks_run_on_their_core_beside_its_groups() {
+fn tasks_run_on_the_requested_core_and_can_use_groups() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (node, groups) = open(directory.path());
     let path = directory.path().join("of the application");
@@ -79,12 +79,12 @@ fn tasks_run_on_their_core_beside_its_groups() {
 }
 
 #[test]
-fn a_task_that_panics_or_goes_on_too_long_takes_nobody_along() {
+fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (node, [group, _]) = open(directory.path());
     let (sent, received) = std::sync::mpsc::channel();
     let busy = node.group(group);
-    // It always has something to do, and ends when the core refuses it.
+    // This task is always busy, and exits when the core rejects its proposal.
     let busy = node.spawn_on(CoreId(0), move || async move {
         let mut done = 0_u64;
         while busy.propose("x").await.is_ok() {
@@ -112,7 +112,7 @@ fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
     let (node, [group, _]) = open(directory.path());
     let (group, room) = (node.group(group), NodeConfig::default().mailbox_max);
     let task = node.spawn_on(CoreId(0), move || async move {
-        // The core takes nothing until this task awaits.
+        // The core handles no requests until this task awaits.
         let flood = || (0..=room).map(|_| group.status()).collect::<Vec<_>>();
         let foreign = thread::scope(|scope| scope.spawn(flood).join().expect("no panic"));
         let mut answered = Vec::new();
@@ -133,7 +133,7 @@ fn alone(directory: &tempfile::TempDir) -> NodeConfig {
 }
 
 #[test]
-fn tasks_that_still_wait_when_their_node_ends_are_dropped_and_said_to_be_lost() {
+fn pending_tasks_are_dropped_on_shutdown_and_reported_as_lost() {
     let directory = crate::temp_dir();
     let node = Node::open(alone(&directory), |_| Sum(0)).expect("it starts");
     let mut events = node.events();
@@ -146,19 +146,20 @@ fn tasks_that_still_wait_when_their_node_ends_are_dropped_and_said_to_be_lost() 
     assert_eq!(tasks.map(|task| task.wait_timeout(Duration::ZERO).ok()), [Some(Err(TaskLost)); 2]);
 }
 
-/// An idle core slept once more, for up to a second, between taking its first task and beginning it.
+/// An idle core must not go back to sleep between receiving its first task and starting it. That would delay the task by up to
+/// a second.
 #[test]
-fn the_first_task_of_a_core_waits_for_no_heartbeat() {
+fn first_task_on_an_idle_core_starts_without_waiting_for_a_timer() {
     let at_once = |_| {
         let (directory, long) = (crate::temp_dir(), Duration::from_secs(5));
         let (election_timeout_min, election_timeout_max) = (long * 2, long * 4);
         let config =
             NodeConfig { heartbeat_interval: long, election_timeout_min, election_timeout_max, ..alone(&directory) };
         let node = Node::open(config, |_| Sum(0)).expect("it starts");
-        // Until its log has nothing left to do that would wake it.
+        // Wait until the log has no background work that would wake the core.
         thread::sleep(Duration::from_millis(500));
         node.spawn_on(CoreId(0), || async {}).wait_timeout(Duration::from_millis(900)).is_ok()
     };
-    // A busy machine may be slow once.
+    // Allow several attempts, because a busy host can be slow.
     assert!((0..5).any(at_once));
 }

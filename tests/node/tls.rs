@@ -1,4 +1,4 @@
-//! TLS between nodes: who gets in, and what the others learn.
+//! TLS between nodes: which peers are accepted, and how much a rejected caller can see.
 #![allow(deprecated, reason = "the only provider in this build is the one that the node uses")]
 
 use crate::{config, echo, free_addresses, group_config, propose, temp_dir};
@@ -44,7 +44,7 @@ impl Authority {
     }
 }
 
-/// Room for two nodes. Nothing is committed unless they reach each other.
+/// Addresses and directories for two nodes. Their group commits only if the nodes can connect to each other.
 struct Pair {
     addresses: BTreeMap<NodeId, SocketAddr>,
     dir: TempDir,
@@ -61,13 +61,13 @@ impl Pair {
         let config = config(NodeId(node), &self.addresses, &self.dir);
         let config = NodeConfig { segment_bytes: 16 << 20, entry_bytes_max: 8 << 20, ..config };
         let node = Node::open_with_options(config, options, echo)?;
-        // It exists after a restart.
+        // Ignore the error, because the group already exists after a restart.
         let _ = node.create_group(group_config(1, 2)).wait();
         Ok(node)
     }
 }
 
-/// The first frame of node 2 to node 1.
+/// Encodes the `Hello` frame from node 2 to node 1.
 fn hello() -> Vec<u8> {
     let (mut frame, mut body) = (Vec::new(), Vec::new());
     let hello = Hello {
@@ -102,7 +102,7 @@ fn connect(node: &Node) -> TcpStream {
     socket
 }
 
-/// Takes a call for node 2. Returns the protocols that were offered, and the kind of the first frame.
+/// Accepts a connection as node 2. Returns the offered ALPN protocols and the kind of the first frame.
 fn answer_as(listener: &TcpListener, (certificate, key): Identity) -> (Vec<Vec<u8>>, Option<u8>) {
     let (mut socket, mut acceptor) = (listener.accept().expect("node 1 dials").0, Acceptor::default());
     let accepted = loop {
@@ -117,7 +117,7 @@ fn answer_as(listener: &TcpListener, (certificate, key): Identity) -> (Vec<Vec<u
     (protocols, read_kind(&mut StreamOwned::new(connection, socket)).ok())
 }
 
-/// Dials as node 2. Returns whether the node showed its certificate, and the kind of its answer.
+/// Dials as node 2. Returns whether the node presented its certificate, and the kind of its response frame.
 fn dial_as(node: &Node, trusted: &Authority, protocols: &[Vec<u8>], identity: Option<Identity>) -> (bool, Option<u8>) {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.0.der().clone()).expect("an authority");
@@ -136,7 +136,7 @@ fn dial_as(node: &Node, trusted: &Authority, protocols: &[Vec<u8>], identity: Op
 }
 
 #[test]
-fn only_the_certificate_of_that_very_node_counts_at_both_ends() {
+fn both_sides_require_the_certificate_of_the_expected_node() {
     let (pair, ours) = (Pair::new(), Authority::new());
     let listener = TcpListener::bind(pair.addresses[&NodeId(2)]).expect("it is free");
     let node = pair.open(1, Some(ours.tls(1))).expect("it starts");
@@ -159,7 +159,7 @@ fn only_the_certificate_of_that_very_node_counts_at_both_ends() {
 }
 
 #[test]
-fn tls_is_turned_on_node_by_node() {
+fn tls_can_be_enabled_in_a_rolling_restart() {
     let (pair, ours) = (Pair::new(), Authority::new());
     let mut nodes = Vec::from([1, 2].map(|node| pair.open(node, None).expect("it starts")));
     for mode in [TlsMode::Allow, TlsMode::Prefer, TlsMode::Require] {
@@ -169,13 +169,13 @@ fn tls_is_turned_on_node_by_node() {
             propose(&nodes, 1, b"small");
         }
     }
-    // More than a socket takes at once.
+    // Send more than fits into the socket buffer.
     propose(&nodes, 1, &vec![7; 6 << 20]);
     propose(&nodes, 1, b"and on");
 }
 
 #[test]
-fn certificates_are_replaced_while_a_node_runs_but_never_by_those_of_another() {
+fn certificates_can_be_rotated_at_run_time_but_must_match_the_node() {
     let (pair, old, new) = (Pair::new(), Authority::new(), Authority::new());
     let refused = pair.open(1, Some(old.tls(2))).expect_err("it is node 1").to_string();
     assert!(refused.contains("node-1.cluster-1.raftyard"), "{refused}");
@@ -193,7 +193,7 @@ fn certificates_are_replaced_while_a_node_runs_but_never_by_those_of_another() {
 }
 
 #[test]
-fn a_certificate_must_be_good_for_both_ends() {
+fn certificate_must_allow_both_client_and_server_authentication() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     let (ours, key) = (Authority::new(), KeyPair::generate().expect("a key"));
     let taken = [vec![ClientAuth], vec![ServerAuth], vec![ClientAuth, ServerAuth]].map(|usages| {

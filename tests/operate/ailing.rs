@@ -1,11 +1,11 @@
-//! What a node tells about members that are not well.
+//! How a node reports unhealthy members.
 
 use crate::cluster::{Cluster, GROUP, eventually};
 use raftyard::NodeId;
 use std::time::Duration;
 
 #[test]
-fn a_leader_tells_who_is_down_and_for_how_long() {
+fn leader_reports_which_member_is_down_and_for_how_long() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();

@@ -1,4 +1,4 @@
-//! What operators are answered when they ask twice, too early, or for what can't be.
+//! Responses to operator requests that are duplicated, premature or impossible.
 
 use crate::cluster::{Cluster, GROUP, eventually, member};
 use raftyard::{
@@ -13,16 +13,16 @@ fn config(group: GroupId, members: Vec<Member>) -> GroupConfig {
     GroupConfig { group, configuration, preferred_leader: None }
 }
 
-/// The survivor's log may hold an earlier change that it applies only when it leads again.
+/// The survivor's log may contain an earlier membership change that it applies only after it becomes leader again.
 #[test]
-fn a_forced_membership_is_answered_with_the_index_of_its_own_entry() {
+fn forced_membership_returns_the_index_of_its_own_entry() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let demoted = eventually("a change of members", || {
         let group = cluster.group(cluster.leader());
         group.change_membership(vec![MemberChange::Demote(ReplicaId(3))], "").wait().ok()
     });
-    // Each time somebody leads, and has applied another command.
+    // Each call waits for a leader and applies one more command.
     let mut leader = cluster.leader();
     for _ in 1..10 {
         leader = cluster.leader();
@@ -43,7 +43,7 @@ fn a_forced_membership_is_answered_with_the_index_of_its_own_entry() {
 }
 
 #[test]
-fn whoever_asks_for_a_leader_that_somebody_asked_for_hears_of_it_too() {
+fn duplicate_leadership_transfers_both_succeed() {
     let cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -53,14 +53,14 @@ fn whoever_asks_for_a_leader_that_somebody_asked_for_hears_of_it_too() {
 }
 
 #[test]
-fn a_group_with_a_member_that_nobody_could_reach_is_refused() {
+fn group_with_a_member_on_an_unknown_node_is_rejected() {
     let cluster = Cluster::new(1, false);
     let created = cluster.nodes[&NodeId(1)].create_group(config(GROUP, vec![member(1), member(8)])).wait();
     assert_eq!(created, Err(CreateGroupError::UnknownNode { group: GROUP, node: NodeId(8) }));
 }
 
 #[test]
-fn many_calls_that_create_many_groups_are_all_taken() {
+fn many_concurrent_create_groups_calls_all_succeed() {
     let cluster = Cluster::new(1, false);
     let node = &cluster.nodes[&NodeId(1)];
     let groups = |call: u64| (1..=10).map(move |group| config(GroupId(call * 10 + group), vec![member(1)]));
@@ -70,7 +70,7 @@ fn many_calls_that_create_many_groups_are_all_taken() {
 }
 
 #[test]
-fn a_new_replica_is_not_taken_for_one_that_is_being_removed() {
+fn new_replica_is_not_mistaken_for_a_replica_being_removed() {
     let cluster = Cluster::new(1, false);
     cluster.create(1);
     let node = &cluster.nodes[&NodeId(1)];
@@ -85,7 +85,7 @@ fn a_new_replica_is_not_taken_for_one_that_is_being_removed() {
 }
 
 #[test]
-fn a_shutdown_can_be_awaited_and_leaves_room_for_the_next_node() {
+fn node_can_be_reopened_after_an_awaited_shutdown() {
     let mut cluster = Cluster::new(1, false);
     for _ in 0..3 {
         let node = cluster.nodes.remove(&NodeId(1)).expect("it runs");

@@ -1,4 +1,4 @@
-//! Nodes of one process, and a group whose machines count.
+//! An in-process cluster with one group of counting state machines.
 
 pub(crate) use crate::waiting::eventually;
 use raftyard::{
@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 
-/// Changes of members as a machine was told of them: voters, learners, context.
+/// The membership changes that a state machine has seen: number of voters, number of learners, and context.
 pub(crate) type Told = Arc<Mutex<Vec<(usize, usize, String)>>>;
 
-/// Counts commands; a read tells how many, after the query itself.
+/// Counts commands. A read returns the query followed by the count.
 struct Count {
     applied: u64,
     told: Told,
@@ -51,7 +51,7 @@ impl StateMachine for Count {
     }
 }
 
-/// Large enough that a window of pieces closes a few times.
+/// Large enough to fill the transfer's window of chunks several times.
 const SNAPSHOT_BYTES: usize = 1_000_000;
 
 struct Picture(raftyard::Bytes);
@@ -87,7 +87,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) told: Told,
     leases: bool,
-    /// Entries that logs keep for peers that lag.
+    /// Number of entries that a log retains for lagging followers.
     retain_entries: u64,
 }
 
@@ -121,7 +121,7 @@ impl Cluster {
             retain_entries: self.retain_entries,
             ..NodeConfig::default()
         };
-        // One machine tells what it is told: that of node 1.
+        // Only the state machine of node 1 records membership changes in `self.told`.
         let told = Arc::clone(&self.told);
         let machines =
             move |_| Count { applied: 0, told: if node.0 == 1 { Arc::clone(&told) } else { Told::default() } };
@@ -142,7 +142,7 @@ impl Cluster {
         self.nodes[&NodeId(node)].group(GROUP)
     }
 
-    /// The leader's node, as soon as there is one that has committed in its term.
+    /// Waits until a leader has committed a command, and returns its node id.
     pub(crate) fn leader(&self) -> u64 {
         eventually("a leader", || {
             self.nodes.keys().map(|node| node.0).find(|&node| self.group(node).propose("x").wait().is_ok())
@@ -150,7 +150,7 @@ impl Cluster {
     }
 }
 
-/// Where nodes 1 to `count` can listen.
+/// Returns free addresses for nodes 1 to `count`.
 pub(crate) fn addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
     (1..).map(NodeId).zip(crate::ports::free_runs(count as u16, 1).expect("free ports")).collect()
 }
@@ -159,14 +159,14 @@ pub(crate) fn member(id: u64) -> Member {
     Member { replica: ReplicaId(id), node: NodeId(id) }
 }
 
-/// Asks again until there is an answer, for half a minute.
+/// Checks that a read response echoes the query, and returns the count.
 fn count(response: &raftyard::Bytes, query: &[u8]) -> u64 {
     let (echo, count) = response.split_at(query.len());
     assert_eq!(echo, query);
     u64::from_le_bytes(count.try_into().expect("8 bytes"))
 }
 
-/// Asked again while the leader has yet to commit, or has no lease yet, or a follower has yet to hear who leads.
+/// Reads the count. Retries while the leader has no commit in its term or no lease, or while a follower knows no leader.
 pub(crate) fn read(group: &GroupHandle, mode: ReadMode) -> u64 {
     eventually("answer to a read", || match group.read(mode, "how many").wait() {
         Ok(answer) => Some(count(&answer.response, b"how many")),

@@ -1,11 +1,12 @@
-//! Changes of members that name the configuration they expect.
+//! Membership changes that are conditional on the current configuration.
 
 use crate::cluster::{Cluster, eventually, member};
 use raftyard::{ChangeError, ChangeIfError, LogIndex, MemberChange, NotChanged, NotProposed, ReplicaId};
 
-/// Two operators look at the same members, and each removes one of the three. Without the condition one would be left.
+/// Two operators see the same three members, and each removes a different one. Without the condition, only one member would
+/// remain.
 #[test]
-fn of_two_who_decide_by_the_same_members_one_changes_them() {
+fn only_one_of_two_changes_based_on_the_same_configuration_succeeds() {
     let cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -14,7 +15,7 @@ fn of_two_who_decide_by_the_same_members_one_changes_them() {
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     let remove = |node: u64| group.change_membership_if(seen, vec![MemberChange::Remove(ReplicaId(node))], "").wait();
 
-    // Whoever doesn't lead can't tell.
+    // Only the leader can evaluate the condition.
     let elsewhere = cluster.group(others[0]).change_membership_if(LogIndex(9), Vec::new(), "").wait();
     let elsewhere = elsewhere.expect_err("it doesn't lead");
     let not_leader = |error| matches!(error, NotChanged::NotProposed(NotProposed::NotLeader { .. }));
@@ -28,7 +29,7 @@ fn of_two_who_decide_by_the_same_members_one_changes_them() {
     });
     assert_eq!(left.members().len(), 2);
     assert!(left.members().contains(&member(others[1])));
-    // With what the first one was told, the next change goes on.
+    // The index that the first change returned is a valid condition for the next change.
     let back = vec![MemberChange::Demote(ReplicaId(others[1]))];
     group.change_membership_if(changed.index, back, "").wait().expect("nobody changed them since");
 }

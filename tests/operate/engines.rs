@@ -1,4 +1,4 @@
-//! Engines that block, fail, and take long to install a snapshot: what the other groups of their core notice.
+//! Engines that block, fail or install snapshots slowly must not affect the other groups on their core.
 
 use crate::cluster::{addresses, eventually, member};
 use raftyard::{
@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 const ODD: GroupId = GroupId(1);
 const OTHERS: std::ops::RangeInclusive<u64> = 2..=20;
 
-/// What the engines of a test are told, and tell.
+/// Controls and counters that a test shares with its engines.
 #[derive(Default)]
 struct Control {
-    /// While set, the odd group's engine stands still where it is.
+    /// While set, the engine of `ODD` blocks in `apply`.
     blocked: Mutex<bool>,
     released: Condvar,
-    /// How often that has happened.
+    /// Number of times that the engine has blocked.
     stands: AtomicUsize,
     open: AtomicUsize,
     /// How long a snapshot takes to install, in milliseconds.
@@ -128,7 +128,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// All groups have all nodes as members, and those of a node are on one core.
+    /// Starts `count` single-core nodes. Every group has a replica on every node.
     fn new(count: u64) -> Nodes {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
         let controls = (1..=count).map(|id| (NodeId(id), Arc::default())).collect();
@@ -175,7 +175,7 @@ fn count(node: &Node, group: GroupId) -> Option<u64> {
 }
 
 #[test]
-fn an_engine_that_blocks_makes_nobody_else_wait() {
+fn blocked_engine_does_not_delay_other_groups() {
     let nodes = Nodes::new(1);
     let node = &nodes.running[&NodeId(1)];
     OTHERS.chain([1]).for_each(|group| nodes.write(GroupId(group)));
@@ -198,7 +198,7 @@ fn an_engine_that_blocks_makes_nobody_else_wait() {
 }
 
 #[test]
-fn an_error_of_an_engine_stops_its_group_and_says_why() {
+fn engine_error_stops_its_group_and_is_reported() {
     let nodes = Nodes::new(1);
     let node = &nodes.running[&NodeId(1)];
     nodes.write(ODD);
@@ -207,7 +207,7 @@ fn an_error_of_an_engine_stops_its_group_and_says_why() {
     let failure = status.failure.expect("it failed");
     assert_eq!((status.role, &*failure.reason), (RoleName::Failed, "the disk is full of eels"));
     nodes.write(GroupId(2));
-    // The command is in the log, so that a restart alone does not help. The group can be removed.
+    // The command is in the log, so the group fails again after a restart. Removing the group is still possible.
     node.group(ODD).restart().wait().expect("it is opened");
     let times = eventually("the same failure", || {
         node.group(ODD).status().wait().ok()?.failure.filter(|failure| failure.times > 1)
@@ -231,7 +231,7 @@ fn engines_are_closed_when_their_node_has_shut_down() {
     assert_eq!(count(&nodes.running[&NodeId(1)], ODD), Some(2));
 }
 
-/// It takes three times as long as a transfer may stand still.
+/// The installation takes three times as long as `snapshot_timeout`.
 #[test]
 fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     let mut nodes = Nodes::new(3);
@@ -244,7 +244,7 @@ fn a_snapshot_that_takes_long_to_install_is_sent_once() {
     control.installs_for.store(3_000, Ordering::SeqCst);
     nodes.open(NodeId(3));
     let began = Instant::now();
-    // Its core goes on meanwhile.
+    // The core keeps serving other groups during the installation.
     let others = eventually("another group", || count(&nodes.running[&NodeId(3)], GroupId(2)));
     assert_eq!((others, control.installed.load(Ordering::SeqCst)), (0, 0), "after {:?}", began.elapsed());
     eventually("all commands", || (count(&nodes.running[&NodeId(3)], ODD)? >= 101).then_some(()));

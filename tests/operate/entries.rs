@@ -1,4 +1,4 @@
-//! The log as programs read it: ranges, and each entry as it is committed.
+//! Reading the log through the API: by range, and by following entries as they commit.
 
 use crate::cluster::{Cluster, GROUP, eventually, member};
 use raftyard::{
@@ -21,11 +21,11 @@ fn all(group: &GroupHandle, first: u64) -> Result<Vec<LogEntry>, EntriesError> {
 }
 
 #[test]
-fn the_log_is_the_same_on_all_members_also_after_a_restart() {
+fn log_is_identical_on_all_members_and_after_a_restart() {
     let mut cluster = Cluster::retaining(3, false, 1 << 20);
     cluster.create(3);
     let leader = cluster.group(cluster.leader());
-    // More than one answer holds.
+    // Write more than fits into one response.
     let large = vec![7; 200_000];
     for _ in 0..9 {
         leader.propose(large.clone()).wait().expect("applied");
@@ -41,13 +41,13 @@ fn the_log_is_the_same_on_all_members_also_after_a_restart() {
         cluster.nodes.remove(&node).expect("it runs").shutdown().expect("no core was lost");
     }
     [1, 2, 3].map(NodeId).into_iter().for_each(|node| cluster.open(node));
-    // Now it is on disk alone.
+    // After the restart, the entries must be read from disk.
     let back = || all(&cluster.group(2), 1).ok().filter(|entries| entries.len() >= read.len());
     assert_eq!(eventually("the log of before", back)[..read.len()], read);
 }
 
 #[test]
-fn whoever_follows_a_group_gets_each_entry_once_also_while_it_moves() {
+fn follow_yields_each_entry_once_while_the_group_moves() {
     let cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -77,7 +77,7 @@ fn whoever_follows_a_group_gets_each_entry_once_also_while_it_moves() {
 }
 
 #[test]
-fn members_are_told_and_what_is_compacted_is_said_to_be() {
+fn entries_include_membership_changes_and_report_compaction() {
     let cluster = Cluster::new(3, false);
     cluster.create(3);
     let group = cluster.group(cluster.leader());

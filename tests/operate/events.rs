@@ -1,11 +1,11 @@
-//! What a program hears that watches a whole node.
+//! The events that a subscriber to a node receives.
 
 use crate::cluster::{Cluster, GROUP, eventually};
 use raftyard::{Event, Events, MemberChange, NodeId, ReplicaId};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// Takes events on a thread of its own, so that one that never comes fails the test.
+/// Forwards events from a separate thread, so that the test can time out when an event is missing.
 fn watch(mut events: Events) -> Receiver<Event> {
     let (sender, receiver) = channel();
     std::thread::spawn(move || while events.wait().is_some_and(|event| sender.send(event).is_ok()) {});
@@ -24,9 +24,9 @@ fn expect(events: &Receiver<Event>, what: &str, is: impl Fn(&Event) -> bool) {
 }
 
 #[test]
-fn a_subscriber_hears_of_leaders_members_peers_and_the_end() {
+fn subscriber_receives_leader_membership_and_peer_events_until_shutdown() {
     let mut cluster = Cluster::new(3, false);
-    // Of two subscribers each gets everything.
+    // Each of the two subscribers receives every event.
     let [first, second] = [(); 2].map(|()| watch(cluster.nodes[&NodeId(1)].events()));
     cluster.create(3);
     let leader = cluster.leader();

@@ -53,7 +53,7 @@ struct Host {
 }
 
 impl Host {
-    /// Returns a data directory that contains [`GROUPS`] groups.
+    /// Creates a host whose data directory contains [`GROUPS`] groups.
     fn new() -> Host {
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
         let (node, data_dir) = (NodeId(1), dir.path().join("node"));

@@ -1,10 +1,10 @@
-//! Where a caller goes on who was told that a group is not on this node.
+//! Locating a group that is no longer on this node.
 
 use crate::cluster::{Cluster, GROUP, eventually};
 use raftyard::{CoreId, GroupId, GroupLocation, MemberChange, NodeId, ReplicaId, Unavailable};
 
 #[test]
-fn a_node_names_those_who_have_the_group_that_was_removed_from_it() {
+fn locate_names_the_remaining_nodes_of_a_removed_group() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let node = &cluster.nodes[&NodeId(3)];

@@ -1,4 +1,4 @@
-//! A node whose disk lost what it knew gets its replicas back from its peers, and nobody has to do anything.
+//! After data loss on a node's disk, its peers re-replicate its replicas without operator action.
 
 use crate::cluster::{Cluster, GROUP, eventually, member, read};
 use raftyard::{CreateGroupError, MemberChange, NodeId, ReadMode, ReplicaId, RoleName};
@@ -7,7 +7,8 @@ use std::path::Path;
 
 const BLOCK_BYTES: usize = 4096;
 
-/// Of the log of a node that is down only its last batch is left, which says that the others were durable.
+/// Zeroes all but the last batch in the newest segment of a stopped node. That batch proves that the earlier batches were
+/// durable.
 fn spoil_all_but_the_last_batch(node: &Path) {
     let mut segments: Vec<_> =
         fs::read_dir(node.join("wal-0")).expect("a log").map(|f| f.expect("a file").path()).collect();
@@ -23,7 +24,7 @@ fn spoil_all_but_the_last_batch(node: &Path) {
 }
 
 #[test]
-fn a_node_that_forgot_its_groups_gets_them_back_by_itself() {
+fn node_that_lost_its_log_is_repaired_automatically() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -36,7 +37,7 @@ fn a_node_that_forgot_its_groups_gets_them_back_by_itself() {
     let written = read(&cluster.group(leader), ReadMode::Index);
 
     cluster.open(NodeId(lost));
-    // Nobody may give it the old replica back: it would vote with no memory.
+    // Rejoining under the old replica id must fail, because the replica could vote again without knowing its earlier votes.
     let joined = cluster.nodes[&NodeId(lost)].join_group(GROUP, ReplicaId(lost)).wait();
     assert!(matches!(joined, Err(CreateGroupError::Forgetful { .. } | CreateGroupError::Exists(_))), "{joined:?}");
     let status = eventually("new replica that votes", || {
@@ -47,14 +48,14 @@ fn a_node_that_forgot_its_groups_gets_them_back_by_itself() {
     let members = status.configuration;
     assert_eq!((members.voters().count(), members.member_index(ReplicaId(lost))), (3, None));
     assert!(read(&cluster.group(lost), ReadMode::Follower) >= written, "its peers gave it everything");
-    // The other follower is not needed any more.
+    // The repaired replica and the leader form a majority without the other follower.
     let other = 6 - leader - lost;
     cluster.nodes.remove(&NodeId(other)).expect("it runs").shutdown().expect("no core was lost");
     cluster.leader();
 }
 
 #[test]
-fn a_voter_that_has_to_catch_up_first_is_added_in_one_step() {
+fn add_voter_when_caught_up_promotes_the_learner_automatically() {
     let cluster = Cluster::new(4, false);
     cluster.create(3);
     let group = cluster.group(cluster.leader());

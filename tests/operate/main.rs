@@ -1,4 +1,4 @@
-//! What operators and readers ask of a group on whole nodes: members, leadership, reads.
+//! Tests of membership changes, leadership and reads on complete nodes.
 
 mod ailing;
 mod answers;
@@ -26,7 +26,7 @@ use raftyard::{
 use std::time::{Duration, Instant};
 
 #[test]
-fn reads_see_what_was_acknowledged_before_them() {
+fn reads_see_all_previously_acknowledged_writes() {
     let cluster = Cluster::new(3, true);
     cluster.create(3);
     let leader = cluster.leader();
@@ -49,7 +49,7 @@ fn reads_see_what_was_acknowledged_before_them() {
 }
 
 #[test]
-fn a_lease_is_kept_over_a_restart() {
+fn voters_honour_a_lease_across_a_restart() {
     let mut cluster = Cluster::new(3, true);
     cluster.create(3);
     let leader = cluster.leader();
@@ -66,7 +66,7 @@ fn a_lease_is_kept_over_a_restart() {
 }
 
 #[test]
-fn leases_must_be_asked_for() {
+fn lease_reads_fail_unless_leases_are_enabled() {
     let cluster = Cluster::new(1, false);
     cluster.create(1);
     let leader = cluster.leader();
@@ -74,7 +74,7 @@ fn leases_must_be_asked_for() {
 }
 
 #[test]
-fn leadership_goes_where_it_is_sent() {
+fn leadership_transfers_to_the_requested_node() {
     let cluster = Cluster::new(3, false);
     cluster.create(3);
     for round in 0..6 {
@@ -93,7 +93,7 @@ fn leadership_goes_where_it_is_sent() {
 }
 
 #[test]
-fn members_come_and_go_while_the_group_serves() {
+fn group_keeps_serving_during_membership_changes() {
     let cluster = Cluster::new(4, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -114,7 +114,7 @@ fn members_come_and_go_while_the_group_serves() {
         (theirs.applied_index == ours.commit_index).then_some(theirs)
     });
     assert!(caught_up.configuration.is_learner(ReplicaId(4)));
-    // One of the others is replaced in one step, while a writer goes on.
+    // Replace a follower in one change, concurrently with a writer.
     let leaves = if leader == 3 { 2 } else { 3 };
     let writer = {
         let group = group.clone();
@@ -126,20 +126,20 @@ fn members_come_and_go_while_the_group_serves() {
     assert!(!members.is_joint() && members.is_voter(ReplicaId(4)) && members.member_index(ReplicaId(leaves)).is_none());
     assert!(cluster.told.lock().expect("no panic").iter().any(|(_, learners, why)| (*learners, &**why) == (1, "why")));
 
-    // The leader removes itself: it steps down, and the others go on.
+    // The leader removes itself and steps down. The remaining members keep serving.
     change(vec![MemberChange::Remove(ReplicaId(leader))]).expect("it sees its own removal");
     let refused = group.propose("x").wait().expect_err("it leads no more");
     assert!(matches!(refused, ProposeError::NotProposed(NotProposed::NotLeader { .. })), "{refused}");
     let next = cluster.leader();
     assert!(next != leader && next != leaves, "{next} is no member");
-    // Those who were removed stay quiet.
+    // The removed replicas must not disrupt the new leader.
     std::thread::sleep(Duration::from_millis(1_500));
     let status = cluster.group(next).status().wait().expect("it is here");
     assert_eq!((status.role, cluster.leader()), (RoleName::Leader, next));
 }
 
 #[test]
-fn a_lost_majority_is_replaced_by_force() {
+fn force_membership_recovers_from_a_lost_majority() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();
@@ -169,7 +169,7 @@ fn a_follower_that_lacks_compacted_entries_gets_a_snapshot() {
     let group = cluster.group(leader);
     let answers: Vec<_> = (0..2_000).map(|_| group.propose(vec![1; 2_000])).collect();
     let last = answers.into_iter().map(|answer| answer.wait().expect("applied").index).max().expect("2,000 of them");
-    // Whatever the log did by itself, now it has nothing of what the other lacks.
+    // Compact explicitly, so that the log lacks the follower's missing entries regardless of automatic compaction.
     group.compact(last).wait().expect("compacted");
     assert_eq!(group.compact(LogIndex(1)).wait(), Err(CompactError::Compacted { index: LogIndex(1), base: last }));
     let beyond = group.compact(LogIndex(last.0 + 1_000)).wait();

@@ -1,11 +1,11 @@
-//! Reads of a replica that has lost its group.
+//! Stale reads on a replica that has lost contact with its group.
 
 use crate::cluster::{Cluster, eventually};
 use raftyard::{NodeId, ReadError, ReadMode};
 use std::time::Duration;
 
 #[test]
-fn a_replica_that_is_alone_serves_who_accepts_an_old_state() {
+fn isolated_replica_serves_stale_reads() {
     let mut cluster = Cluster::new(3, false);
     cluster.create(3);
     let leader = cluster.leader();

@@ -1,5 +1,5 @@
-//! State machines with a storage of their own, of which one is lost, put back to an older state, or damaged, while its node is
-//! down: that group fails alone, and a restart has the other members refill it.
+//! State machines with their own storage, which is lost, rolled back or corrupted while the node is down. Only the affected
+//! group fails, and restarting the group re-replicates it from the other members.
 
 use crate::cluster::{addresses, eventually, member};
 use raftyard::{
@@ -12,11 +12,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The group whose storage is damaged; another one shares its node.
+/// The group whose storage is corrupted. It shares its node with a healthy group.
 const DAMAGED: GroupId = GroupId(1);
 const WHOLE: GroupId = GroupId(2);
 
-/// What the machines of a node have on their disk: the last command, and how many there were.
+/// The stored state of a node's state machines: for each group, the position of the last command and the command count.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<BTreeMap<GroupId, (LogPosition, u64)>>>);
 
@@ -92,7 +92,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// Both groups have fifty commands, and their logs no longer begin at the first.
+    /// Starts two groups with fifty commands each, and compacts the log of `DAMAGED` on node 3.
     fn new() -> Nodes {
         let ids = [1, 2, 3].map(NodeId);
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
@@ -135,12 +135,12 @@ impl Nodes {
         Path::new(self.dir.path()).join(format!("node-{id}"))
     }
 
-    /// Whoever leads applies one more command.
+    /// Applies one command through the leader.
     fn write(&self, group: GroupId) {
         eventually("a leader", || self.running.values().find(|node| node.group(group).propose("x").wait().is_ok()));
     }
 
-    /// Node 3 comes back, after `damage` to its storage.
+    /// Stops node 3, applies `damage` to its storage, and restarts it.
     fn restart_third(&mut self, panics: bool, damage: impl FnOnce(&Store)) -> Node {
         let id = NodeId(3);
         self.running.remove(&id).expect("it runs").shutdown().expect("no core was lost");
@@ -162,7 +162,7 @@ fn count(node: &Node, group: GroupId) -> Option<u64> {
 }
 
 #[test]
-fn a_group_whose_storage_is_lost_or_older_fails_alone_and_is_refilled() {
+fn lost_or_rolled_back_storage_fails_only_its_group_and_is_repaired() {
     let older = (LogPosition { index: LogIndex(20), term: Term(1) }, 19);
     for left in [None, Some(older)] {
         let mut nodes = Nodes::new();
@@ -180,7 +180,7 @@ fn a_group_whose_storage_is_lost_or_older_fails_alone_and_is_refilled() {
 }
 
 #[test]
-fn a_group_whose_machine_can_not_be_opened_fails_alone() {
+fn state_machine_that_cannot_be_opened_fails_only_its_group() {
     let mut nodes = Nodes::new();
     let third = nodes.restart_third(true, |_| ());
     assert_eq!(failure(&third), "its file is damaged");
@@ -189,9 +189,9 @@ fn a_group_whose_machine_can_not_be_opened_fails_alone() {
     nodes.write(DAMAGED);
 }
 
-/// One of them has failed, so that its machine can't be asked.
+/// One of the removed groups has failed, so it has no running state machine that could delete the data.
 #[test]
-fn removed_groups_leave_nothing_behind_and_the_others_keep_theirs() {
+fn removing_a_group_deletes_its_storage_but_shutdown_does_not() {
     let mut nodes = Nodes::new();
     let older = (LogPosition { index: LogIndex(20), term: Term(1) }, 19);
     let third = nodes.restart_third(false, |store| store.look().extend([(DAMAGED, older)]));
@@ -205,7 +205,7 @@ fn removed_groups_leave_nothing_behind_and_the_others_keep_theirs() {
 }
 
 #[test]
-fn a_position_that_can_not_be_is_no_reason_to_drop_the_log() {
+fn impossible_durable_position_does_not_discard_the_log() {
     let mut nodes = Nodes::new();
     let impossible = (LogPosition { index: LogIndex(45), term: Term(0) }, 44);
     let third = nodes.restart_third(false, |store| store.look().extend([(DAMAGED, impossible)]));

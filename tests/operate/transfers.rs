@@ -14,7 +14,7 @@ const GROUP: GroupId = GroupId(1);
 const SNAPSHOT_BYTES: u64 = 20_000_000;
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Holds nothing, and has a large snapshot of it. Counts what came of such snapshots.
+/// A stateless state machine with a large snapshot. It counts the snapshot bytes that it receives.
 struct Slow(Arc<AtomicU64>);
 
 impl StateMachine for Slow {
@@ -67,7 +67,7 @@ fn a_snapshot_that_takes_long_to_install_is_not_sent_twice() {
             pin: false,
             cores: 1,
             snapshot_timeout: SNAPSHOT_TIMEOUT,
-            // What is written meanwhile would soon be compacted.
+            // Retain little, so that entries written during the transfer would normally be compacted.
             retain_entries: 10,
             retain_bytes: 1_000,
             ..NodeConfig::default()
@@ -91,7 +91,7 @@ fn a_snapshot_that_takes_long_to_install_is_not_sent_twice() {
         let last = group.propose("x").wait().expect("applied").index;
         (replica.status().wait().ok()?.applied_index.0 + 5 > last.0).then_some(())
     });
-    // Another transfer that was begun meanwhile would be there by then.
+    // If a second transfer had started, its data would arrive during this wait.
     std::thread::sleep(SNAPSHOT_TIMEOUT * 2);
     let taken = taken.load(Ordering::Relaxed);
     assert!((SNAPSHOT_BYTES..SNAPSHOT_BYTES * 3 / 2).contains(&taken), "{taken} bytes came");

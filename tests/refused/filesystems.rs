@@ -1,13 +1,14 @@
-//! Filesystems on which a log would lose what it acknowledged, or can't be written: each mounted for one node process alone, in
-//! namespaces of its own. Where the system doesn't allow that a test says so, and is skipped.
+//! A node must reject filesystems on which its log would lose acknowledged writes or cannot be written. Each test mounts such a
+//! filesystem in private namespaces for one node process. If the system does not allow that, the test prints a message and is
+//! skipped.
 
 use crate::process::{assert_names, node_of, outcome};
 use crate::{config, open, temp_dir};
 use std::path::Path;
 use std::process::Command;
 
-/// Starts a node in `dir/place` after `mounts`, a shell script that runs in `dir`: its only line of complaint. `None` if the
-/// system doesn't allow these mounts.
+/// Runs the shell script `mounts` in `dir`, starts a node in `dir/place`, and returns its one-line error. Returns `None` if the
+/// system does not allow these mounts.
 fn complaint(namespaces: &str, dir: &Path, mounts: &str, place: &str) -> Option<String> {
     let (arguments, (name, value)) = node_of(&config(&dir.join(place)));
     let script = format!("cd \"$0\"\n{mounts}\ncd /\necho mounted\nexec \"$@\"");
@@ -32,7 +33,7 @@ fn complaint(namespaces: &str, dir: &Path, mounts: &str, place: &str) -> Option<
 const IN_USER_NAMESPACE: &str = "-rm";
 
 #[test]
-fn an_overlay_above_memory() {
+fn overlay_on_tmpfs_is_rejected() {
     let dir = temp_dir();
     let mounts = "mkdir memory node; mount -t tmpfs tmpfs memory; cd memory; mkdir lower upper work
         mount -t overlay overlay -o userxattr,lowerdir=lower,upperdir=upper,workdir=work ../node";
@@ -41,7 +42,7 @@ fn an_overlay_above_memory() {
 }
 
 #[test]
-fn an_overlay_that_syncs_nothing() {
+fn volatile_overlay_is_rejected() {
     let dir = temp_dir();
     let mounts = "mkdir lower upper work node
         mount -t overlay overlay -o volatile,userxattr,lowerdir=lower,upperdir=upper,workdir=work node";
@@ -49,9 +50,9 @@ fn an_overlay_that_syncs_nothing() {
     assert_names(&line, &["node/data", "mounted volatile"]);
 }
 
-/// A log may be on a filesystem of its own. What it has elsewhere stays as it is.
+/// A log can be on a separate filesystem. The failed startup must not modify the rest of the data directory.
 #[test]
-fn a_log_in_memory() {
+fn log_on_tmpfs_is_rejected() {
     let dir = temp_dir();
     drop(open(config(&dir.path().join("data"))).expect("starts"));
     let mounts = "mount -t tmpfs tmpfs data/wal-0";
@@ -60,9 +61,9 @@ fn a_log_in_memory() {
     drop(open(config(&dir.path().join("data"))).expect("starts without that mount"));
 }
 
-/// Only root can make such a device.
+/// Only root can create such a device.
 #[test]
-fn a_device_with_large_blocks() {
+fn device_with_large_blocks_is_rejected() {
     let dir = temp_dir();
     let mounts = "truncate -s 1G image; mkdir node
         device=$(losetup --find --show --sector-size 16384 image)

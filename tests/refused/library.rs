@@ -1,4 +1,4 @@
-//! What a node refuses at its start, and in which words.
+//! The errors that `Node::open` returns when a node cannot start.
 
 use crate::{config, open, temp_dir};
 use raftyard::{ConfigError, NodeConfig, NodeId, OpenError, PreflightError, StartError};
@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
 #[test]
-fn a_directory_in_use() {
+fn directory_in_use_is_rejected() {
     let dir = temp_dir();
     let _first = open(config(dir.path())).expect("the first starts");
     let error = open(config(dir.path())).expect_err("the second is refused");
@@ -23,7 +23,7 @@ fn a_directory_is_free_again_after_a_shutdown() {
 }
 
 #[test]
-fn a_directory_of_another_node_or_cluster() {
+fn directory_of_another_node_or_cluster_is_rejected() {
     let dir = temp_dir();
     drop(open(config(dir.path())).expect("starts"));
     let other = NodeConfig { node: NodeId(2), ..config(dir.path()) };
@@ -35,8 +35,8 @@ fn a_directory_of_another_node_or_cluster() {
 }
 
 #[test]
-fn a_directory_in_memory() {
-    // Only looked at, never written: the refusal comes before the lock file.
+fn directory_on_tmpfs_is_rejected() {
+    // This test never writes to the directory, because the node rejects it before creating the lock file.
     let shm = Path::new("/dev/shm");
     let is_tmpfs = std::fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(" /dev/shm tmpfs "));
     if !is_tmpfs {
@@ -48,7 +48,7 @@ fn a_directory_in_memory() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn port_in_use_is_reported() {
     let dir = temp_dir();
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let address = taken.local_addr().expect("bound");
@@ -56,17 +56,17 @@ fn a_port_in_use() {
     assert!(matches!(error, OpenError::Core(StartError::PortInUse { address: named }) if named == address), "{error}");
     assert!(error.to_string().contains(&address.to_string()), "{error}");
     drop(taken);
-    // The failed start left nothing behind that would keep the next from starting.
+    // The failed startup must leave nothing behind that blocks the next startup.
     open(NodeConfig { listen: address, ..config(dir.path()) }).expect("starts when the port is free");
 }
 
 #[test]
-fn more_cores_than_the_machine() {
+fn more_pinned_cores_than_cpus_are_rejected() {
     let dir = temp_dir();
     let listen = (Ipv4Addr::LOCALHOST, 1024).into();
     let cpus = rustix::thread::sched_getaffinity(None).expect("the CPUs of this thread").count();
     let cores = u16::try_from(cpus + 1).expect("few CPUs");
-    // One too many, and so many that too little memory may be locked for them as well: the CPUs are what to name.
+    // Try one core too many, and a count that also exceeds the locked-memory limit. Both errors must name the CPU count.
     for cores in [cores, NodeConfig::CORES_MAX] {
         let error = open(NodeConfig { cores, pin: true, listen, ..config(dir.path()) }).expect_err("too many");
         let refused = PreflightError::Cores { cores, cpus: cpus as usize };
@@ -76,7 +76,7 @@ fn more_cores_than_the_machine() {
 }
 
 #[test]
-fn a_value_that_cannot_be() {
+fn out_of_range_setting_is_rejected() {
     let dir = temp_dir();
     for value in [0, usize::MAX] {
         let error = open(NodeConfig { mailbox_max: value, ..config(dir.path()) }).expect_err("no such mailbox");

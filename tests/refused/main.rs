@@ -1,4 +1,4 @@
-//! What a node refuses at its start: as the library's errors, and as whoever runs a node process sees it.
+//! Startup errors of a node, both as library errors and as the output of a node process.
 
 mod filesystems;
 mod library;

@@ -1,7 +1,7 @@
-//! Every refusal of a node's start as whoever runs one sees it: a process that ends with one line on standard error and a
-//! non-zero exit code. What the kernel refuses is in `tests/refused_by_system.rs`, flags are in `bench.rs`.
+//! Startup errors as an operator sees them: the process prints one line to stderr and exits with a non-zero code. Kernel
+//! restrictions are tested in `tests/refused_by_system.rs`, and invalid flags in `tests/bench`.
 //!
-//! The node process is this very test program, started again with [`ENVIRONMENT`] set.
+//! The node process is this test binary, re-executed with [`ENVIRONMENT`] set.
 
 use crate::{config, open, temp_dir};
 use raftyard::{NodeConfig, NodeId};
@@ -11,10 +11,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Set for a node process: `NODE;CLUSTER;CORES;PIN;LISTEN;DIRECTORY`.
+/// The variable that configures a node process: `NODE;CLUSTER;CORES;PIN;LISTEN;DIRECTORY`.
 const ENVIRONMENT: &str = "RAFTYARD_REFUSED_NODE";
 
-/// Not a test: the node of the processes that the tests start. Run as a test by itself it does nothing.
+/// The entry point of the node processes that the tests spawn. It does nothing when it runs as an ordinary test.
 #[test]
 fn node_process() {
     let Ok(text) = std::env::var(ENVIRONMENT) else { return };
@@ -29,7 +29,7 @@ fn node_process() {
         data_dir: part().into(),
         ..NodeConfig::default()
     };
-    // Warnings would be lines, too, as in the `raftyard` program.
+    // Log warnings to stderr, as the `raftyard` binary does, so that the tests count them as extra lines.
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::WARN).init();
     match open(config) {
         Ok(node) => node.shutdown().expect("no core was lost"),
@@ -40,21 +40,21 @@ fn node_process() {
     }
 }
 
-/// What this program has to be started with to be a node with that configuration: arguments, and a variable.
+/// Returns the arguments and the environment variable that make this binary run a node with `config`.
 pub(crate) fn node_of(config: &NodeConfig) -> ([&'static str; 3], (&'static str, String)) {
     let NodeConfig { node, cluster, cores, pin, listen, data_dir, .. } = config;
     let value = format!("{node};{cluster};{cores};{pin};{listen};{}", data_dir.display());
     (["process::node_process", "--exact", "--nocapture"], (ENVIRONMENT, value))
 }
 
-/// Starts a process with that configuration: `Ok` when the node served, or its only line of complaint.
+/// Runs a node process. Returns `Ok` if the node started, and otherwise its one-line error.
 fn start(config: &NodeConfig) -> Result<(), String> {
     let (arguments, (name, value)) = node_of(config);
     let mut command = Command::new(std::env::current_exe().expect("this program"));
     outcome(&command.args(arguments).env(name, value).output().expect("this program starts"))
 }
 
-/// How the process of a node ended: `Ok` when it served, or its only line of complaint.
+/// Checks the output of a node process. Returns `Ok` if the node started, and otherwise its one-line error.
 pub(crate) fn outcome(output: &Output) -> Result<(), String> {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() {
@@ -79,7 +79,7 @@ pub(crate) fn assert_names(line: &str, words: &[&str]) {
 }
 
 #[test]
-fn a_directory_in_use_by_another_process() {
+fn directory_in_use_by_another_process_is_rejected() {
     let dir = temp_dir();
     let ours = open(config(dir.path())).expect("starts");
     let line = complaint(&config(dir.path()));
@@ -89,7 +89,7 @@ fn a_directory_in_use_by_another_process() {
 }
 
 #[test]
-fn a_file_in_the_place_of_the_directory() {
+fn file_instead_of_a_directory_is_rejected() {
     let dir = temp_dir();
     let file = dir.path().join("notes");
     std::fs::write(&file, "mine").expect("a file");
@@ -98,7 +98,7 @@ fn a_file_in_the_place_of_the_directory() {
 }
 
 #[test]
-fn a_directory_of_another_node_or_cluster() {
+fn directory_of_another_node_or_cluster_is_rejected() {
     let dir = temp_dir();
     start(&config(dir.path())).expect("starts");
     let line = complaint(&NodeConfig { node: NodeId(2), ..config(dir.path()) });
@@ -109,7 +109,7 @@ fn a_directory_of_another_node_or_cluster() {
 }
 
 #[test]
-fn a_directory_in_memory() {
+fn directory_on_tmpfs_is_rejected() {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     if !mounts.contains(" /dev/shm tmpfs ") {
         eprintln!("skipped: /dev/shm is no tmpfs here");
@@ -119,7 +119,7 @@ fn a_directory_in_memory() {
 }
 
 #[test]
-fn a_port_in_use() {
+fn port_in_use_is_reported() {
     let dir = temp_dir();
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listen = taken.local_addr().expect("bound");
@@ -128,7 +128,7 @@ fn a_port_in_use() {
 }
 
 #[test]
-fn more_cores_than_the_machine() {
+fn more_pinned_cores_than_cpus_are_rejected() {
     let dir = temp_dir();
     let cpus = rustix::thread::sched_getaffinity(None).expect("the CPUs of this thread").count();
     let cores = u16::try_from(cpus + 1).expect("few CPUs");
@@ -138,9 +138,9 @@ fn more_cores_than_the_machine() {
     assert_eq!(std::fs::read_dir(dir.path()).expect("there").count(), 0, "nothing was made");
 }
 
-/// Both copies of a segment's header are gone: nothing in it can be told from rubbish any more.
+/// Without either copy of its header, a segment's contents cannot be distinguished from garbage.
 #[test]
-fn a_damaged_log() {
+fn segment_with_both_headers_corrupt_is_rejected() {
     let dir = temp_dir();
     start(&config(dir.path())).expect("a first start");
     let file = dir.path().join("wal-0/segment-0000000000000001.wal");

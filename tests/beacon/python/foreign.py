@@ -1,9 +1,9 @@
-"""Members of another make, in Python: from the documented messages alone they take part in a live cluster.
+"""Checks that an independent Python implementation of the documented messages can take part in a live cluster.
 
-Usage: foreign.py RAFTYARD    (the program; scripts/beacon.sh python builds it and installs what this needs)
+Usage: foreign.py RAFTYARD (path of the binary; scripts/beacon.sh python builds it and installs the dependencies)
 
-Members 1 to 3 are `raftyard beacon` processes. Members 4 and 5 are this script: they answer what they are asked, and ask
-what no Raftyard member would. Every answer is compared with what docs/beacon.md says.
+Members 1 to 3 are `raftyard beacon` processes. This script acts as members 4 and 5, which reply to requests and send
+requests that no Raftyard member would send. Every response is compared with docs/beacon.md.
 """
 
 import concurrent.futures
@@ -18,7 +18,7 @@ import time
 import grpc
 from grpc_tools import protoc
 
-# Without what Raftyard adds: a foreign member doesn't know that.
+# This omits Raftyard's extensions, which a foreign member does not know.
 PROTO = """
 syntax = "proto3";
 package %s;
@@ -35,9 +35,9 @@ message reqVote {
 message reqVoteReturn { int32 term = 1; bool voteGranted = 2; }
 """
 
-# Long enough that no member loses patience between two calls of this script.
+# Long enough that no member starts an election between two calls from this script.
 ELECTION_TIMEOUT_MS = (4000, 5000)
-# Only decides when a hanging run fails.
+# This deadline only determines when a hung run fails.
 WITHIN_SECONDS = 60
 
 
@@ -56,7 +56,7 @@ rafts, rafts_grpc = generate("rafts")
 
 
 class Foreign(raft_grpc.RaftServicer):
-    """Follows whoever leads, and votes for nobody."""
+    """Follows any leader and never grants a vote."""
 
     def heartbeat(self, beat, _):
         return raft.hBeatReturn(term=max(beat.term, 0), success=beat.term >= 0)
@@ -159,7 +159,7 @@ def run(program, addresses):
         checks.equal("an upper-case method", error.code(), grpc.StatusCode.UNIMPLEMENTED)
     checks.equal("and nothing has changed", everybody(), [(term, False)] * 3)
 
-    # From here on members 4 and 5 disturb the cluster, in terms that it doesn't reach by itself meanwhile.
+    # From here on, members 4 and 5 disrupt the cluster. They use terms that the cluster cannot reach during the test.
     term += 100
     checks.equal("a vote", vote(0, term=term, candidateId="4", timestamp=5, **high), (term, True))
     checks.equal("a second one of the term", vote(0, term=term, candidateId="5", timestamp=1, **high), (term, False))

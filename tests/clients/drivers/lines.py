@@ -1,4 +1,4 @@
-"""The loop of the drivers in Python."""
+"""The request loop that the Python drivers share."""
 
 import sys
 from collections.abc import Callable

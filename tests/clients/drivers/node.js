@@ -1,4 +1,4 @@
-// Drives ioredis or node-redis, as the first argument says.
+// Drives ioredis or node-redis, selected by the first argument.
 const [library, password, ...ports] = process.argv.slice(2);
 const nodes = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
 const unlock = require("node:fs").readFileSync("unlock.lua", "utf8");

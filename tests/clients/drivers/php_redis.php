@@ -1,5 +1,5 @@
 <?php
-// Drives phpredis. After an error it connects anew, as the next request to a PHP application does.
+// Drives phpredis. It reconnects after an error, as the next request to a PHP application would.
 
 function connect(int $failover): RedisCluster
 {
@@ -27,7 +27,7 @@ while ($line = fgets(STDIN)) {
             "lock" => $client->set($key, $value, ["nx", "ex" => 3]),
             "unlock" => $client->eval(file_get_contents("unlock.lua"), [$key, $value], 1),
         };
-        // Most errors are not thrown, and look like a missing key.
+        // phpredis does not throw for most errors. It returns the same value as for a missing key.
         $error = $client->getLastError() ?? $reader->getLastError();
         if ($error || $result === null) {
             throw new RuntimeException($error ?? "failed");

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Drives redis-cli. After an error it begins at the next node.
+# Drives redis-cli. After an error it switches to the next node.
 export REDISCLI_AUTH=$1
 shift
 
@@ -22,7 +22,7 @@ operate() {
     replica_get) send READONLY "GET $key" ;;
     set) send "SET $key $value" ;;
     set_for_10_ms) send "SET $key $value PX 10" ;;
-    # A redirect within MULTI would have redis-cli send the rest without it.
+    # After a redirect inside MULTI, redis-cli would send the remaining commands outside the transaction.
     incr_both) send "EVAL \"return {redis.call('incr', KEYS[1]), redis.call('incr', KEYS[2])}\" 2 $key $value" ;;
     save_session) send "HSET $key user $value" "EXPIRE $key 86400" ;;
     load_session) send "HGET $key user" ;;

@@ -1,4 +1,4 @@
-"""Drives redis-py. The first argument is the version of the protocol."""
+"""Drives redis-py. The first argument is the RESP version."""
 
 import sys
 
@@ -19,7 +19,7 @@ client, reader = (
 
 
 def incr_both(first: str, second: str) -> object:
-    # Before version 6 only the connection to a single node has transactions, and it follows no redirects.
+    # Before version 6, only a single-node connection supports transactions, and it does not follow redirects.
     client.exists(first)
     owner = client if redis.VERSION[0] >= 6 else client.get_redis_connection(client.get_node_from_key(first))
     return owner.pipeline(transaction=True).incr(first).incr(second).execute()

@@ -1,7 +1,7 @@
-//! Three nodes, one of which has a disk that begins to fail.
+//! Runs three nodes and makes the disk of one node fail.
 //!
-//! What must hold: that node's log latches and acknowledges nothing more, the other two lead its groups, and values are
-//! acknowledged by way of them.
+//! That node's log must latch the failure and acknowledge nothing more. The other two nodes must take over its groups and keep
+//! acknowledging writes.
 
 use crate::Broken;
 use crate::load::Load;
@@ -11,19 +11,19 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-/// Acknowledged before the disk fails, in every group.
+/// Number of writes that every group must acknowledge before the disk fails.
 const BEFORE: u64 = 20;
-/// Acknowledged after it failed, in every group that other nodes hold.
+/// Number of writes that every replicated group must acknowledge after the disk fails.
 const AFTER: u64 = 20;
-/// When the disk fails at the latest, after that.
+/// Maximum random delay between the initial writes and the disk failure.
 const FAILS_AFTER_MS_MAX: u32 = 1500;
-/// How long the rig's own steps may take.
+/// Timeout for the steps of the test rig itself.
 const RIG_WITHIN: Duration = Duration::from_secs(60);
-/// How long the log may take until a write meets the error.
+/// Maximum time until a log write hits the error.
 const LATCHES_WITHIN: Duration = Duration::from_secs(20);
-/// How long the other nodes may take until all groups serve.
+/// Maximum time until the other nodes serve all replicated groups.
 const MOVES_WITHIN: Duration = Duration::from_secs(5);
-/// How long the load goes on then.
+/// How long the load continues after the failover.
 const GOES_ON: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(load: &Load, trigger: &Path, seed: u64) -> Result<String, Broken> {
@@ -32,7 +32,7 @@ pub(crate) fn run(load: &Load, trigger: &Path, seed: u64) -> Result<String, Brok
     if load.wait_for_more(&load.nodes.groups(), BEFORE, RIG_WITHIN).is_none() {
         return Err(format!("the rig: nothing to break the disk under; others: {}", load.refusals()));
     }
-    // At any place of a segment, and in any step of the next one's making.
+    // The random delay lets the failure hit any offset in a segment, and any step of preparing the next segment.
     std::thread::sleep(Duration::from_millis(Random::new(seed).below(FAILS_AFTER_MS_MAX).into()));
     let led = led_by_first(load, &shared);
     if led == 0 {
@@ -64,7 +64,7 @@ pub(crate) fn run(load: &Load, trigger: &Path, seed: u64) -> Result<String, Brok
     ))
 }
 
-/// How many groups have their leader on the first node, as that node tells.
+/// Counts the groups that the first node reports that it leads.
 fn led_by_first(load: &Load, groups: &[GroupId]) -> usize {
     let leads = |group: &&GroupId| {
         let status = load.nodes.group(0, **group).status().wait();

@@ -1,7 +1,7 @@
-//! A disk that fills up while a node writes, and has room again later.
+//! Fills the disk while a node writes, and frees the space later.
 //!
-//! What must hold: values are refused as `DiskFull`, the log doesn't fail, reads go on, and when there is room again the
-//! node serves again by itself.
+//! Writes must be rejected with `DiskFull`, the log must not fail, and reads must keep working. The node must resume writing
+//! automatically when space is available.
 
 use crate::load::Load;
 use crate::random::Random;
@@ -12,20 +12,20 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// How a refusal for want of space is called.
+/// Name of the error for a full disk.
 const DISK_FULL: &str = "DiskFull";
 
-/// Acknowledged before the disk is filled, in every group.
+/// Number of writes that every group must acknowledge before the disk is filled.
 const BEFORE: u64 = 20;
-/// Acknowledged after there is room again, in every group.
+/// Number of writes that every group must acknowledge after space is freed.
 const AFTER: u64 = 20;
-/// How long the rig's own steps may take.
+/// Timeout for the steps of the test rig itself.
 const RIG_WITHIN: Duration = Duration::from_secs(60);
-/// What the filler leaves at most, for the log to eat.
+/// Maximum free space that the filler file leaves for the log to consume.
 const LEFT_BYTES_MAX: u32 = 4 << 20;
 /// How long the disk stays full.
 const STAYS_FULL: Duration = Duration::from_secs(2);
-/// How long the node may take to serve again.
+/// Maximum time until the node accepts writes again.
 const RESUMES_WITHIN: Duration = Duration::from_secs(15);
 
 pub(crate) fn run(load: &Load, filler: &Path, place: &Place) -> Result<String, Broken> {
@@ -74,11 +74,11 @@ fn judge_log(load: &Load) -> Result<(), Broken> {
     Err(format!("the log failed on a full disk; refused as {DISK_FULL}: {full}; others: {}", load.refusals()))
 }
 
-/// Takes all of the disk's space but `left` bytes. Returns how much that was.
+/// Allocates all free space on the disk except `left` bytes. Returns the number of bytes allocated.
 fn fill(filler: &Path, left: u64) -> io::Result<u64> {
     let file = File::create(filler)?;
     let mut filled = 0;
-    // The log takes space at the same time, so it goes in ever smaller steps.
+    // The log allocates space concurrently, so take only half of the remainder in each step.
     loop {
         let free = statvfs(filler)?;
         let step = ((free.f_bavail * free.f_frsize).saturating_sub(left) / 2).next_multiple_of(4096);

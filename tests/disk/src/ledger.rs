@@ -1,6 +1,6 @@
-//! What was acknowledged, written down on a disk that stays well: a line for each, before anybody counts it.
+//! Records acknowledged writes on a healthy disk. Each write is appended as one line before it is counted.
 //!
-//! The machine goes on when the disk under test fails, so a line is safe as soon as the system has taken it.
+//! The host keeps running when the disk under test fails, so a line is safe as soon as the kernel has accepted it.
 
 use raftyard::{GroupId, LogIndex};
 use std::fs::{File, OpenOptions};
@@ -11,32 +11,32 @@ use std::sync::Mutex;
 /// One acknowledged value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
-    /// Its group.
+    /// The group that acknowledged the value.
     pub(crate) group: GroupId,
-    /// Its number.
+    /// The number from which the value is derived.
     pub(crate) number: u64,
-    /// Where the answer said that it was applied.
+    /// The log index that the response reported.
     pub(crate) index: LogIndex,
 }
 
-/// A ledger that is being written.
+/// A ledger that is open for appending.
 pub(crate) struct Ledger(Mutex<File>);
 
 impl Ledger {
-    /// Goes on with the ledger at `path`, or begins it.
+    /// Opens the ledger at `path`, and creates it if necessary.
     pub(crate) fn open(path: &Path) -> io::Result<Ledger> {
         let file = OpenOptions::new().append(true).create(true).open(path)?;
         Ok(Ledger(Mutex::new(file)))
     }
 
-    /// Writes a line in one piece.
+    /// Appends an entry as a single line.
     pub(crate) fn append(&self, entry: Entry) -> io::Result<()> {
         let line = format!("{} {} {}\n", entry.group, entry.number, entry.index);
         self.0.lock().expect("nobody panicked with it").write_all(line.as_bytes())
     }
 }
 
-/// All that a ledger holds. A missing one holds nothing. A last line without an end is one whose writer was killed.
+/// Reads all entries. A missing ledger is empty. An unterminated last line comes from a killed writer and is ignored.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<Entry>> {
     let text = match std::fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),

@@ -1,5 +1,5 @@
-//! Writers: threads that propose numbered values without pause, follow the leaders, write down what is acknowledged,
-//! and count what is not.
+//! Writer threads that continuously propose numbered values and follow the leaders. They record acknowledged values in the
+//! ledger and count errors.
 
 use crate::ledger::{Entry, Ledger};
 use crate::nodes::Nodes;
@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Values under way at a time.
+/// Number of writer threads, each with one proposal in flight.
 const WRITERS: u64 = 16;
-/// Pause after an answer other than an acknowledgement.
+/// Delay before retrying a rejected proposal.
 const BACK_OFF: Duration = Duration::from_millis(2);
-/// Pause between two looks.
+/// Polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// A load that runs until the process ends.
@@ -23,18 +23,18 @@ pub(crate) struct Load {
     pub(crate) nodes: Nodes,
     ledger: Ledger,
     next: AtomicU64,
-    /// By group, from group 1 on.
+    /// Number of acknowledged writes per group, starting with group 1.
     acknowledged: Vec<AtomicU64>,
-    /// Every other answer, by its name.
+    /// Number of errors, by error name.
     refused: Mutex<BTreeMap<String, u64>>,
-    /// The log of the first node was seen to have failed.
+    /// Set once a writer has seen that the first node's log failed.
     failed: AtomicBool,
-    /// Acknowledgements by the first node for what was proposed after that.
+    /// Number of writes that were proposed after `failed` was set and that the first node still acknowledged.
     acknowledged_after: AtomicU64,
 }
 
 impl Load {
-    /// Starts the writers. The groups exist.
+    /// Starts the writers. The groups must already exist.
     pub(crate) fn start(nodes: Nodes, ledger: Ledger, run: u64, seed: u64) -> Arc<Load> {
         let load = Arc::new(Load {
             acknowledged: nodes.groups().iter().map(|_| AtomicU64::new(0)).collect(),
@@ -67,25 +67,25 @@ impl Load {
         self.failed.load(Ordering::SeqCst)
     }
 
-    /// What the first node acknowledged of values that were proposed after its log was seen to have failed.
+    /// Number of writes that the first node acknowledged although they were proposed after its log was seen to have failed.
     pub(crate) fn acknowledged_after(&self) -> u64 {
         self.acknowledged_after.load(Ordering::SeqCst)
     }
 
-    /// How often an answer was given that has `name` in its name.
+    /// Counts the errors whose name contains `name`.
     pub(crate) fn refused_as(&self, name: &str) -> u64 {
         let refused = self.refused.lock().expect("nobody panicked with it");
         refused.iter().filter(|(answer, _)| answer.contains(name)).map(|(_, count)| count).sum()
     }
 
-    /// All answers other than acknowledgements, with their numbers.
+    /// Formats all errors with their counts.
     pub(crate) fn refusals(&self) -> String {
         let refused = self.refused.lock().expect("nobody panicked with it");
         let told = refused.iter().map(|(answer, count)| format!("{answer}={count}")).collect::<Vec<_>>();
         if told.is_empty() { "none".to_owned() } else { told.join(" ") }
     }
 
-    /// Waits until something holds. Says whether it did in time.
+    /// Polls until the condition holds. Returns the elapsed time, or `None` on timeout.
     pub(crate) fn wait_for(&self, within: Duration, mut holds: impl FnMut(&Load) -> bool) -> Option<Duration> {
         let began = Instant::now();
         while !holds(self) {
@@ -97,13 +97,14 @@ impl Load {
         Some(began.elapsed())
     }
 
-    /// Waits until each of the groups has `more` acknowledged values than now.
+    /// Waits until each of the groups has acknowledged `more` additional writes.
     pub(crate) fn wait_for_more(&self, groups: &[GroupId], more: u64, within: Duration) -> Option<Duration> {
         let enough = groups.iter().map(|group| (*group, self.acknowledged_in(*group) + more)).collect::<Vec<_>>();
         self.wait_for(within, |load| enough.iter().all(|(group, enough)| load.acknowledged_in(*group) >= *enough))
     }
 
-    /// Reads each group once on the first node. Says how many answered, with at least what was acknowledged before.
+    /// Reads each group once on the first node. Returns the number of groups whose response covers all earlier acknowledged
+    /// writes.
     pub(crate) fn read_all(&self) -> usize {
         let read = |group: &GroupId| {
             let before = self.acknowledged_in(*group);
@@ -120,11 +121,11 @@ impl Load {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let hosts = self.nodes.hosts_of(group);
             let mut place = random.below(hosts as u32) as usize;
-            // Each host once or twice, for one may just be taking over; then another group has its turn.
+            // Allow two attempts per host, because a host may be in the middle of taking over. Then move on to another group.
             for _ in 0..2 * hosts {
                 match self.propose(place, group, number) {
                     Ok(()) => break,
-                    // It may be applied, so the number is used up.
+                    // The value may still be applied, so its number must not be proposed again.
                     Err(ProposeError::Unknown(_)) => break,
                     Err(ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(node) })) => {
                         place = node.0 as usize - 1;

@@ -1,8 +1,8 @@
-//! The workload of the scripts that break real disks under Raftyard (`scripts/power_loss.sh`, `scripts/disk_full.sh`,
-//! `scripts/disk_error.sh`): writes numbered values, writes down what is acknowledged on a disk that stays well, and
-//! compares later. The scripts make, break and mend the disks.
+//! The workload for the disk fault scripts (`scripts/power_loss.sh`, `scripts/disk_full.sh`, `scripts/disk_error.sh`). It
+//! writes numbered values, records the acknowledged values on a healthy disk, and verifies them later. The scripts create,
+//! break and repair the disks.
 //!
-//! It never ends a node in good order: the process just goes, as in a crash.
+//! This program never shuts a node down cleanly. The process simply exits, as in a crash.
 
 mod error;
 mod full;
@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a load goes on after its log failed: long enough to catch what must not be acknowledged any more.
+/// How long the load continues after the log has failed, in order to catch acknowledgements that must no longer occur.
 const AFTER_FAILURE: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Parser)]
@@ -88,7 +88,7 @@ enum Command {
     },
 }
 
-/// A promise that was found broken, or a failure of the rig; the text says which.
+/// Describes a violated guarantee or a failure of the test rig.
 type Broken = String;
 
 fn main() -> ExitCode {
@@ -102,7 +102,7 @@ fn main() -> ExitCode {
             start(&arguments.place).and_then(|load| error::run(&load, trigger, arguments.place.seed))
         }
     };
-    // Not by a return: what a node does in good order at its end is not under test, and a dead disk may make it wait.
+    // Exit without running destructors. Clean shutdown is not under test, and it could block on a dead disk.
     let code = match done {
         Ok(summary) => {
             println!("{summary}");

@@ -1,4 +1,4 @@
-//! The nodes under test: one, or three in this process, each with a directory of its own.
+//! The nodes under test. One or three nodes run in this process, each with a separate directory.
 
 use crate::ports;
 use crate::value;
@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Groups with a replica on every node.
+/// Number of groups with a replica on every node.
 const SHARED_GROUPS: u64 = 12;
-/// Groups that the first of several nodes holds alone: what they acknowledge is on its disk or nowhere.
+/// Number of groups whose only replica is on the first of several nodes. Their durability depends on that node's disk.
 const LONE_GROUPS: u64 = 4;
 
 /// How the nodes are started.
@@ -24,15 +24,14 @@ pub(crate) struct Settings {
     pub(crate) durability: Durability,
     pub(crate) segment_bytes: u64,
     pub(crate) write_mode: WriteMode,
-    /// Batches being written at once.
+    /// Maximum number of batches in flight.
     pub(crate) wal_depth: usize,
 }
 
-/// What one replica applied, in order: each index, and the number of the value that was found there, `None` where its
-/// bytes are not the right ones.
+/// The index and value number of each command that a replica applied, in order. The number is `None` for a corrupt value.
 pub(crate) type Sequence = Vec<(LogIndex, Option<u64>)>;
 
-/// All nodes, from node 1 on.
+/// All nodes, starting with node 1.
 pub(crate) struct Nodes(Vec<OpenNode>);
 
 struct OpenNode {
@@ -42,7 +41,7 @@ struct OpenNode {
 
 type Sequences = Arc<Mutex<HashMap<GroupId, Arc<Mutex<Sequence>>>>>;
 
-/// Keeps what it applied. It answers a read with the number of commands it has applied.
+/// Records the commands that it applies. A read returns their count.
 struct KeepingMachine {
     group: GroupId,
     sequence: Arc<Mutex<Sequence>>,
@@ -84,7 +83,7 @@ impl Nodes {
             let members = (1..=hosts).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
             let configuration = Configuration::new(members.collect()).expect("distinct nodes");
             let preferred = group.0 % hosts;
-            // The one that campaigns at once comes last: then the others can vote.
+            // The preferred leader campaigns immediately, so create its replica last, when the others can already vote.
             for place in (1..=hosts).map(|n| (preferred + n) % hosts) {
                 let preferred_leader = Some(NodeId(preferred + 1));
                 let config = GroupConfig { group, configuration: configuration.clone(), preferred_leader };
@@ -103,24 +102,24 @@ impl Nodes {
         (1..=SHARED_GROUPS + lone).map(GroupId).collect()
     }
 
-    /// How many nodes have a replica of a group: the first so many.
+    /// Returns the number of replicas of a group. They are on the first nodes of the list.
     pub(crate) fn hosts_of(&self, group: GroupId) -> usize {
         if group.0 <= SHARED_GROUPS { self.0.len() } else { 1 }
     }
 
-    /// A handle of a group on the node at that place.
+    /// Returns a handle to a group on the node with index `place`.
     pub(crate) fn group(&self, place: usize, group: GroupId) -> GroupHandle {
         self.0[place].node.group(group)
     }
 
-    /// What the node at that place has applied of a group since it started, if it has a replica.
+    /// Returns the commands of a group that the node with index `place` has applied since startup, if it has a replica.
     pub(crate) fn sequence(&self, place: usize, group: GroupId) -> Option<Sequence> {
         let sequences = self.0[place].sequences.lock().expect("nobody panicked with it");
         sequences.get(&group).map(|sequence| sequence.lock().expect("nobody panicked with it").clone())
     }
 }
 
-/// None are needed by a node that is alone: the system chooses.
+/// A single node needs no fixed address, so the kernel chooses its port.
 fn addresses(nodes: usize) -> BTreeMap<NodeId, SocketAddr> {
     if nodes == 1 {
         return BTreeMap::new();
@@ -138,7 +137,7 @@ fn config(node: NodeId, directory: &Path, addresses: &BTreeMap<NodeId, SocketAdd
         durability: settings.durability,
         write_mode: settings.write_mode,
         wal_depth: settings.wal_depth,
-        // Short, so that a round is: correctness doesn't depend on them.
+        // Short timeouts keep the rounds fast. Correctness does not depend on them.
         heartbeat_interval: Duration::from_millis(30),
         election_timeout_min: Duration::from_millis(200),
         election_timeout_max: Duration::from_millis(400),

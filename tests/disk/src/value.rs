@@ -1,16 +1,16 @@
-//! The values that are written: bytes that follow from their group and number, so that whoever reads one back can tell
-//! whether it is the right one.
+//! The values that the workload writes. Their bytes are derived from the group and a number, so a reader can verify them.
 
 use crate::random::Random;
 use raftyard::GroupId;
 
-/// Values a run may write: the higher bits of a number say which run, so that no two runs give out the same.
+/// Maximum number of values per run. The high bits of a number identify the run, so numbers are unique across runs.
 pub(crate) const NUMBERS_A_RUN: u64 = 1 << 32;
 
-/// Where a value was numbered.
+/// Length of the number at the start of a value.
 const NUMBER_BYTES: usize = 8;
 
-/// The value of a number: the number, then bytes that follow from it and its group. From 8 bytes to beyond a block.
+/// Builds a value: the number, followed by bytes derived from the number and the group. Sizes range from 8 bytes to more than a
+/// block.
 pub(crate) fn value_of(group: GroupId, number: u64) -> Vec<u8> {
     let mut random = Random::new(number ^ group.0.rotate_left(48));
     let bytes = match random.below(20) {
@@ -24,7 +24,7 @@ pub(crate) fn value_of(group: GroupId, number: u64) -> Vec<u8> {
     value
 }
 
-/// The number of a value of this group, if every byte of it is right.
+/// Returns the number of a value, if the value is intact and belongs to this group.
 pub(crate) fn number_of(group: GroupId, value: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(*value.first_chunk::<NUMBER_BYTES>()?);
     (value == value_of(group, number)).then_some(number)
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_known_by_every_byte_of_it_and_by_its_group() {
+    fn value_with_a_changed_byte_or_the_wrong_group_is_rejected() {
         for number in [0, 1, NUMBERS_A_RUN + 7] {
             let value = value_of(GroupId(3), number);
             assert_eq!(number_of(GroupId(3), &value), Some(number));

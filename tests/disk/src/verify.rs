@@ -1,4 +1,4 @@
-//! Did the disk keep what was acknowledged? Opens the directories again and compares with the ledger.
+//! Compares the contents of the reopened data directories with the ledger, to check that acknowledged writes survived.
 
 use crate::ledger::Entry;
 use crate::nodes::{Nodes, Sequence};
@@ -7,27 +7,27 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::time::{Duration, Instant};
 
-/// How long a replica may take until it has applied everything.
+/// Maximum time for the replicas to apply all committed entries.
 const WITHIN: Duration = Duration::from_secs(60);
-/// Pause before a read is tried again.
+/// Delay before retrying a read.
 const BACK_OFF: Duration = Duration::from_millis(5);
 
-/// What was found, over all replicas.
+/// The results of the check, summed over all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdict {
     pub(crate) acknowledged: u64,
-    /// Acknowledged, and missing or at another index on a replica.
+    /// Acknowledged values that a replica lacks or has at a different index.
     pub(crate) lost: u64,
-    /// Applied twice by a replica.
+    /// Values that a replica applied twice.
     pub(crate) doubled: u64,
-    /// Applied with bytes that nobody proposed.
+    /// Applied values whose bytes were never proposed.
     pub(crate) wrong: u64,
-    /// Groups without an answer, or whose replicas differ.
+    /// Groups in which a replica did not respond or the replicas differ.
     pub(crate) broken_groups: u64,
 }
 
 impl Verdict {
-    /// Whether every promise was kept.
+    /// Whether all guarantees held.
     pub(crate) fn is_good(&self) -> bool {
         (self.lost, self.doubled, self.wrong, self.broken_groups) == (0, 0, 0, 0)
     }
@@ -43,7 +43,7 @@ impl fmt::Display for Verdict {
     }
 }
 
-/// Waits until every replica has applied everything that was ever committed, and judges.
+/// Waits until every replica has applied all committed entries, and compares the replicas with the ledger.
 pub(crate) fn verify(nodes: &Nodes, ledger: &[Entry]) -> Verdict {
     let mut verdict = Verdict { acknowledged: ledger.len() as u64, ..Verdict::default() };
     let mut by_group = BTreeMap::<u64, Vec<Entry>>::new();
@@ -58,7 +58,7 @@ pub(crate) fn verify(nodes: &Nodes, ledger: &[Entry]) -> Verdict {
             replicas.extend(sequence_of(nodes, place, group, began));
         }
         if replicas.is_empty() && acknowledged.is_empty() {
-            // Its node failed before it was created.
+            // The node failed before the group was created.
             continue;
         }
         let differ = replicas.len() != nodes.hosts_of(group) || replicas.iter().any(|other| *other != replicas[0]);
@@ -68,7 +68,7 @@ pub(crate) fn verify(nodes: &Nodes, ledger: &[Entry]) -> Verdict {
     verdict
 }
 
-/// What a replica holds. `None` if there is none, or it can't tell.
+/// Returns the commands that a replica has applied, or `None` if the replica is missing or cannot serve a read.
 fn sequence_of(nodes: &Nodes, place: usize, group: GroupId, began: Instant) -> Option<Sequence> {
     nodes.sequence(place, group)?;
     loop {
@@ -87,7 +87,7 @@ fn sequence_of(nodes: &Nodes, place: usize, group: GroupId, began: Instant) -> O
     }
 }
 
-/// A group without any replica has lost everything.
+/// Counts the violations in one group. If the group has no replica, all its acknowledged values are lost.
 fn judge(acknowledged: &[Entry], replicas: &[Sequence], verdict: &mut Verdict) {
     if replicas.is_empty() {
         verdict.lost += acknowledged.len() as u64;
@@ -122,13 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_acknowledged_may_be_there() {
+    fn unacknowledged_values_may_be_present() {
         let replica = sequence(&[(2, Some(7)), (3, Some(8)), (4, Some(9))]);
         assert!(judged(&[(7, 2), (8, 3)], &[replica.clone(), replica]).is_good());
     }
 
     #[test]
-    fn every_broken_promise_is_counted() {
+    fn every_kind_of_violation_is_counted() {
         let lost = judged(&[(7, 2), (8, 3)], &[sequence(&[(2, Some(7))])]);
         assert_eq!(lost, Verdict { lost: 1, ..Verdict::default() });
         let elsewhere = judged(&[(7, 2)], &[sequence(&[(3, Some(7))])]);

@@ -1,5 +1,4 @@
-//! The workload on a disk that is well: it writes, ends like a crash, and finds what it wrote; and it would notice if
-//! something were missing.
+//! Runs the workload on a healthy disk. It must find its writes after an abrupt exit, and it must detect missing writes.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -13,7 +12,7 @@ struct Workload {
 
 impl Workload {
     fn new(nodes: usize) -> Workload {
-        // The target directory is on a real file system, unlike many a temporary directory.
+        // Use the target directory, because the system's temporary directory is often not on a real disk.
         Workload { directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"), nodes }
     }
 
@@ -21,7 +20,7 @@ impl Workload {
         self.directory.path().join("ledger")
     }
 
-    /// Runs it to its end. Returns whether it found all well, and what it printed.
+    /// Runs the program to completion. Returns whether it succeeded, and its output.
     fn run(&self, run: &str, arguments: &[&str]) -> (bool, String) {
         let dirs = (1..=self.nodes).map(|n| self.directory.path().join(format!("node-{n}")).display().to_string());
         let output = Command::new(env!("CARGO_BIN_EXE_raftyard-disk"))
@@ -42,7 +41,7 @@ impl Workload {
 }
 
 #[test]
-fn what_was_acknowledged_is_found_run_after_run() {
+fn acknowledged_values_survive_repeated_runs() {
     for nodes in [1, 3] {
         let workload = Workload::new(nodes);
         let mut before = 0;
@@ -59,12 +58,12 @@ fn what_was_acknowledged_is_found_run_after_run() {
 }
 
 #[test]
-fn what_is_missing_or_elsewhere_is_noticed() {
+fn missing_or_misplaced_values_are_detected() {
     let workload = Workload::new(1);
     let (good, told) = workload.run("0", &["load", "--seconds", "0.5"]);
     assert!(good, "{told}");
     let mut ledger = std::fs::OpenOptions::new().append(true).open(workload.ledger()).expect("a ledger");
-    // Never proposed; and the first line's value at the index of nothing.
+    // Append two false entries: a value that was never proposed, and the first value at an index that does not exist.
     let text = std::fs::read_to_string(workload.ledger()).expect("a ledger");
     let first = text.lines().next().expect("something was acknowledged");
     let (value, _) = first.rsplit_once(' ').expect("three numbers");
@@ -74,7 +73,7 @@ fn what_is_missing_or_elsewhere_is_noticed() {
 }
 
 #[test]
-fn a_directory_that_was_emptied_has_lost_everything() {
+fn wiped_directory_reports_all_values_as_lost() {
     let workload = Workload::new(1);
     let (good, told) = workload.run("0", &["load", "--seconds", "0.5"]);
     assert!(good, "{told}");

@@ -1,5 +1,5 @@
-//! The campaign's operations in the engine of the example with partitions. Each writes a key of its own, so one that is missing
-//! or doubled is found.
+//! Runs the campaign's operations on the storage engine of the partitions example. Each operation writes a distinct key, so
+//! lost and duplicated operations can be detected.
 
 #[path = "../../../examples/partitions/engine.rs"]
 mod example;
@@ -12,7 +12,7 @@ pub(super) fn command_of(id: OperationId) -> Vec<u8> {
     [format!("{}=", id.0).into_bytes(), crate::node::command_of(id)].concat()
 }
 
-/// All that the replica of a group holds, in the order in which it was applied.
+/// Returns all operations in a group's replica, in the order in which they were applied.
 pub(super) fn sequence(store: &Store, group: u64) -> Result<AppliedSequence, redb::Error> {
     let mut pairs = example::pairs_of(store, group)?.collect::<Result<Vec<_>, _>>()?;
     pairs.sort_by_key(|(_, value)| value.value().0);

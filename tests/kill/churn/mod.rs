@@ -1,6 +1,6 @@
-//! A cluster that changes while it is used: storage engines under load, whose nodes are killed, lose their disks and are followed by
-//! others, and whose groups move from node to node. After every round all replicas of each group hold the same, with each acknowledged
-//! operation in it once.
+//! The churn campaign runs storage engines under load. Nodes are killed, lose their disks and are replaced, and groups move
+//! between nodes. After every round, the replicas of each group must be identical and contain each acknowledged operation
+//! exactly once.
 
 mod engine;
 pub(crate) mod node;
@@ -21,28 +21,28 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Where nodes can be.
+/// Number of node slots.
 pub(super) const PLACES: usize = 5;
-/// Groups of three members each.
+/// Number of groups. Each group has three members.
 const GROUPS: u64 = 10;
-/// What happens until everything is compared.
+/// Number of disruptions between two comparisons of the replicas.
 const TROUBLES_A_ROUND: u32 = 3;
-/// Rounds until everything starts from nothing again.
+/// Number of rounds before the campaign starts again with empty directories.
 const ROUNDS_A_DIRECTORY: u32 = 25;
-/// How long anything may take that must come to pass.
+/// Deadline for any condition that must eventually hold.
 const WITHIN: Duration = Duration::from_secs(60);
-/// Pause between two looks.
+/// Polling interval.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
-/// How often something happened that the campaign is there for.
+/// Counts the events that the campaign is meant to exercise.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     kills: u32,
     disks_lost: u32,
     members_changed: u32,
-    /// Changes of members that were under way when a node was killed.
+    /// Membership changes that were requested just before a kill.
     changes_killed: u32,
-    /// Snapshots that were installed, by nodes that lived to the end of the round.
+    /// Snapshots installed by processes that survived to the end of the round.
     snapshots: u32,
     acknowledged: u64,
 }
@@ -50,19 +50,19 @@ struct Counts {
 struct Churn {
     listen: Vec<SocketAddr>,
     control: Vec<SocketAddr>,
-    /// The nodes, by place.
+    /// The id of the node in each slot.
     nodes: Vec<NodeId>,
     processes: Processes,
-    /// By group, from 1 on: the places where it is to have members.
+    /// The slots in which each group should have members, starting with group 1.
     wanted: Vec<Vec<usize>>,
-    /// The highest replica id that was ever given to one of a group. Some never became members, and no id is used twice.
+    /// The highest replica id assigned in each group. Ids are never reused, even if the replica never became a member.
     replicas: Vec<Cell<u64>>,
     record: Arc<Record>,
     random: Random,
     counts: Counts,
 }
 
-/// The members of a group, as its leader knows them.
+/// The members of a group, as reported by its leader.
 struct Members {
     leader: usize,
     index: u64,
@@ -70,8 +70,8 @@ struct Members {
     members: Vec<(u64, NodeId)>,
 }
 
-/// Runs until so many nodes were killed; panics at the first broken promise. Each new directory has a seed of its own, from `seed`
-/// on.
+/// Runs until `kills` nodes have been killed, and panics at the first violation. Each new set of directories uses the next
+/// seed, starting at `seed`.
 pub(crate) fn run(kills: u32, seed: u32) {
     let (began, mut counts) = (Instant::now(), Counts::default());
     for seed in seed.. {
@@ -116,7 +116,7 @@ impl Churn {
         churn
     }
 
-    /// One thing after the other happens to nodes that are in use, and to the members of groups.
+    /// Applies a sequence of node failures and membership changes under load.
     fn round(&mut self) {
         let before = self.record.acknowledged();
         let load = Load::start(&self.record, self.random.next());
@@ -156,7 +156,7 @@ impl Churn {
         }
     }
 
-    /// Mostly one, which leaves every group a majority; sometimes two, or all.
+    /// Usually selects one node, which leaves every group a majority. Sometimes selects two nodes or all nodes.
     fn choose_victims(&mut self) -> Vec<usize> {
         let first = self.random.below(PLACES as u32) as usize;
         match self.random.below(6) {
@@ -166,7 +166,7 @@ impl Churn {
         }
     }
 
-    /// A node never comes back. Another one takes its place, and its groups get new members there.
+    /// Removes a node permanently. A new node takes its slot, and the affected groups add new members on that node.
     fn lose_disk(&mut self) {
         let place = self.random.below(PLACES as u32) as usize;
         self.kill(&[place]);
@@ -174,11 +174,11 @@ impl Churn {
         self.nodes[place].0 += PLACES as u64;
         self.counts.disks_lost += 1;
         self.restart(&[place]);
-        // Before the next disk is lost, or a group could lose most of its members.
+        // Repair the groups before the next disk is lost. Otherwise a group could lose a majority of its members.
         (1..=GROUPS).for_each(|group| self.settle(group));
     }
 
-    /// Some groups are to have a member on another node, in the place of one that they have.
+    /// Selects some groups, and plans to replace one member of each with a member on another node.
     fn choose_members(&mut self) -> Vec<u64> {
         let groups = [(); 3].map(|()| u64::from(self.random.below(GROUPS as u32)) + 1);
         for group in groups {
@@ -205,7 +205,7 @@ impl Churn {
         }
     }
 
-    /// Whom the group has, if anybody says to lead it.
+    /// Returns the group's members, if any node reports that it is the leader.
     fn members(&self, group: u64) -> Option<Members> {
         let mut answers = (0..PLACES).map(|place| (place, self.ask(place, &format!("members {group}"))));
         let (leader, answer) = answers.find(|(_, answer)| answer.starts_with("members"))?;
@@ -220,7 +220,8 @@ impl Churn {
         Some(Members { leader, index, highest, members })
     }
 
-    /// What its leader is to be asked for next; `None`: the group has its members, or waits for a replica.
+    /// Returns the next request for the group's leader, or `None` if the group has the desired members or is waiting for a
+    /// replica.
     fn next_change(&self, group: u64, now: &Members) -> Option<String> {
         let wanted: Vec<NodeId> = self.wanted[group as usize - 1].iter().map(|place| self.nodes[*place]).collect();
         let lacking = wanted.iter().find(|node| now.members.iter().all(|(_, of)| of != *node));
@@ -234,7 +235,7 @@ impl Churn {
             added = has.strip_prefix("has ").map_or(highest.get() + 1, |replica| replica.parse().expect("a number"));
             highest.set(highest.get().max(added));
             if added <= now.highest {
-                // Another member has come between.
+                // Another member was added in the meantime, so this replica id can no longer be used.
                 self.ask(place, &format!("leave {group}"));
                 return None;
             }
@@ -245,7 +246,7 @@ impl Churn {
         (added > 0 || left_over > 0).then(|| format!("change {group} {} {added}:{node} {left_over}", now.index))
     }
 
-    /// Gives a group the members that it is to have.
+    /// Changes a group's membership until it matches `wanted`.
     fn settle(&mut self, group: u64) {
         let mut changed = 0;
         self.wait_for(&format!("the members of group {group}"), |churn| {
@@ -263,7 +264,7 @@ impl Churn {
         self.counts.members_changed += changed;
     }
 
-    /// Removes the replicas of those who are members no more.
+    /// Removes the replicas that are no longer members of the group.
     fn clean_up(&self, group: u64) {
         for place in (0..PLACES).filter(|place| !self.wanted[group as usize - 1].contains(place)) {
             self.wait_for(&format!("node {} to be rid of group {group}", self.nodes[place]), |churn| {
@@ -273,7 +274,7 @@ impl Churn {
         }
     }
 
-    /// Waits until the members hold as much, and judges what.
+    /// Waits until the members of each group have applied the same number of operations, and then checks their contents.
     fn compare(&self, when: &str) {
         let mut groups = Vec::new();
         for group in 1..=GROUPS {

@@ -1,17 +1,17 @@
-//! One node process: a node whose groups have engines, and a line protocol on a loopback port.
+//! A node process whose groups use storage engines. It is controlled through a line protocol on a loopback port.
 //!
-//! A node lives at a place: a port for other nodes and one for the campaign. When it has lost its disk, the next node at this place has
-//! another id, so many higher as there are places.
+//! A node occupies a slot (`PLACE` below), which has one port for peers and one for the campaign. After a disk loss, the
+//! replacement node in that slot has the old id plus the number of slots.
 //!
-//! | request | answer |
+//! | request | response |
 //! |---|---|
 //! | `create GROUP NODE,NODE,..` | `done`, or `failed WHY` |
-//! | `propose GROUP ID` | `applied INDEX`, `elsewhere PLACE` (0: nobody known), `refused WHY`, `unknown WHY` |
-//! | `members GROUP` | from who leads it: `members INDEX HIGHEST REPLICA:NODE ..`, else `elsewhere PLACE` |
+//! | `propose GROUP ID` | `applied INDEX`, `elsewhere PLACE` (0: no known leader), `refused WHY`, `unknown WHY` |
+//! | `members GROUP` | on the leader: `members INDEX HIGHEST REPLICA:NODE ..`, else `elsewhere PLACE` |
 //! | `has GROUP` | `has REPLICA`, or `none` |
 //! | `join GROUP REPLICA`, `leave GROUP` | `done`, or `failed WHY` |
 //! | `change GROUP INDEX ADDED:NODE REMOVED` | `done`, or `failed WHY`; 0 for no replica |
-//! | `snapshots 0` | how many this process has installed since it was last asked |
+//! | `snapshots 0` | the number of snapshots installed since the previous request |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
 use super::PLACES;
@@ -32,13 +32,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Set for a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF PLACE 1,ADDRESS OF PLACE 2,..`.
+/// The variable that configures a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF PLACE 1,ADDRESS OF PLACE 2,..`.
 pub(crate) const ENVIRONMENT: &str = "RAFTYARD_CHURN_NODE";
 
-/// The shortest time-out of an election.
+/// The minimum election timeout.
 const ELECTION: Duration = Duration::from_millis(200);
 
-/// Snapshots that were installed since the campaign last asked.
+/// Number of snapshots installed since the campaign last asked.
 static INSTALLED: AtomicU32 = AtomicU32::new(0);
 
 struct Places(Vec<SocketAddr>);
@@ -60,7 +60,7 @@ struct Served {
     store: Arc<Store>,
 }
 
-/// Serves until it is killed, or until whoever started it is gone. Never returns.
+/// Serves until the process is killed or its parent exits.
 pub(crate) fn run(settings: &str) -> ! {
     std::thread::spawn(end_with_parent);
     tracing_subscriber::fmt().with_writer(io::stderr).init();
