@@ -1,8 +1,8 @@
-//! The state machine of benchmarks in which machines should cost nothing.
+//! A state machine with negligible cost, for benchmarks.
 
 use raftyard_runtime::group::{Commands, Responses, StateMachine};
 
-/// How many commands it was given.
+/// Counts the applied commands.
 #[derive(Debug, Default)]
 pub struct Count(u64);
 

@@ -1,5 +1,5 @@
-//! What the benchmarks of the log share. They need crates which no user's build should meet. The protocol's benchmark is
-//! `cargo bench -p raftyard-raft`.
+//! Code shared by the log benchmarks. They are in a separate crate to keep their dependencies out of users' builds. The
+//! protocol's benchmark is `cargo bench -p raftyard-raft`.
 
 pub mod count;
 pub mod log;

@@ -1,5 +1,5 @@
-//! Raftyard's log as a core runs it: one thread owns log and device, records what is at hand, and sleeps until something is
-//! durable.
+//! Drives Raftyard's log as a core does. One thread owns the log and the device, records the pending entries, and sleeps until
+//! a write is durable.
 
 use bytes::Bytes;
 use raftyard_raft::{Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
@@ -10,35 +10,35 @@ use rustix::event::{EventfdFlags, eventfd};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-/// Whatever went wrong, as the line that is printed.
+/// Any error. The benchmark prints it and exits.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// Operations that a log has in flight, at most.
+/// Maximum number of I/O operations that a log has in flight.
 const RING_ENTRIES: u32 = 64;
 const REPLICA: ReplicaId = ReplicaId(1);
 
-/// A log, its device, and what it asked of it.
+/// A log, its device, and I/O counters.
 pub struct Log {
     /// The log.
     pub wal: Wal,
     /// Its device.
     pub disk: UringDisk,
     members: Configuration,
-    /// Rung by the device, where the thread doesn't sleep in the device's ring.
+    /// The eventfd that the device signals. `None` if the thread waits on the device's ring instead.
     bell: Option<OwnedFd>,
-    /// Bytes handed to the device, zeroes included.
+    /// Bytes submitted to the device, including zero-filling.
     pub handed: u64,
-    /// Batches handed to the device.
+    /// Number of batches submitted to the device.
     pub batches: u64,
-    /// Bytes of them.
+    /// Total size of the submitted batches.
     pub batch_bytes: u64,
 }
 
 impl Log {
-    /// Opens or creates a log; `bell`: its thread sleeps on an eventfd, as that of a core, which waits for more than the disk.
+    /// Opens or creates a log. With `bell`, the thread waits on an eventfd, like a core, which waits for more than the disk.
     ///
     /// # Errors
-    /// What the system or the log said.
+    /// Returns the error of the operating system or the log.
     pub fn open(dir: &Path, config: WalConfig, bell: bool) -> Result<(Log, Recovered), Failure> {
         let mut disk = UringDisk::open(dir.to_owned(), RING_ENTRIES)?;
         let (wal, recovered) = Wal::open(&mut disk, config, 1)?;
@@ -50,13 +50,13 @@ impl Log {
         Ok((Log { wal, disk, members, bell, handed: 0, batches: 0, batch_bytes: 0 }, recovered))
     }
 
-    /// The eventfd that wakes whoever sleeps on it.
+    /// Returns the eventfd that wakes the log's thread, if there is one.
     #[must_use]
     pub fn bell(&self) -> Option<&OwnedFd> {
         self.bell.as_ref()
     }
 
-    /// Creates the groups from 1 on, and waits until that is durable.
+    /// Creates groups 1 to `groups`, and waits until their creation is durable.
     ///
     /// # Errors
     /// The log or its device failed.
@@ -70,7 +70,7 @@ impl Log {
         self.settle()
     }
 
-    /// Whether another record may be brought; submits what there is if not.
+    /// Returns whether the log accepts another record. If the current batch is full, submits it first.
     pub fn has_room(&mut self) -> bool {
         if !self.wal.has_room() {
             self.wal.submit();
@@ -84,14 +84,14 @@ impl Log {
         self.wal.record_group(GroupId(group), REPLICA, None, (&[entry], &[]))
     }
 
-    /// Gives up a group's entries up to `index`.
+    /// Compacts a group's log up to `index`.
     pub fn compact(&mut self, group: u64, index: u64) -> BatchSeq {
         let base = LogPosition { index: LogIndex(index), term: Term(1) };
         let base = Some((base, self.members.clone(), LogIndex(0)));
         self.wal.record_state(GroupId(group), REPLICA, StateChange { base, ..StateChange::default() })
     }
 
-    /// The end of a turn: hands what was recorded to the kernel, if nothing is being written.
+    /// Ends a turn: submits the recorded entries to the device, unless a write is already in flight.
     pub fn submit(&mut self) {
         self.wal.submit();
         while let Some((id, op)) = self.wal.poll_io() {
@@ -108,18 +108,18 @@ impl Log {
         }
     }
 
-    /// Hands what was submitted to the kernel, without sleeping.
+    /// Passes the submitted operations to the kernel without sleeping.
     ///
     /// # Errors
-    /// What the system said.
+    /// Returns the error of the operating system.
     pub fn flush(&mut self) -> Result<(), Failure> {
         Ok(self.disk.flush()?)
     }
 
-    /// Flushes, and sleeps until the device has something to say, or the bell rings.
+    /// Flushes, and sleeps until the device completes an operation or the eventfd is signalled.
     ///
     /// # Errors
-    /// What the system said.
+    /// Returns the error of the operating system.
     pub fn sleep(&mut self) -> Result<(), Failure> {
         let Some(bell) = &self.bell else { return Ok(self.disk.wait()?) };
         self.disk.flush()?;
@@ -127,7 +127,7 @@ impl Log {
         Ok(())
     }
 
-    /// Takes what the device completed; everything up to the answer is durable.
+    /// Processes the device's completions. All batches up to the returned sequence number are durable.
     ///
     /// # Errors
     /// The log or its device failed.
@@ -140,7 +140,7 @@ impl Log {
         }
     }
 
-    /// One turn of a thread that has nothing else to do: submits, sleeps, takes what completed.
+    /// Runs one turn of a thread that has no other work: submits, sleeps, and processes completions.
     ///
     /// # Errors
     /// The log or its device failed.
@@ -150,7 +150,7 @@ impl Log {
         self.take_completions()
     }
 
-    /// Turns until everything recorded is durable.
+    /// Runs turns until all records are durable.
     ///
     /// # Errors
     /// The log or its device failed.

@@ -1,14 +1,14 @@
-//! Who writes what, and what must be there.
+//! Generates the workload, and tracks the entries that the log must contain.
 
 use bytes::Bytes;
 use raftyard_benches::log::{Failure, Log};
 use raftyard_benches::random::Random;
 use raftyard_raft::GroupId;
 
-/// Random bytes that entries are cut from.
+/// Size of the pool of random bytes from which entries are sliced.
 const POOL_BYTES: u64 = 4 << 20;
 const VALUE_BYTES_MIN: u64 = 64;
-/// Of so many groups one is written to a thousandth as often.
+/// One in this many groups is nearly idle: it receives a thousandth of the usual writes.
 const STILL: u64 = 16;
 
 pub(crate) struct Load {
@@ -16,11 +16,11 @@ pub(crate) struct Load {
     pool: Bytes,
     value_bytes_max: u64,
     keep: u64,
-    /// By group: the first index that it still has, and the next one.
+    /// For each group, the first retained index and the next index to write.
     groups: Vec<(u64, u64)>,
-    /// Entries written.
+    /// Number of entries written.
     pub(crate) entries: u64,
-    /// Bytes of them.
+    /// Total payload bytes written.
     pub(crate) bytes: u64,
 }
 
@@ -32,7 +32,7 @@ impl Load {
         Load { random, pool: pool.into(), value_bytes_max, keep, groups, entries: 0, bytes: 0 }
     }
 
-    /// One durable write of entries, each of some group.
+    /// Writes `entries` entries to random groups as one durable write.
     pub(crate) fn turn(&mut self, log: &mut Log, entries: u64) -> Result<(), Failure> {
         for _ in 0..entries {
             while !log.has_room() {
@@ -57,7 +57,7 @@ impl Load {
         Ok(())
     }
 
-    /// The data of an entry follows from its place.
+    /// Derives the data of an entry from its group and index.
     fn data(&self, group: u64, index: u64) -> Bytes {
         let mut random = Random(group << 32 ^ index);
         let len = VALUE_BYTES_MIN + random.below(self.value_bytes_max - VALUE_BYTES_MIN + 1);
@@ -65,7 +65,7 @@ impl Load {
         self.pool.slice(at..at + len as usize)
     }
 
-    /// Reads everything back; says how many entries there were.
+    /// Reads all entries back and checks them. Returns their number.
     pub(crate) fn verify(&self, log: &mut Log) -> Result<u64, Failure> {
         let Log { wal, disk, .. } = log;
         let loaded = wal.load(disk)?;

@@ -1,6 +1,5 @@
-//! A log under churn: many groups that grow and are compacted, some that stand still, for many GiB. Shows how much room the log
-//! takes beside what still counts in it, and how long batches take meanwhile; then reads everything back, after a clean stop and
-//! after an abrupt end.
+//! Writes many GiB to a log in which most groups grow and are compacted, while some stay idle. Reports the log's disk usage
+//! compared with its live data, and the batch latency. Then it reads everything back, after a clean shutdown and after a crash.
 //! `cargo run --release -p raftyard-benches --bin churn -- --help`
 
 mod load;
@@ -17,8 +16,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
-/// The log may take this many halves of what counts, and so many segments beside it, however little counts: the one that is
-/// written, the next one, the reserve for a full disk, and what waits for two checkpoints.
+/// The log may use `HALVES_MAX / 2` times its live data, plus `SEGMENTS_BESIDE` segments of fixed overhead. The overhead covers
+/// the active segment, the next segment, the reserve for a full disk, and segments that wait for two checkpoints.
 const HALVES_MAX: u64 = 3;
 const SEGMENTS_BESIDE: u64 = 8;
 
@@ -123,7 +122,7 @@ fn reopen(options: &Options, dir: &Path) -> Result<(Log, Duration), Failure> {
     Ok((log, took))
 }
 
-/// What one GiB showed.
+/// The measurements for one GiB of writes.
 struct Row {
     live: u64,
     on_disk: u64,

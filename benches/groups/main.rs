@@ -1,6 +1,5 @@
-//! How long one node takes to create very many groups, durably, what each costs memory, and how long it takes to tell how
-//! all of them fare. One voter a group, so that
-//! nothing is measured but the node.
+//! Measures how long one node takes to create many groups durably, the memory per group, and the time to collect the status of
+//! all groups. Each group has a single voter, so only the node itself is measured.
 //! `cargo run --release -p raftyard-benches --bin groups -- --help`
 
 use clap::Parser;

@@ -1,4 +1,4 @@
-//! Nodes of one process, and machines that say when they applied.
+//! An in-process cluster whose state machines report when they applied each command.
 
 use crate::Failure;
 use crate::Options;
@@ -13,17 +13,17 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long groups may take to get their leaders.
+/// Maximum time for all groups to elect leaders.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Nanoseconds since this was first asked.
+/// Nanoseconds since the first call.
 pub(crate) fn nanos() -> u64 {
     static EPOCH: OnceLock<Instant> = OnceLock::new();
     u64::try_from(EPOCH.get_or_init(Instant::now).elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Answers each command with the time at which it was applied: so what is measured is the cluster, and not how soon a busy
-/// load generator looks.
+/// Responds to each command with the time at which it was applied. The latency therefore measures the cluster, and not how soon
+/// a busy load generator polls for the response.
 pub(crate) struct Clock;
 
 impl StateMachine for Clock {
@@ -32,7 +32,7 @@ impl StateMachine for Clock {
         commands.for_each(|_| responses.push(now.clone()));
     }
 
-    // It holds nothing, but with snapshots its log is compacted.
+    // There is no state, but supporting snapshots allows the log to be compacted.
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         Some(Box::new(Nothing))
     }
@@ -61,24 +61,24 @@ impl SnapshotSink for Nothing {
 }
 
 pub(crate) struct Cluster {
-    /// Those that are up.
+    /// `None` while a node is down.
     nodes: Vec<Option<Node>>,
-    /// What they were opened with.
+    /// The configuration of each node, for restarts.
     configs: Vec<NodeConfig>,
-    /// By group, then by node.
+    /// Indexed by group, then by node.
     handles: Vec<Vec<GroupHandle>>,
-    /// By group: the place of the node that led at first.
+    /// For each group, the index of its initial leader.
     pub(crate) leaders: Vec<usize>,
     _dir: TempDir,
 }
 
 impl Cluster {
-    /// Opens nodes of one core with the limits of `config`, and creates all groups.
+    /// Opens single-core nodes with the limits of `config`, and creates all groups.
     pub(crate) fn open(options: &Options, config: &NodeConfig) -> Result<Cluster, Failure> {
         Cluster::open_with(options, config, |config| Ok(Node::open(config, |_| Clock)?))
     }
 
-    /// The same with other state machines.
+    /// Like `open`, but the caller opens each node and so chooses the state machines.
     pub(crate) fn open_with(
         options: &Options,
         config: &NodeConfig,
@@ -138,12 +138,12 @@ impl Cluster {
         self.nodes.iter().flatten()
     }
 
-    /// How many nodes there are, up or not.
+    /// Number of nodes, including stopped nodes.
     pub(crate) fn len(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Ends a node. Its peers see its connections end, as they would if it were killed.
+    /// Shuts a node down. Its peers see the connections close, as they would if it were killed.
     pub(crate) fn end(&mut self, node: usize) -> Result<(), Failure> {
         Ok(self.nodes[node].take().ok_or("the node is down")?.shutdown()?)
     }
@@ -157,7 +157,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// How many groups are led, and how many of them by another node than should lead them.
+    /// Returns the number of groups with a leader, and how many of those leaders are not the preferred leader.
     pub(crate) fn led(&self) -> Result<(usize, usize), Failure> {
         let (mut led, mut for_others) = (0, 0);
         for node in self.nodes() {
@@ -169,7 +169,7 @@ impl Cluster {
         Ok((led, for_others))
     }
 
-    /// A node's handle of a group, both counted from 0.
+    /// Returns a node's handle to a group. Both indexes start at 0.
     pub(crate) fn handle(&self, group: usize, node: usize) -> &GroupHandle {
         &self.handles[group][node]
     }

@@ -1,6 +1,6 @@
-//! A node ends and comes back while all groups are written to: how soon leaders are even again, and what that costs those who
-//! write. What they see while leaderships are handed back is compared with what they see right before, when the node is
-//! there and leads nothing.
+//! Stops and restarts a node while all groups are under write load. Measures how soon leadership is balanced again, and what
+//! that costs the writers. Latency during the leadership transfers is compared with latency just before them, when the node is
+//! up but leads no groups.
 
 use crate::Failure;
 use crate::cluster::{Cluster, nanos};
@@ -10,7 +10,7 @@ use raftyard::NodeConfig;
 use raftyard_benches::random::Random;
 use std::time::Duration;
 
-/// How often is looked who leads.
+/// Interval between checks of the leader distribution.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
@@ -33,7 +33,7 @@ struct Run<'a> {
     cluster: Cluster,
     options: &'a crate::Options,
     rate: f64,
-    /// By group: whom clients ask first.
+    /// For each group, the node that clients try first.
     leaders: Vec<usize>,
     random: Random,
 }
@@ -53,7 +53,7 @@ pub(crate) fn run(options: &crate::Options, comeback: &Options) -> Result<(), Fa
     run.load("one is gone", window, |_| Ok(false))?;
     run.cluster.start(0)?;
     let (led, away) = run.cluster.led()?;
-    // Nothing moves before it has been well for a while.
+    // Leadership returns to the node only after it has been healthy for a while.
     run.load("it is back", window, |_| Ok(false))?;
     let patience = Duration::from_secs(if comeback.handovers == 0 { comeback.seconds } else { comeback.patience });
     let took = run.load("it is given its leaders", patience, |cluster| Ok(cluster.led()? == (led.max(1), 0)))?;
@@ -64,7 +64,7 @@ pub(crate) fn run(options: &crate::Options, comeback: &Options) -> Result<(), Fa
 }
 
 impl Run<'_> {
-    /// Writes to groups at random until it is `done`, or the time is over. Says how long that took.
+    /// Writes to random groups until `done` returns true or the window ends. Returns the elapsed time.
     fn load(
         &mut self,
         what: &str,

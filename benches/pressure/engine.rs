@@ -1,4 +1,5 @@
-//! The storage engine of the example: replicated, and alone with and without a sync before each answer. In turns.
+//! Compares the throughput of the example's storage engine in interleaved rounds: standalone with and without an fsync before
+//! each response, on one node, and replicated.
 
 #[path = "../../examples/partitions/engine.rs"]
 mod example;
@@ -14,7 +15,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// Keys of a partition.
+/// Number of keys per partition.
 const KEYS: u64 = 100;
 
 #[derive(Clone, Debug, Args)]
@@ -68,7 +69,7 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
         |config| {
             let store = open_store(&config.data_dir.with_extension("redb"))?;
             let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
-            // The database has one writer at a time.
+            // Use one thread, because the database allows only one writer at a time.
             Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
         },
     )?;
@@ -82,7 +83,8 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
     rate
 }
 
-/// Writes a second. `write` gets the number, the partition and the command of the next, and says how many it has completed.
+/// Measures writes per second. `write` receives the number, partition and command of the next write, and returns how many
+/// writes it completed.
 fn rate(
     options: &crate::Options,
     engine: &Options,

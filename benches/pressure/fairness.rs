@@ -1,4 +1,4 @@
-//! Light groups beside a greedy one, in turns with and without it.
+//! Measures the latency of lightly loaded groups, alternately with and without a greedy group.
 
 use crate::Failure;
 use crate::cluster::{Cluster, nanos};
@@ -35,7 +35,7 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
         "round", "p50 ms", "p99 ms", "p50 beside", "p99 beside", "times", "greedy op/s"
     );
     for round in 0..=fairness.rounds {
-        // Whoever comes first has no advantage from it.
+        // Alternate the order, so that neither half benefits from running first.
         let order = if round % 2 == 0 { [0, fairness.greed] } else { [fairness.greed, 0] };
         let mut halves = order.map(|greed| (greed, half(&cluster, options, fairness, greed)));
         halves.sort_by_key(|(greed, _)| *greed);
@@ -61,10 +61,10 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
     cluster.shutdown()
 }
 
-/// What the light groups saw, and what the greedy one got, which is the first.
+/// Runs half a round. Returns the results of the light groups and of the greedy group, which has index 0.
 fn half(cluster: &Cluster, options: &crate::Options, fairness: &Options, greed: usize) -> (Tally, Tally) {
     let leader = cluster.leaders[0];
-    // Those of the same core.
+    // Use only the groups that are led by the same core as the greedy group.
     let light: Vec<usize> = (1..options.groups as usize).filter(|&group| cluster.leaders[group] == leader).collect();
     let mut random = Random(3);
     let began = nanos();

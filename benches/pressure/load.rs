@@ -1,4 +1,4 @@
-//! Who proposes, and what became of it: every answer is counted.
+//! Generates proposals and counts every outcome.
 
 use crate::cluster::{Cluster, nanos};
 use hdrhistogram::Histogram;
@@ -8,18 +8,18 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-/// Far beyond any answer in time.
+/// Upper bound of the latency histogram, far above any proposal timeout.
 const LATENCY_NANOS_MAX: u64 = 60_000_000_000;
 
-/// Before something that was refused is proposed again.
+/// Delay before retrying a rejected proposal.
 const PAUSE_NANOS: u64 = 500_000;
 
-/// What became of proposals.
+/// The outcomes of proposals.
 #[derive(Debug)]
 pub(crate) struct Tally {
     pub(crate) offered: u64,
     pub(crate) applied: u64,
-    /// By what they said.
+    /// Number of rejections, by reason.
     pub(crate) refused: BTreeMap<String, u64>,
     pub(crate) unknown: BTreeMap<String, u64>,
     /// Nanoseconds from the proposal to its application on the leader.
@@ -36,20 +36,20 @@ impl Tally {
         self.applied + self.refused.values().sum::<u64>() + self.unknown.values().sum::<u64>()
     }
 
-    /// Milliseconds.
+    /// Returns a latency quantile in milliseconds.
     pub(crate) fn quantile(&self, quantile: f64) -> f64 {
         self.latencies.value_at_quantile(quantile) as f64 / 1e6
     }
 }
 
-/// A proposal under way.
+/// A proposal in flight.
 struct UnderWay {
     group: usize,
     began: u64,
     answer: Propose,
 }
 
-/// A proposal that was refused and is made again, since `began` it has been wanted.
+/// A rejected proposal that will be retried at `due`. Its latency counts from `began`, the time of the first attempt.
 struct Again {
     group: usize,
     began: u64,
@@ -59,12 +59,13 @@ struct Again {
 /// One thread's proposals.
 pub(crate) struct Load<'a> {
     cluster: &'a Cluster,
-    /// By group: whom to ask.
+    /// For each group, the presumed leader.
     leaders: Vec<usize>,
     value: Bytes,
-    /// By node that was asked, oldest first.
+    /// The proposals in flight on each node, oldest first.
     under_way: Vec<VecDeque<UnderWay>>,
-    /// `Some`: what was surely not applied is proposed until it is, as a client would. Those that wait for that.
+    /// Proposals that wait for a retry. If this is `Some`, a rejected proposal is retried until it is accepted, as a client
+    /// would do.
     again: Option<VecDeque<Again>>,
     pub(crate) tally: Tally,
 }
@@ -82,12 +83,12 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// One whose latencies have in them what it takes to find the leader.
+    /// Creates a load that retries rejected proposals, so its latencies include the time to find the leader.
     pub(crate) fn persistent(cluster: &'a Cluster, leaders: Vec<usize>, value_bytes: usize) -> Load<'a> {
         Load { leaders, again: Some(VecDeque::new()), ..Load::new(cluster, value_bytes) }
     }
 
-    /// What it has learnt of who leads.
+    /// Returns the tally and the presumed leaders.
     pub(crate) fn into_parts(self) -> (Tally, Vec<usize>) {
         (self.tally, self.leaders)
     }
@@ -96,7 +97,7 @@ impl<'a> Load<'a> {
         self.under_way.iter().map(VecDeque::len).sum::<usize>() + self.again.as_ref().map_or(0, VecDeque::len)
     }
 
-    /// Proposes something to a group, counted from 0.
+    /// Proposes a command to a group. Group indexes start at 0.
     pub(crate) fn offer(&mut self, group: usize) {
         self.tally.offered += 1;
         self.propose(group, nanos());
@@ -111,7 +112,7 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Takes the answers that are there, of each node up to the first that isn't.
+    /// Sends the retries that are due, and collects each node's responses up to its first pending proposal.
     pub(crate) fn collect(&mut self) {
         let now = nanos();
         while let Some(Again { group, began, .. }) =
@@ -163,7 +164,7 @@ fn poll(answer: &mut Propose) -> Option<Result<Applied, ProposeError>> {
     }
 }
 
-/// The middle one of some figures.
+/// Returns the median.
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     figures[figures.len() / 2]

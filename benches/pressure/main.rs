@@ -1,5 +1,5 @@
-//! What a cluster does with more than it can do, what one greedy, slow or large group does to the others of its core, and what a node that
-//! comes back does to those who write.
+//! Benchmarks of a cluster under pressure: overload, the effect of a greedy, slow or large group on the other groups of its
+//! core, and the effect of a node restart on writers.
 //! `cargo run --release -p raftyard-benches --bin pressure -- --help`
 
 mod cluster;

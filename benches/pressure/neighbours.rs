@@ -1,4 +1,5 @@
-//! Light groups on engines beside one that blocks, or whose snapshot is sent: in turns with and without that.
+//! Measures the latency of lightly loaded groups with engines, alternately with and without a group that blocks or sends a
+//! snapshot.
 
 use crate::Failure;
 use crate::cluster::{Clock, Cluster};
@@ -51,14 +52,14 @@ pub(crate) struct Snapshot {
     to_disk: bool,
 }
 
-/// Answers with the time. It claims a disk of its own, so that its snapshots stay out of the log.
+/// Responds with the current time. It claims to have durable storage, so that its snapshots are not written to the log.
 #[derive(Clone, Default)]
 struct Neighbour {
     applied: LogPosition,
     blocks: Duration,
     snapshot_bytes: usize,
     dir: Option<PathBuf>,
-    /// What it has received. To delete so much would hold up the disk, so it stays to the end.
+    /// The received snapshot. It is kept until the end, because deleting a large file would stall the disk.
     _file: Option<Arc<File>>,
 }
 
@@ -104,7 +105,7 @@ struct Received {
 
 impl EngineSink for Received {
     fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        /// One sync of everything at the end would hold up the disk for the logs.
+        /// Sync in small steps, because one large fsync at the end would stall the logs on the same disk.
         const SYNC_BYTES: usize = 256 << 10;
         self.bytes += piece.len();
         let Some(file) = &mut self.file else { return Ok(()) };
@@ -156,14 +157,14 @@ pub(crate) fn snapshot(options: &crate::Options, snapshot: &Snapshot) -> Result<
     })
 }
 
-/// A group on the first so many nodes, all but one of them learners.
+/// Configures a group on the first `nodes` nodes. Node 1 is the only voter, and the rest are learners.
 fn led_by_first(group: GroupId, nodes: usize) -> Result<GroupConfig, Failure> {
     let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
     let configuration = Configuration::with_learners(vec![member(1)], (2..=nodes as u64).map(member).collect())?;
     Ok(GroupConfig { group, configuration, preferred_leader: None })
 }
 
-/// Each round `trouble` is done with a new group, whose engines are `other`, and then nothing for as long.
+/// Each round runs `trouble` on a new group whose engines are `other`, and then measures an undisturbed period of equal length.
 fn compare(
     options: &crate::Options,
     light: &Light,
@@ -207,7 +208,7 @@ fn compare(
     cluster.shutdown()
 }
 
-/// What the light groups see while `work` is done.
+/// Measures the light groups while `work` runs.
 fn under_load<T>(cluster: &Cluster, options: &crate::Options, light: &Light, work: impl FnOnce() -> T) -> (Tally, T) {
     let (goes_on, ends) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! Many times more than a cluster can do, for a minute: memory stays within what is configured, work goes on at the pace it
-//! had, whoever is taken in is served soon, and everybody is answered.
+//! Offers many times the cluster's capacity for a minute. Memory should stay within the configured limits, throughput should
+//! stay at its peak, accepted proposals should complete promptly, and every proposal must get a response.
 
 use crate::Failure;
 use crate::cluster::{Cluster, nanos};
@@ -9,7 +9,7 @@ use raftyard::NodeConfig;
 use raftyard_benches::random::Random;
 use std::time::{Duration, Instant};
 
-/// Proposals made before answers are looked at.
+/// Maximum number of proposals between two polls for responses.
 const BURST_MAX: u64 = 1024;
 
 #[derive(Clone, Debug, Args)]
@@ -41,7 +41,7 @@ pub(crate) fn run(options: &crate::Options, overload: &Options) -> Result<(), Fa
         ..NodeConfig::default()
     };
     let config = NodeConfig { mailbox_bytes_max: 16 << 20, send_buffer_bytes_max: 16 << 20, ..config };
-    // Logs are compacted all the time: what is known of their entries grows no more after a while.
+    // Compact the logs continuously, so that the metadata about their entries stops growing.
     let config = NodeConfig { retain_entries: 1000, ..config };
     let cluster = Cluster::open(options, &config)?;
     let resident = resident_bytes()?;
@@ -78,14 +78,14 @@ pub(crate) fn run(options: &crate::Options, overload: &Options) -> Result<(), Fa
     if tally.answers() == tally.offered { Ok(()) } else { Err("some proposals were not answered".into()) }
 }
 
-/// What a node with one core may hold of what others send it.
+/// Returns the maximum memory that a single-core node may use for requests, entries and messages.
 fn budget(config: &NodeConfig) -> usize {
     let others = 2;
-    // A follower's log may take a quarter more than a leader's.
+    // A follower's log may use 25% more memory than a leader's.
     config.mailbox_bytes_max + config.log_bytes_max / 4 * 5 + others * 2 * config.send_buffer_bytes_max
 }
 
-/// What the cluster does with as much as it likes, and no more.
+/// Measures peak throughput in a closed loop with `under_way` proposals in flight.
 fn peak(cluster: &Cluster, options: &crate::Options, under_way: usize, window: Duration) -> Result<f64, Failure> {
     let groups = options.groups;
     let mut load = Load::new(cluster, options.value_bytes);
@@ -115,7 +115,7 @@ fn peak(cluster: &Cluster, options: &crate::Options, under_way: usize, window: D
     }
 }
 
-/// Offers `rate` operations a second, whatever becomes of them. Tells the most memory that the process had.
+/// Offers `rate` operations per second in an open loop. Returns the tally and the peak resident memory.
 fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duration) -> Result<(Tally, u64), Failure> {
     let mut load = Load::new(cluster, options.value_bytes);
     let mut random = Random(2);
@@ -126,7 +126,7 @@ fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duratio
         if passed >= window.as_nanos() as u64 {
             break;
         }
-        // What it could not offer in time it doesn't make up for.
+        // If the generator is behind schedule, it catches up in bursts of at most `BURST_MAX` proposals.
         let due = (rate * passed as f64 / 1e9) as u64;
         for _ in 0..due.saturating_sub(load.tally.offered).min(BURST_MAX) {
             load.offer(random.below(options.groups) as usize);
@@ -149,7 +149,7 @@ fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duratio
     Ok((load.tally, highest))
 }
 
-/// Waits for the answers that are owed: none may take longer than a proposal's time-out.
+/// Waits for all outstanding responses. Each must arrive within the proposal timeout; this allows twice that time.
 fn finish(load: &mut Load<'_>) -> Result<(), Failure> {
     let until = Instant::now() + NodeConfig::default().proposal_timeout * 2;
     while load.under_way() > 0 {

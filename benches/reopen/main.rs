@@ -1,5 +1,5 @@
-//! How long a log of many entries takes to open, after a clean stop and after an abrupt end, beside raft-engine with the same
-//! entries. Raftyard reads with direct I/O, raft-engine from the page cache.
+//! Measures how long a large log takes to open after a clean shutdown and after a crash, compared with raft-engine holding the
+//! same entries. Raftyard reads with direct I/O, and raft-engine reads from the page cache.
 //! `cargo run --release -p raftyard-benches --bin reopen -- --help`
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-/// Entries of one write, each of another group.
+/// Number of entries per write. Each entry belongs to a different group.
 const BATCH: u64 = 512;
 
 /// How long a log of many entries takes to open
@@ -73,7 +73,7 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    /// The `n`-th entry: its group and index from 1 on, and its data.
+    /// Returns the group, index and data of the `n`-th entry. Groups and indexes start at 1.
     fn entry(&self, n: u64) -> (u64, u64, Bytes) {
         let len = self.options.value_bytes as usize;
         let at = Random(n).below((self.pool.len().saturating_sub(len)) as u64) as usize;
@@ -90,7 +90,7 @@ impl Load<'_> {
         for round in 0..u64::from(self.options.times) {
             let (mut log, took) = self.open(dir.path(), written, true)?;
             clean.push(took);
-            // Another share of the entries each time, so that checkpoints are met in every state.
+            // Write a different amount in each round, so that the crash hits different phases of checkpointing.
             let more = self.options.entries * (round + 1) / u64::from(self.options.times) / 3;
             self.write(&mut log, written, more)?;
             written += more;

@@ -1,4 +1,4 @@
-//! Three node processes: started, asked, killed.
+//! Starts, queries and kills three node processes.
 
 use crate::Failure;
 use crate::node::{Request, Usage, clock};
@@ -32,7 +32,8 @@ impl Drop for Cluster {
 impl Cluster {
     /// Starts the nodes; their data goes below `dir`.
     pub(crate) fn start(dir: PathBuf) -> Result<Cluster, Failure> {
-        // All are held until all are found. Somebody else can take one before a node does; then that node says so.
+        // Hold all ports until all are chosen. If another process takes a port before the node binds it, the node reports an
+        // error.
         let held = (0..NODES).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
         let listen = held.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
         drop(held);
@@ -55,16 +56,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// kill -9.
+    /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) {
         if let Some(mut process) = self.nodes[node].take() {
-            // One that has ended already is as dead.
+            // Ignore errors, because the process may already have exited.
             drop(process.child.kill());
             drop(process.child.wait());
         }
     }
 
-    /// Asks all that run, at once.
+    /// Sends a request to all running nodes concurrently, and returns their responses.
     pub(crate) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>, Failure> {
         let mut line = serde_json::to_string(request)?;
         line.push('\n');
@@ -86,7 +87,8 @@ impl Cluster {
         self.ask(&Request::Usage)
     }
 
-    /// Waits until `groups` groups serve that did not before `moment`; says after how many milliseconds each did, in order.
+    /// Waits until `groups` groups have started serving after `moment`. Returns their delays in milliseconds, in ascending
+    /// order.
     pub(crate) fn serving(&mut self, moment: u64, groups: usize, patience: Duration) -> Result<Vec<f64>, Failure> {
         loop {
             let served: Vec<Vec<u64>> = self.ask(&Request::ServedSince(moment))?;
@@ -112,8 +114,8 @@ impl Cluster {
     }
 }
 
-/// Below the ports that the system gives to outgoing connections: a node that dials a peer which is not up yet could get the
-/// peer's as its own.
+/// Binds a port below the ephemeral range. Otherwise a node that dials a peer which is not up yet could be assigned the peer's
+/// port as its source port.
 fn free_port() -> Result<TcpListener, Failure> {
     let seed = clock() as u16;
     let ports = (0..15_000_u16).map(|step| 15_000 + seed.wrapping_add(step.wrapping_mul(101)) % 15_000);

@@ -1,5 +1,5 @@
-//! What many groups cost: three nodes, a process each, at rest, killed and back. Prints a table, and JSON if asked.
-//! `scripts/scale.sh` runs it, and measures throughput beside it.
+//! Measures the cost of many groups on three node processes: while idle, after a kill and during recovery. Prints a table, and
+//! optionally JSON. `scripts/scale.sh` runs this benchmark and also measures throughput.
 
 mod cluster;
 mod node;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 type Failure = Box<dyn std::error::Error>;
 
-/// How long groups may take to serve before the run is given up.
+/// Maximum time for the groups to start serving before the run fails.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What many groups cost at rest, and how soon they are back
@@ -45,21 +45,21 @@ enum Process {
     Node(node::Start),
 }
 
-/// What one number of groups gave.
+/// The results for one group count.
 #[derive(Debug, Serialize)]
 struct Figures {
     groups: u64,
     create_seconds: f64,
     all_serve_seconds: f64,
-    /// Of one core, the highest of the nodes.
+    /// Percentage of one core, on the busiest node.
     idle_cpu_percent: f64,
-    /// Over all connections between two nodes, both ways.
+    /// Summed over all connections between one pair of nodes, in both directions.
     heartbeat_bytes_a_second: Option<f64>,
     resident_bytes_a_replica: f64,
-    /// After one node was killed, in the groups it led.
+    /// Failover time of the groups that the killed node led.
     taken_over_p50_ms: f64,
     taken_over_p99_ms: f64,
-    /// After all nodes were killed, from their start on.
+    /// Time from restarting all killed nodes until all groups serve.
     all_back_seconds: f64,
 }
 
@@ -129,9 +129,10 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
     })
 }
 
-/// What the nodes use while nobody asks them for anything: percents of a core, and bytes a second between two nodes.
+/// Measures idle nodes. Returns the percentage of one core, and the bytes per second between a pair of nodes.
 fn at_rest(cluster: &mut Cluster, options: &Options) -> Result<(f64, Option<f64>), Failure> {
-    // Leaders go back to where they should be, and groups are agreed on with their first beats.
+    // Wait until leadership has returned to the preferred nodes, and the first heartbeats have synchronised the lists of
+    // groups.
     let began = clock();
     while cluster.ask::<usize>(&Request::Astray)?.iter().sum::<usize>() > 0 {
         if clock() - began > PATIENCE.as_nanos() as u64 {
@@ -154,7 +155,7 @@ fn highest(values: impl IntoIterator<Item = f64>) -> f64 {
     values.into_iter().fold(0.0, f64::max)
 }
 
-/// Of values in order.
+/// Returns a quantile of sorted values.
 fn quantile(sorted: &[f64], quantile: f64) -> f64 {
     let place = (sorted.len() as f64 * quantile).ceil() as usize;
     sorted.get(place.saturating_sub(1)).copied().unwrap_or_default()

@@ -1,7 +1,7 @@
-//! One node of the measured cluster, a process of its own that does what standard input says: a line in, a line out.
+//! One node process of the measured cluster. It reads one request per line from stdin, and writes one response per line.
 //!
-//! Whenever it begins to lead a group it proposes a command there, and notes when that was applied: only then does the group
-//! serve.
+//! Whenever the node becomes the leader of a group, it proposes a command and records when the command was applied. The group
+//! counts as serving from that moment.
 
 use raftyard::{
     Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses,
@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use crate::Failure;
 
-/// Commands of the prober under way at a time.
+/// Maximum number of probe commands in flight.
 const PROBES_MAX: usize = 4096;
-/// One that was refused is sent again after so long.
+/// Delay before retrying a failed probe.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// What a node process is started with.
@@ -35,29 +35,30 @@ pub(crate) struct Start {
     pub(crate) listen: Vec<SocketAddr>,
 }
 
-/// What it can be asked.
+/// A request to a node process.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Create so many groups; answered with the seconds that took.
+    /// Creates this many groups, and returns the elapsed seconds.
     Create(u64),
-    /// How many groups it leads.
+    /// Returns the number of groups that the node leads.
     Led,
-    /// How many of them another node should lead.
+    /// Returns the number of groups that the node leads although another node is preferred.
     Astray,
-    /// Which groups began to serve here after that moment, and when: nanoseconds of the machine's clock.
+    /// Returns the times at which groups started serving on this node after the given time. Times are in nanoseconds of
+    /// `clock`.
     ServedSince(u64),
-    /// What it has used.
+    /// Returns the resource usage of the process.
     Usage,
 }
 
-/// What a process has used so far.
+/// The CPU time and resident memory of a process.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
 }
 
-/// Nanoseconds of a clock that all processes of the machine share.
+/// Returns the nanoseconds of a monotonic clock that all processes on the host share.
 pub(crate) fn clock() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
@@ -65,7 +66,7 @@ pub(crate) fn clock() -> u64 {
 
 #[derive(Default)]
 struct Leading {
-    /// When each group that this node leads began to serve; `None`: not yet.
+    /// For each group that this node leads, the time at which it started serving, or `None` if it has not yet.
     groups: HashMap<GroupId, Option<u64>>,
 }
 
@@ -88,7 +89,7 @@ impl StateMachine for Count {
         let mut leading = lock(&self.leading);
         if leader == Some(self.node) {
             leading.groups.insert(self.group, None);
-            // The prober ends only with the process.
+            // The prober runs until the process exits.
             let _ = self.leads.send(self.group);
         } else {
             leading.groups.remove(&self.group);
@@ -100,7 +101,7 @@ fn lock(leading: &Shared) -> MutexGuard<'_, Leading> {
     leading.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Serves until standard input ends.
+/// Serves until stdin is closed.
 pub(crate) fn run(start: &Start) -> Result<(), Failure> {
     let addresses = (1..).map(NodeId).zip(start.listen.iter().copied());
     let node = NodeId(start.id);
@@ -116,7 +117,7 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
     let leading = Shared::default();
     let machine = {
         let leading = Arc::clone(&leading);
-        // A sender can be cloned by one thread at a time only.
+        // The mutex serialises the factory's access to the sender.
         let leads = Mutex::new(leads);
         move |group| {
             let leads = leads.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -167,7 +168,7 @@ fn answer(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result
     })
 }
 
-/// Proposes in each group that this node begins to lead, until that is applied or another leads.
+/// Proposes a command in each group that this node starts to lead, and retries until it is applied or leadership is lost.
 fn probe(node: &Node, led: &mpsc::Receiver<GroupId>, leading: &Shared) {
     let mut probes = VecDeque::new();
     loop {
@@ -176,7 +177,7 @@ fn probe(node: &Node, led: &mpsc::Receiver<GroupId>, leading: &Shared) {
             let Some(group) = next else { break };
             probes.push_back((group, node.group(group).propose(Bytes::from_static(b"serves?"))));
         }
-        // Nobody is led any more, nor will be.
+        // The channel is closed, so no more groups will arrive.
         let Some((group, probe)) = probes.pop_front() else { return };
         let applied = probe.wait().is_ok();
         let now = clock();

@@ -1,5 +1,6 @@
-//! What a write costs the cores of three nodes, and nothing else: no sockets, no system calls, no other thread, and a disk
-//! that forgets. Steadier than a whole cluster's figures, and slow tools can look into it (valgrind's cachegrind).
+//! Measures the cost of a write in the cores of three nodes only. There are no sockets, system calls or other threads, and the
+//! disk discards writes. The results are more stable than those of a full cluster, and slow profilers such as cachegrind can
+//! run it.
 //! `cargo run --release -p raftyard-benches --bin turns -- --help`
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const NODES: u64 = 3;
-/// Heartbeats after which the time-outs of the last proposals have passed.
+/// Number of heartbeats after which the timeouts of the last proposals have expired.
 const SETTLED_AFTER: u32 = 100;
 
 /// What a write costs the cores of three nodes, without system calls
@@ -47,7 +48,7 @@ struct Options {
     heartbeats: u32,
 }
 
-/// A node of one core, and what has come for it since its last turn.
+/// A single-core node, and the input that has arrived since its last turn.
 struct Node {
     core: Core,
     disk: SimDisk,
@@ -57,7 +58,7 @@ struct Node {
 
 struct Cluster {
     now: Instant,
-    /// What a turn takes.
+    /// The simulated duration of a turn.
     turn: Duration,
     nodes: Vec<Node>,
     /// The other end of each connection.
@@ -94,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// Every node takes one turn, with whatever the others have said until then.
+    /// Runs one turn on every node, with the input that has arrived so far.
     fn turn(&mut self) {
         for place in 0..self.nodes.len() {
             self.turns += 1;
@@ -154,7 +155,7 @@ impl Cluster {
         }
     }
 
-    /// Groups that are led by the nodes in turns.
+    /// Creates groups whose leaders are assigned to the nodes round-robin.
     fn create(&mut self, groups: u64) {
         let members = (1..=NODES).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
         let configuration = Configuration::new(members.collect()).expect("distinct nodes");
@@ -172,7 +173,7 @@ impl Cluster {
         }
     }
 
-    /// Lets the time of so many heartbeats pass, with a turn for each node in each.
+    /// Advances time by `heartbeats` heartbeat intervals, with one turn per node in each interval.
     fn rest(&mut self, heartbeats: u32) {
         self.turn = CoreConfig::default().heartbeat_interval / NODES as u32;
         (0..heartbeats).for_each(|_| self.turn());
@@ -190,10 +191,10 @@ fn leader_of(group: u64) -> NodeId {
 
 type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-/// Drives that many writes through, each in a group chosen at random.
+/// Performs `writes` writes, each in a random group.
 ///
 /// # Errors
-/// A write was refused: more was asked for than the cores take.
+/// A write was rejected because the load exceeds the cores' limits.
 fn load(
     cluster: &mut Cluster,
     groups: u64,
@@ -266,7 +267,7 @@ fn run(options: &Options) -> Result<(), ProposeError> {
     Ok(())
 }
 
-/// `scripts/instructions.sh` counts what is done within the functions of these two names.
+/// `scripts/instructions.sh` counts the instructions inside this function and the next, and finds them by name.
 #[inline(never)]
 fn measured_writes<T>(writes: impl FnOnce() -> T) -> T {
     std::hint::black_box(writes())

@@ -1,28 +1,28 @@
-//! What is asked of both logs, and the load that asks it.
+//! The benchmark cases for both logs, and their load generator.
 
 use bytes::Bytes;
 use raftyard_benches::random::Random;
 use serde::Serialize;
 use std::fmt;
 
-/// Groups where a writer chooses among many.
+/// Number of groups in the cases with many groups.
 pub(crate) const GROUPS_MANY: u64 = 10_000;
-/// Entries of one durable write in the batched cases, each of another group.
+/// Number of entries per durable write in the batched cases. Each entry belongs to a different group.
 const ENTRIES_BATCHED: u64 = 64;
-/// Random bytes that payloads are cut from: more than any window of a compressor, and few enough to stay in the cache, as
-/// an entry is that has just come from a socket.
+/// Size of the pool of random bytes from which payloads are sliced. It is larger than a compressor's window, but small enough
+/// to stay in the CPU cache, like an entry that has just arrived from a socket.
 const POOL_BYTES: usize = 1 << 20;
 
-/// One question.
+/// One benchmark case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Case {
-    /// Each waits until its write is durable, and then begins the next.
+    /// Each writer waits until its write is durable before it starts the next.
     pub(crate) writers: u64,
     pub(crate) value_bytes: usize,
-    /// Groups a writer chooses from; with one, every writer has its own, because raft-engine takes concurrent writes of
-    /// different groups only.
+    /// Number of groups, which are divided among the writers. A value of 1 means one group per writer, because raft-engine
+    /// allows concurrent writes only to different groups.
     pub(crate) groups: u64,
-    /// Entries of one write, each of another group.
+    /// Number of entries per write. Each entry belongs to a different group.
     pub(crate) entries: u64,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for Case {
     }
 }
 
-/// All questions, in the order of the report.
+/// Returns all cases, in the order of the report.
 pub(crate) fn all() -> Vec<Case> {
     let mut cases = Vec::new();
     for value_bytes in [128, 1024] {
@@ -61,7 +61,7 @@ impl Case {
     }
 }
 
-/// Random bytes to cut payloads from. raft-engine compresses, so nothing repeats within a batch.
+/// Random bytes from which payloads are sliced. They must not repeat within a batch, because raft-engine compresses batches.
 #[derive(Clone)]
 pub(crate) struct Payloads(Bytes);
 
@@ -78,7 +78,7 @@ impl Payloads {
     }
 }
 
-/// One writer: the entries it asks for, from groups that are its alone.
+/// Generates the entries of one writer, for groups that no other writer uses.
 pub(crate) struct Writer {
     payloads: Payloads,
     random: Random,
@@ -87,7 +87,7 @@ pub(crate) struct Writer {
     stride: u64,
     /// The next index of each of its groups.
     next: Vec<u64>,
-    /// The group of the next entry, as a place in `next`.
+    /// The group of the next entry, as an index into `next`.
     place: usize,
 }
 
@@ -105,7 +105,7 @@ impl Writer {
         }
     }
 
-    /// Chooses where the next write begins; its entries are of consecutive groups from there on.
+    /// Chooses the first group of the next write. The write's entries belong to consecutive groups.
     pub(crate) fn begin_write(&mut self) {
         self.place = self.random.below(self.next.len() as u64) as usize;
     }
@@ -125,7 +125,7 @@ impl Writer {
         places.map(|place| self.first_group + self.stride * place as u64)
     }
 
-    /// How many groups it has.
+    /// Returns the number of groups of this writer.
     pub(crate) fn groups(&self) -> usize {
         self.next.len()
     }

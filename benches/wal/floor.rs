@@ -1,4 +1,4 @@
-//! The floor: the same device, written to without a log.
+//! The hardware baseline: writes to the same device without a log.
 
 use crate::options::Options;
 use crate::sample::{Mark, Sample, latencies, note};
@@ -9,12 +9,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Length of the file that is written over and over.
+/// Length of the file that is repeatedly overwritten.
 const FILE_BYTES: u64 = 64 << 20;
-/// How much of a round's time the floor takes.
+/// Duration of the baseline measurement, as a fraction of a round's duration.
 const SHARE: f64 = 0.25;
 
-/// One durable write after the other, each of `bytes`.
+/// Performs sequential durable writes of `bytes` bytes each.
 pub(crate) fn run(file: &RawFile, bytes: usize, options: &Options) -> Result<Sample, Failure> {
     let how = RawWrites { bytes, mode: WriteMode::Dsync, depth: 1, registered: false, polled: false };
     let mut latencies = latencies();

@@ -1,8 +1,8 @@
-//! Times Raftyard's log beside raft-engine, in turns, in one process, with the bare device as the floor.
+//! Compares Raftyard's log with raft-engine in one process, with the bare device as the baseline.
 //! `cargo run --release -p raftyard-benches --bin wal -- --help`
 //!
-//! Rounds: in each, every side runs every case once, in an order that turns about, in a new folder. What is printed are
-//! medians over the rounds. Ratios are made within a round, because machines drift.
+//! In each round, every side runs every case once in a new directory, and the order of the sides alternates. The report shows
+//! medians over the rounds. Ratios are computed within a round, because the speed of a host drifts.
 
 mod case;
 mod floor;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A round of Raftyard's log ends when it has written this much, because nothing of it is reclaimed yet.
+/// A round of Raftyard's log stops after writing this many bytes, because the benchmark reclaims no space.
 const ROUND_BYTES_MAX: u64 = 3 << 29;
 
 fn main() -> ExitCode {
@@ -51,7 +51,7 @@ fn run(options: Options) -> Result<(), Failure> {
         return Err(format!("--only {:?}: no case is called so", options.only).into());
     }
     if let Some(path) = &options.json {
-        // Found out now, not after the run.
+        // Detect an unwritable path before the run instead of after it.
         std::fs::write(path, b"").map_err(|error| format!("--json {}: {error}", path.display()))?;
     }
     let bench = Bench::new(&options, (cases.len() * options.rounds as usize) as u64)?;
@@ -104,7 +104,7 @@ impl Bench<'_> {
     fn new(options: &Options, steps: u64) -> Result<Bench<'_>, Failure> {
         let interrupted = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            // A second one ends the process at once.
+            // A second signal terminates the process immediately.
             signal_hook::flag::register_conditional_default(signal, interrupted.clone())?;
             signal_hook::flag::register(signal, interrupted.clone())?;
         }
@@ -115,7 +115,7 @@ impl Bench<'_> {
         Ok(Bench { options, payloads: Payloads::new(), floor, bar, interrupted })
     }
 
-    /// Every side once.
+    /// Runs one case once on every side.
     fn round(&self, round: u32, report: &mut CaseReport) -> Result<(), Failure> {
         let case = report.case;
         self.bar.set_message(format!("round {}: {case}", round + 1));

@@ -1,4 +1,4 @@
-//! Raftyard's log with every writer as a task on its thread, as in a node.
+//! Runs Raftyard's log with every writer as a task on the log's thread, as in a node.
 
 use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Instant;
 
-/// A log in a new folder, with all groups that the case writes to.
+/// Opens a log in a new directory, and creates all groups that the case writes to.
 pub(crate) fn open(dir: &Path, options: &Options, case: &Case, wake: Wake) -> Result<Log, Failure> {
     let config = WalConfig {
         depth: usize::from(options.depth),
@@ -26,7 +26,7 @@ pub(crate) fn open(dir: &Path, options: &Options, case: &Case, wake: Wake) -> Re
     Ok(log)
 }
 
-/// Where the counters of a log stood when the measured time began.
+/// The counters of a log at the start of the measured window.
 pub(crate) struct Window {
     begin: Mark,
     handed: u64,
@@ -34,7 +34,7 @@ pub(crate) struct Window {
     batch_bytes: u64,
 }
 
-/// What was counted in the measured time.
+/// The counter differences over the measured window.
 pub(crate) struct Counted {
     marks: (Mark, Mark),
     handed: u64,
@@ -62,10 +62,10 @@ impl Counted {
     }
 }
 
-/// Groups looked at before they are recorded.
+/// Number of groups to prefetch before their entries are recorded.
 const PREFETCH_MAX: u64 = 16;
 
-/// A write under way.
+/// A write in flight.
 struct Write {
     writer: usize,
     began: Instant,
@@ -80,7 +80,7 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     let mut latencies = latencies();
     let begin = Instant::now();
     let mut window: Option<(Instant, Window)> = None;
-    // Writes that want to be recorded, and those that wait to be durable: both in order.
+    // Two FIFO queues: writes that wait to be recorded, and recorded writes that wait to become durable.
     let mut wanting = VecDeque::with_capacity(writers.len());
     let mut waiting = VecDeque::<Write>::with_capacity(writers.len());
     for (writer, load) in writers.iter_mut().enumerate() {
@@ -118,7 +118,7 @@ fn record(log: &mut Log, writers: &mut [Writer], wanting: &mut VecDeque<Write>, 
                 return;
             }
             if write.entries_left.is_multiple_of(PREFETCH_MAX) {
-                // As a core does with the groups of its turn.
+                // Prefetch the groups, as a core does in each turn.
                 let next = writers[write.writer].next_groups(PREFETCH_MAX as usize);
                 log.wal.look_ahead(next.map(GroupId));
             }

@@ -1,5 +1,5 @@
-//! Raftyard's log asked from other threads: every writer is a thread, sends its entries to the log's thread through a
-//! queue, and sleeps until it is woken. No node works like this; it shows what the crossing of threads costs.
+//! Runs Raftyard's log with writers on other threads. Each writer sends its entries to the log's thread through a queue, and
+//! sleeps until it is woken. A node does not work like this; the benchmark shows the cost of crossing threads.
 
 use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
@@ -19,13 +19,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, Thread};
 use std::time::Instant;
 
-/// What the threads share.
+/// State shared by the threads.
 struct Shared {
     queue: ArrayQueue<Request>,
     bell: OwnedFd,
     /// Whether the log's thread sleeps or is about to.
     asleep: AtomicBool,
-    /// Whether what is finished now lies in the measured time.
+    /// Whether the measured window is open.
     counts: AtomicBool,
     ended: AtomicBool,
     /// How many writes of each writer are durable.
@@ -67,12 +67,12 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     Ok(counted?.sample(&all, case))
 }
 
-/// The thread of the log.
+/// The loop of the log's thread.
 fn serve(log: &mut Log, shared: &Shared, options: &Options) -> Result<Counted, Failure> {
     let begin = Instant::now();
     let mut window: Option<(Instant, Window)> = None;
     let mut waiting = VecDeque::<(BatchSeq, usize, Thread)>::new();
-    // What the batch had no room for.
+    // A request whose remaining entries did not fit into the current batch.
     let mut held: Option<Request> = None;
     loop {
         while let Some(mut request) = held.take().or_else(|| shared.queue.pop()) {
@@ -114,7 +114,7 @@ fn serve(log: &mut Log, shared: &Shared, options: &Options) -> Result<Counted, F
     }
 }
 
-/// The thread of a writer.
+/// The loop of a writer thread.
 fn write(shared: &Shared, case: &Case, number: usize, mut load: Writer) -> Histogram<u64> {
     let mut latencies = latencies();
     let mut writes = 0;

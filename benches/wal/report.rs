@@ -1,4 +1,4 @@
-//! What was measured, as a table and as JSON.
+//! Formats the results as a table and as JSON.
 
 use crate::case::Case;
 use crate::numbers::thousands;
@@ -10,7 +10,7 @@ use std::fmt;
 const NAME_WIDTH: usize = 24;
 const WIDTH: usize = 12;
 
-/// What Raftyard's log is to reach.
+/// The performance targets for Raftyard's log.
 const OPS_BY_RIVAL_MIN: f64 = 2.0;
 const P50_BY_FLOOR_MAX: f64 = 1.15;
 const ENTRIES_A_CPU_SECOND_BY_RIVAL_MIN: f64 = 2.0;
@@ -29,29 +29,29 @@ pub(crate) struct CaseReport {
     pub(crate) case: Case,
     pub(crate) ours: Vec<Sample>,
     pub(crate) rival: Vec<Sample>,
-    /// Empty where it is not asked for.
+    /// Empty for cases that do not run the queue variant.
     pub(crate) queue: Vec<Sample>,
-    /// The device, 4 KiB at a time.
+    /// The device baseline with 4 KiB writes.
     pub(crate) floor: Vec<Sample>,
-    /// The device, as much at a time as a batch of this case has.
+    /// The device baseline with writes of this case's batch size.
     pub(crate) floor_of_batch: Vec<Sample>,
-    /// Rounds that the table is made of: those in which the machine had little else to do, or all if there is none.
+    /// The rounds that the table uses: the rounds in which the host was quiet, or all rounds if there was none.
     pub(crate) rounds: Vec<usize>,
-    /// Whether these were quiet.
+    /// Whether the selected rounds were quiet.
     pub(crate) quiet: bool,
     pub(crate) ratios: Ratios,
 }
 
-/// Medians over the rounds of what one round gave for both sides.
+/// Medians of the ratios within each round.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Ratios {
-    /// Ours by theirs.
+    /// Raftyard divided by raft-engine.
     pub(crate) ops_per_s: f64,
     pub(crate) p50: f64,
     pub(crate) p99: f64,
     pub(crate) cpu: f64,
     pub(crate) machine: f64,
-    /// Ours by the device's, 4 KiB at a time, and a batch at a time.
+    /// Raftyard divided by the device baseline, with 4 KiB writes and with batch-sized writes.
     pub(crate) p50_by_floor: f64,
     pub(crate) p50_by_floor_of_batch: f64,
 }
@@ -100,7 +100,7 @@ impl CaseReport {
 
 impl fmt::Display for CaseReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Where a write brings many entries, they are what is counted.
+        // If a write has several entries, report rates and CPU time per entry.
         let (entries, unit) = (self.case.entries as f64, if self.case.entries == 1 { "op" } else { "entry" });
         let heads = [
             format!("{}/s", if self.case.entries == 1 { "op" } else { "entries" }),
@@ -170,7 +170,7 @@ impl CaseReport {
     }
 }
 
-/// Rates are of writes, and so is CPU; both are told of `parts` in each.
+/// Formats a sample. Its rate and CPU time are per write, and are converted for `parts` entries per write.
 fn cells(s: &Sample, parts: f64) -> [String; 7] {
     [
         thousands((s.ops_per_s * parts).round() as u64),

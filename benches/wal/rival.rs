@@ -1,5 +1,5 @@
-//! raft-engine as its users call it: every writer is a thread that fills a `LogBatch` of its own and calls `write` with
-//! sync; the engine writes what several threads bring as one group.
+//! Runs raft-engine as its users do. Every writer is a thread that fills its own `LogBatch` and calls `write` with sync
+//! enabled. The engine combines concurrent writes into a group commit.
 
 use crate::case::{Case, Payloads, Writer};
 use crate::options::Options;
@@ -11,9 +11,9 @@ use raftyard_benches::log::Failure;
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-/// Groups that get their first entry in one write, before the load.
+/// Number of groups that one write initialises before the load starts.
 const GROUPS_PER_WRITE: u64 = 256;
-/// Files that are filled before they are used: room for a round.
+/// Total size of the prefilled files, which is enough for one round.
 const FILLED_MIB: u64 = 1024;
 
 const WARMING: u8 = 0;
@@ -55,8 +55,8 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     Ok(Sample::new(&all, marks.ok_or("the load ran")?, case.payload_bytes(), None))
 }
 
-/// The defaults, and by default files that were filled and are recycled: what an engine that has run for long has, and
-/// its faster half.
+/// Returns the default configuration, with prefilled, recycled files unless `--rival-unfilled` is set. That is the state of an
+/// engine that has run for a long time, and the faster of the two variants.
 fn config(options: &Options, dir: &Path) -> Result<Config, Failure> {
     let config = Config { dir: dir.to_str().ok_or("--dir must be UTF-8")?.to_owned(), ..Config::default() };
     if options.rival_unfilled {
@@ -65,7 +65,7 @@ fn config(options: &Options, dir: &Path) -> Result<Config, Failure> {
     Ok(Config { prefill_for_recycle: true, prefill_limit: Some(ReadableSize::mb(FILLED_MIB)), ..config })
 }
 
-/// Writes a first entry of every group of a writer, so that the groups are known when the load begins, as in a node.
+/// Writes a first entry for each of a writer's groups, so that the groups exist before the load starts, as in a node.
 fn found_groups(engine: &Engine, writer: &mut Writer) -> Result<(), Failure> {
     let mut batch = LogBatch::with_capacity(GROUPS_PER_WRITE as usize);
     for place in 0..writer.groups() {

@@ -1,18 +1,18 @@
-//! What one side did in one round, and how it is summed up.
+//! The measurements of one side in one round, and their aggregation.
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
-/// Longest latency told apart from longer ones, in nanoseconds.
+/// Upper bound of the latency histogram, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 10_000_000_000;
 
-/// In a round on a quiet machine less than this share of its CPU time goes elsewhere. Up to a fifth is the kernel's own,
-/// for our writes.
+/// A round is quiet if less than this share of the host's CPU time is spent outside this process. The kernel itself uses up to
+/// a fifth for our writes.
 pub(crate) const ELSEWHERE_MAX: f64 = 0.35;
-/// And before it, while this process does nothing, less than this.
+/// Before a round, while this process is idle, the host is quiet if its CPU usage is below this share.
 const ELSEWHERE_IDLE_MAX: f64 = 0.1;
-/// How long one look at the machine takes.
+/// Duration of one sample of the host's CPU usage.
 const QUIET_LOOK: Duration = Duration::from_millis(300);
 
 /// An empty histogram of nanoseconds.
@@ -20,12 +20,12 @@ pub(crate) fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the bounds are constant")
 }
 
-/// Counts a latency.
+/// Records a latency.
 pub(crate) fn note(latencies: &mut Histogram<u64>, took: Duration) {
     latencies.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).max(1));
 }
 
-/// Clocks and counters at one end of the measured time.
+/// Clocks and counters at the start or end of the measured window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
     at: Instant,
@@ -40,28 +40,28 @@ impl Mark {
     }
 }
 
-/// One side, one round.
+/// The results of one side in one round.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Sample {
     pub(crate) ops_per_s: f64,
     pub(crate) p50_us: f64,
     pub(crate) p99_us: f64,
     pub(crate) p999_us: f64,
-    /// Of all threads of this process, kernel time included, an operation.
+    /// CPU time per operation of all threads of this process, including kernel time.
     pub(crate) cpu_us: f64,
-    /// Of the whole machine, an operation: with the kernel's own threads, and with whatever else ran.
+    /// CPU time per operation of the whole host, including kernel threads and other processes.
     pub(crate) machine_us: f64,
-    /// Share of the machine's CPU time that went elsewhere: to the kernel's own threads, and to strangers.
+    /// Share of the host's CPU time that kernel threads and other processes used.
     pub(crate) elsewhere: f64,
-    /// Bytes written, a byte of payload.
+    /// Bytes written per byte of payload.
     pub(crate) written: f64,
     /// Bytes of one write to the device, where known.
     pub(crate) write_bytes: f64,
 }
 
 impl Sample {
-    /// Of what was acknowledged between two marks. `payload_bytes` is of one operation; `handed` are the bytes the log
-    /// handed to the device, where it tells: otherwise the kernel is asked.
+    /// Summarises the operations acknowledged between two marks. `payload_bytes` is per operation. `handed` is the number of
+    /// bytes that the log submitted to the device; if it is `None`, the kernel's counter is used.
     pub(crate) fn new(
         latencies: &Histogram<u64>,
         (begin, end): (Mark, Mark),
@@ -87,7 +87,7 @@ impl Sample {
         }
     }
 
-    /// The median of each number by itself.
+    /// Returns the median of each field, computed independently.
     pub(crate) fn medians(samples: &[Sample]) -> Sample {
         let of = |field: fn(&Sample) -> f64| median(samples.iter().map(field));
         Sample {
@@ -104,7 +104,7 @@ impl Sample {
     }
 }
 
-/// The middle of some numbers, or 0 of none.
+/// Returns the median, or 0 if there are no numbers.
 pub(crate) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     let mut sorted = numbers.collect::<Vec<_>>();
     sorted.sort_unstable_by(f64::total_cmp);
@@ -115,7 +115,7 @@ pub(crate) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
     }
 }
 
-/// Sleeps until the machine has little else to do, but no longer than that.
+/// Sleeps until the host is nearly idle, or until `patience` expires.
 pub(crate) fn wait_for_quiet(patience: Duration) {
     let began = Instant::now();
     while began.elapsed() < patience {
@@ -133,18 +133,18 @@ fn cpus() -> u32 {
     std::thread::available_parallelism().map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX))
 }
 
-/// CPU time of all threads of this process, user and kernel: what getrusage adds up.
+/// CPU time of all threads of this process, user and kernel, as `getrusage` would report it.
 fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
 }
 
-/// How long all CPUs together were busy since the machine started, in the kernel's coarse ticks.
+/// Total busy time of all CPUs since boot, at the coarse resolution of kernel ticks.
 fn machine_busy() -> Duration {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let numbers = stat.lines().next().unwrap_or_default().split_whitespace().skip(1);
     let ticks = numbers.filter_map(|number| number.parse::<u64>().ok()).collect::<Vec<_>>();
-    // user nice system idle iowait irq softirq: all but idle and iowait; what other guests took doesn't count.
+    // The fields are user, nice, system, idle, iowait, irq and softirq. Exclude idle, iowait and the later steal field.
     let busy = [0, 1, 2, 5, 6].iter().filter_map(|&field| ticks.get(field)).sum::<u64>();
     Duration::from_millis(busy * 1000 / rustix::param::clock_ticks_per_second())
 }

@@ -92,7 +92,7 @@ func hostConfig(dir, address string) config.NodeHostConfig {
 func (c *cluster) startReplicas(node int, members map[uint64]string) error {
 	for group := range c.groups {
 		replica := config.Config{ShardID: uint64(group + 1), ReplicaID: uint64(node + 1), HeartbeatRTT: 1, ElectionRTT: 100}
-		// One replica campaigns early: leaders are spread evenly, and no election interrupts a window.
+		// One replica campaigns early, so that leaders are spread evenly and no election interrupts a window.
 		if group%load.Nodes == node {
 			replica.ElectionRTT = 3
 		}

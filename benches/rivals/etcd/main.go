@@ -1,4 +1,5 @@
-// Three etcd servers on loopback, and one gRPC connection to their leader. etcd has one group; --groups counts keys.
+// Three etcd servers on loopback, and one gRPC connection to their leader. etcd has one group, so --groups sets the
+// number of keys.
 package main
 
 import (

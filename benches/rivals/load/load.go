@@ -1,5 +1,5 @@
-// Package load is what the Go rivals share: their flags, the closed loop, its report, and child servers.
-// It knows no rival, so that none can be measured differently from the others.
+// Package load contains the code that the Go rivals share: flags, the closed loop, its report, and child servers. It
+// has no rival-specific code, so all rivals are measured in the same way.
 package load
 
 import (
@@ -22,7 +22,7 @@ const (
 	Nodes = 3
 	// ValueBytes is the size of every value.
 	ValueBytes = 128
-	// AnswerTimeout bounds one operation, for clients that ask for a bound.
+	// AnswerTimeout limits one operation, for clients that require a timeout.
 	AnswerTimeout = 20 * time.Second
 )
 
@@ -37,7 +37,7 @@ type Options struct {
 
 // Cluster is a rival whose groups all have a leader.
 type Cluster interface {
-	// Write returns when the value is durable and applied. Groups count from 0. The rival may keep the value.
+	// Write returns when the value is durable and applied. Groups start at 0. The rival may retain the value.
 	Write(group int, value []byte) error
 	// Applied is the number of writes that took effect, by the rival's own count.
 	Applied() (int, error)
@@ -52,7 +52,7 @@ type report struct {
 	Unknown           int                `json:"unknown"`
 }
 
-// tally is what one client saw. Only the latencies are limited to the measured window.
+// tally holds the results of one client. Only the latencies are limited to the measured window.
 type tally struct {
 	latencies    []time.Duration
 	acknowledged int
@@ -156,14 +156,14 @@ func measure(cluster Cluster, options Options, concurrency int) (report, error) 
 	return result, nil
 }
 
-// drive is one client. An operation counts if its answer comes within the window.
+// drive runs one client. An operation is measured if it completes within the window.
 func drive(cluster Cluster, groups int, from, until time.Time) tally {
 	var seen tally
 	for began := time.Now(); began.Before(until); began = time.Now() {
 		if err := cluster.Write(rand.IntN(groups), randomValue()); err != nil {
 			seen.unknown++
 			seen.lastError = err
-			// A client that spins on refusals would take the CPU that an election needs.
+			// A client that spins on errors would take the CPU that an election needs.
 			time.Sleep(time.Millisecond)
 			continue
 		}
@@ -175,7 +175,7 @@ func drive(cluster Cluster, groups int, from, until time.Time) tally {
 	return seen
 }
 
-// randomValue cannot be compressed, so every log writes all of it.
+// randomValue returns incompressible bytes, so that every log writes the full value.
 func randomValue() []byte {
 	value := make([]byte, 0, ValueBytes)
 	for len(value) < ValueBytes {

@@ -17,7 +17,7 @@ const startTimeout = 60 * time.Second
 // servers are this process's children. Only the main goroutine uses the list.
 var servers []*exec.Cmd
 
-// NodeDir is the directory of a node, counted from 0. The check of syncs knows a node's files by this name.
+// NodeDir returns the directory of a node, starting at 0. The fsync check identifies a node's files by this name.
 func (options Options) NodeDir(node int) string {
 	return filepath.Join(options.DataDir, fmt.Sprint("node", node))
 }
@@ -30,14 +30,14 @@ func FreeAddresses(count int) ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		// Held until all are chosen, or the kernel could give one port twice.
+		// Keep each listener open until all ports are chosen. Otherwise the kernel could assign a port twice.
 		defer listener.Close()
 		addresses = append(addresses, listener.Addr().String())
 	}
 	return addresses, nil
 }
 
-// StartServer starts a program whose CPU time counts as the rival's, and which ends with this process.
+// StartServer starts a program whose CPU time counts as the rival's. It is killed when this process exits.
 func StartServer(program string, arguments ...string) error {
 	server := exec.Command(program, arguments...)
 	server.Stdout, server.Stderr = os.Stderr, os.Stderr
@@ -49,7 +49,7 @@ func StartServer(program string, arguments ...string) error {
 	return nil
 }
 
-// Await repeats an attempt until it succeeds, or a cluster has had enough time to start.
+// Await repeats an attempt until it succeeds or startTimeout expires.
 func Await(what string, attempt func() error) error {
 	deadline := time.Now().Add(startTimeout)
 	for {
@@ -66,16 +66,16 @@ func Await(what string, attempt func() error) error {
 
 func stopServers() {
 	for _, server := range servers {
-		// Both errors would only say that the server has ended.
+		// Either error would only mean that the server has exited.
 		_ = server.Process.Kill()
 		_ = server.Wait()
 	}
 }
 
-// coresUsed sleeps through a window and returns the CPU seconds a second of this process and its servers.
+// coresUsed sleeps through a window and returns the CPU seconds per second used by this process and its servers.
 func coresUsed(from, until time.Time) (float64, error) {
 	time.Sleep(time.Until(from))
-	// Under load a sleep ends late, so the divisor is the time that really passed.
+	// Under load the sleep can overrun, so divide by the measured elapsed time.
 	began := time.Now()
 	before, err := cpuTime()
 	if err != nil {
@@ -89,7 +89,7 @@ func coresUsed(from, until time.Time) (float64, error) {
 func cpuTime() (time.Duration, error) {
 	clocks := []int32{unix.CLOCK_PROCESS_CPUTIME_ID}
 	for _, server := range servers {
-		// The id that clock_getcpuclockid(3) gives; /proc counts only in steps of 10 ms.
+		// This is the id that clock_getcpuclockid(3) returns. /proc has a resolution of only 10 ms.
 		clocks = append(clocks, int32(^server.Process.Pid<<3|2))
 	}
 	var sum time.Duration

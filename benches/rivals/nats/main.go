@@ -13,7 +13,7 @@ import (
 	"raftyard/rivals/load"
 )
 
-// Without sync_interval, JetStream answers first and syncs every two minutes.
+// Without sync_interval, JetStream replies before syncing, and syncs only every two minutes.
 const serverConfig = `
 server_name: node%d
 listen: %q
@@ -59,7 +59,7 @@ func start(options load.Options) (load.Cluster, error) {
 	return c, nil
 }
 
-// startServers returns the addresses for clients.
+// startServers returns the client addresses.
 func startServers(options load.Options) ([]string, error) {
 	addresses, err := load.FreeAddresses(2 * load.Nodes)
 	if err != nil {
@@ -81,7 +81,7 @@ func startServers(options load.Options) ([]string, error) {
 }
 
 func (g *group) create(clients map[string]jetstream.JetStream) error {
-	// A request that comes before the servers have elected a leader is never answered.
+	// A request that arrives before the servers have elected a leader never gets a response.
 	bounded, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
 	config := jetstream.StreamConfig{Name: g.subject, Replicas: load.Nodes, Storage: jetstream.FileStorage}

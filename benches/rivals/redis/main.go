@@ -1,4 +1,5 @@
-// One Redis server on loopback that syncs before it answers: the reference without replication. --groups counts keys.
+// One Redis server on loopback that fsyncs before it replies, as the unreplicated reference. --groups sets the number
+// of keys.
 package main
 
 import (
@@ -64,7 +65,7 @@ func (s *server) Applied() (int, error) {
 	if err != nil {
 		return 0, err
 	}
-	// Saving is off, so these are all changes.
+	// Saving is disabled, so this counter covers all changes.
 	_, rest, _ := strings.Cut(info, "rdb_changes_since_last_save:")
 	var changes int
 	_, err = fmt.Sscan(rest, &changes)

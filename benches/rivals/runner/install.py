@@ -27,7 +27,7 @@ def build_raftyard() -> Path:
 
 
 def build_rival(name: str) -> tuple[Path, str]:
-    """Returns the rival's program and the version of what it measures."""
+    """Returns the rival's binary and the version of the system that it measures."""
     if name == "openraft":
         run(["cargo", "build", "--release", "--locked", "--target-dir", TARGET / "cargo"], SOURCES / name, os.environ)
         package = run(["cargo", "pkgid", "openraft"], SOURCES / name, os.environ)
@@ -43,7 +43,7 @@ def build_rival(name: str) -> tuple[Path, str]:
 
 
 def environment() -> dict[str, str]:
-    """All that a measured program inherits: a stray ETCD_*, RAFTYARD_* or proxy variable must not change a run."""
+    """Returns a minimal environment, so that stray ETCD_*, RAFTYARD_* or proxy variables cannot affect a run."""
     variables = {"PATH": f"{SERVERS}:{os.environ.get('PATH', os.defpath)}"}
     if libraries := ":".join(map(str, UNPACKED.glob("usr/lib/*-linux-*"))):
         variables["LD_LIBRARY_PATH"] = libraries
@@ -59,7 +59,7 @@ def _install_server(server: str) -> None:
     if server == "nats-server":
         _go("install", NATS_SERVER)
         return
-    # Unpacking runs none of a package's scripts, which would start its service.
+    # Only unpack the packages, because their install scripts would start the service.
     with tempfile.TemporaryDirectory(dir=TARGET) as downloads:
         try:
             run(["apt-get", "download", *DEBIAN_PACKAGES[server]], Path(downloads), os.environ)

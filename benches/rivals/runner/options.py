@@ -1,4 +1,4 @@
-"""The command line. All that can be refused is refused here, before minutes of measuring."""
+"""The command line. All arguments are validated here, before the measurements start."""
 
 import argparse
 import os

@@ -1,4 +1,4 @@
-"""Child processes that never outlive their call, whatever ends it."""
+"""Child processes that never outlive the call that started them, even if the call fails or is interrupted."""
 
 import contextlib
 import ctypes
@@ -15,14 +15,14 @@ ERROR_LINES_MAX = 15
 
 
 class RunError(Exception):
-    """A program is missing, failed or took too long. The text is for the user."""
+    """A program is missing, failed or timed out. The message is shown to the user."""
 
 
 def supervise() -> None:
     """Turns each stop signal into KeyboardInterrupt, and adopts orphans so that `run` can wait for them."""
 
     def interrupt(*_: object) -> None:
-        # A second Ctrl-C must not cut the cleaning short.
+        # A second Ctrl-C must not interrupt the cleanup.
         signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
         raise KeyboardInterrupt
 
@@ -32,9 +32,9 @@ def supervise() -> None:
 
 
 def run(command: Sequence[str | Path], cwd: Path, env: Mapping[str, str], timeout_s: float | None = None) -> str:
-    """Returns a command's output, once it and all that it started have ended."""
+    """Returns a command's output, after the command and its whole process group have exited."""
     name = Path(command[0]).name
-    # Not pipes: a server left behind by a crashed parent would hold them open.
+    # Use files instead of pipes, because a server orphaned by a crashed parent would hold pipes open.
     with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+", errors="replace") as errors:
         try:
             child = subprocess.Popen(
@@ -66,7 +66,7 @@ def _end_group(child: subprocess.Popen[bytes]) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(child.pid, signal.SIGKILL)
     child.wait()
-    # A server that is still dying could create files in a directory that is being removed.
+    # A server that is still exiting could create files in a directory that is being removed.
     with contextlib.suppress(ChildProcessError):
         while True:
             os.waitpid(-child.pid, 0)

@@ -16,14 +16,15 @@ BASELINE = "baseline"
 RIVALS = ("dragonboat", "openraft", "etcd", "nats", "redis")
 CPUS = len(os.sched_getaffinity(0))
 
-# Beyond this, starting a rival takes longer than all windows of a round.
+# With more groups, starting a rival takes longer than all windows of a round.
 RIVAL_GROUPS_MAX = 1000
-# openraft reserves large queues for each replica. With huge pages the kernel zeroes all of them at the start.
+# openraft reserves large queues for each replica. With huge pages, the kernel zeroes all of them at startup.
 HUGE_PAGES_GROUPS_MAX = 100
 START_TIMEOUT_S = 120
-# These run once for each concurrency, with a fixed number of keys or streams, and stand beside every case.
+# These rivals run once per concurrency, with a fixed number of keys or streams, and are compared with every case.
 FIXED_GROUPS = {"etcd": 1000, "nats": 1, "redis": 1000}
-# A Go thread in a sync holds on to its slot for a while, so some do better with more slots than CPUs.
+# A Go thread keeps its GOMAXPROCS slot for a while during an fsync, so some rivals are faster with more slots than
+# CPUs.
 GO_SLOTS_PER_CPU = {"nats": 1, "redis": 1}
 GO_SLOTS_PER_CPU_DEFAULT = 4
 
@@ -56,15 +57,15 @@ class Program:
         return self.name in (OURS, BASELINE)
 
     def case_for(self, case: Case) -> Case | None:
-        """What this program runs to stand beside a case, if anything."""
+        """Returns the case that this program runs for comparison with `case`, if any."""
         if case.groups > RIVAL_GROUPS_MAX and not self.is_raftyard:
             return None
         return case._replace(groups=FIXED_GROUPS.get(self.name, case.groups))
 
     def measure(self, cases: Sequence[Case], window: Window, scratch: Path) -> list[Report]:
-        """Returns a report for each case. All have the same number of groups.
+        """Returns a report for each case. All cases must have the same number of groups.
 
-        A cluster is slow in its first second or so. Each therefore runs one whole window that does not count.
+        A cluster is slow for about its first second, so each cluster first runs one full window that is discarded.
         """
         try:
             if self.is_raftyard:
@@ -79,7 +80,7 @@ class Program:
         flags += ["--warmup", f"{window.warmup_ms}ms", "--duration", f"{window.duration_ms}ms"]
         flags += ["--nodes", "3", "--value-bytes", "128", "--durability", "sync", "--data-dir", "data"]
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
-            # One window, as the rivals have. Earlier versions know no pause.
+            # Measure one continuous window, as the rivals do. Earlier versions have no --no-pause flag.
             usage = run([*self.command, "bench", "--help"], Path(directory), install.environment(), 10)
             flags += ["--no-pause"] if "--no-pause" in usage else []
             run([*self.command, "bench", *flags], Path(directory), install.environment(), _timeout_s(window, 1))
@@ -105,7 +106,7 @@ class Program:
 
 
 def _dragonboat_settings(case: Case) -> dict[str, int]:
-    """Queues that fit the load. dragonboat takes these only from a file in its working directory."""
+    """Returns queue sizes for the load. dragonboat reads them only from a file in its working directory."""
     queue_length = 64 + 4 * case.concurrency // case.groups
     return {
         "IncomingProposalQueueLength": queue_length,

@@ -1,4 +1,4 @@
-"""Interleaved rounds: every program runs every case once before any runs one again."""
+"""Interleaved rounds: every program runs every case once before any case is repeated."""
 
 import os
 import sys
@@ -13,7 +13,7 @@ from .programs import FIXED_GROUPS, Case, Program, Report, Window
 
 @dataclass
 class Results:
-    # By program's name and case, then by round.
+    # Keyed by program name and case, then by round.
     reports: dict[tuple[str, Case], dict[int, Report]] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
 
@@ -21,11 +21,11 @@ class Results:
 def run_rounds(
     programs: Sequence[Program], cases: Sequence[Case], count: int, window: Window, scratch: Path, results: Results
 ) -> None:
-    """Adds to `results` as it goes, so that an interrupted run keeps what it has."""
+    """Updates `results` after each step, so that an interrupted run keeps its partial results."""
     steps = _plan(programs, cases)
     began = time.monotonic()
     for number in range(1, count + 1):
-        # Every other round runs backwards, so that a drifting machine favours nobody.
+        # Every other round runs in reverse order, so that drift in the host's speed favours no program.
         for program, its_cases in steps if number % 2 else reversed(steps):
             size = "" if program.name in FIXED_GROUPS else f"{its_cases[0].groups:,} groups"
             label = f"round {number}/{count}  {program.name:<10} {size:>13}"
@@ -44,7 +44,7 @@ def run_rounds(
 
 
 def _plan(programs: Sequence[Program], cases: Sequence[Case]) -> list[tuple[Program, list[Case]]]:
-    """One step for each program and number of groups: a rival's start is paid once for all concurrencies."""
+    """Returns one step per program and group count, so that a rival starts only once for all concurrencies."""
     steps: dict[tuple[Program, int], set[Case]] = {}
     for case in cases:
         for program in programs:
@@ -54,7 +54,7 @@ def _plan(programs: Sequence[Program], cases: Sequence[Case]) -> list[tuple[Prog
 
 
 def _sync_removals(directory: Path) -> None:
-    """Otherwise the next program's syncs pay for removing the last one's files."""
+    """Syncs the removal of the previous program's files, which would otherwise slow the next program's fsyncs."""
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)

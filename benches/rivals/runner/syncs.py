@@ -1,7 +1,7 @@
-"""Checks that a rival syncs before it answers, by counting and delaying its syncs with strace.
+"""Checks that a rival fsyncs before it replies, by counting and delaying its fsyncs with strace.
 
-With one client no two writes share a sync. So a majority of nodes must sync once for each write, and no answer may
-come sooner than a delayed sync returns.
+With one client, no two writes share an fsync. A majority of nodes must therefore fsync once per write, and no reply may
+arrive sooner than a delayed fsync returns.
 """
 
 import re
@@ -15,7 +15,7 @@ from .programs import Case, Program, Window
 DELAY_MS = 20
 CALLS = "fsync,fdatasync"
 WINDOW = Window(warmup_ms=0, duration_ms=3000)
-# A follower that lags may cover two writes with one sync, while the other one completes the majority.
+# A lagging follower may cover two writes with one fsync, while the other follower completes the majority.
 SYNCS_PER_WRITE_MIN = 0.9
 
 

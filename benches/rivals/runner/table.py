@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from .programs import OURS, Case, Program, Report
 from .rounds import Results
 
-# By key in the JSON: the heading, and how to read it from a report.
+# For each JSON key: the heading, and a function that reads the figure from a report.
 FIGURES: dict[str, tuple[str, Callable[[Report], float]]] = {
     "ops_per_s": ("ops/s", lambda report: report["throughput_ops_per_s"]),
     "p50_ms": ("p50, ms", lambda report: report["latency_us"]["p50"] / 1000),
@@ -44,7 +44,7 @@ class Summary:
 
 
 def summarize(programs: Sequence[Program], case: Case, results: Results) -> dict[str, Summary]:
-    """By program's name; those without a report are left out."""
+    """Returns summaries by program name. Programs without a report are omitted."""
     ours = results.reports.get((OURS, case), {})
     summaries = {}
     for program in programs:
@@ -93,7 +93,7 @@ def _rows(columns: Sequence[Summary | None]) -> list[list[str]]:
 
 
 def _scaling(cases: Mapping[Case, Mapping[str, Summary]]) -> list[str]:
-    """Where no rival runs, ours is compared with itself on 1,000 groups."""
+    """For group counts that no rival runs, compares Raftyard with its own result on 1,000 groups."""
     lines = []
     for case, summaries in cases.items():
         fewer = cases.get(case._replace(groups=1000), {})

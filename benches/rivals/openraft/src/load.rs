@@ -1,4 +1,4 @@
-//! The closed loop and its report, by the same rules as the Go rivals' `load` package. Any failed write ends the run.
+//! The closed loop and its report, with the same rules as the Go rivals' `load` package. Any failed write aborts the run.
 
 use crate::machine::Value;
 use crate::{Failure, Raft};
@@ -12,7 +12,7 @@ const VALUE_BYTES: usize = 128;
 
 /// Displayed as one line of JSON.
 pub(crate) struct Report {
-    /// Those outside the window too.
+    /// Includes writes outside the measured window.
     pub(crate) acknowledged: usize,
     /// Invariant: sorted, and not empty.
     latencies: Vec<Duration>,
@@ -47,7 +47,7 @@ pub(crate) async fn measure(
     Ok(report)
 }
 
-/// One client. Returns the number of all its answers, and the latencies of those within the window.
+/// Runs one client. Returns the total number of acknowledged writes, and the latencies of the writes within the window.
 async fn drive(leaders: Arc<[Raft]>, window: Range<Instant>) -> Result<(usize, Vec<Duration>), Failure> {
     let (mut acknowledged, mut latencies) = (0, Vec::new());
     let mut random = fastrand::Rng::new();

@@ -1,6 +1,7 @@
-//! One log file for all groups of a node: whatever waits is written together and synced once.
+//! One log file for all groups of a node. All pending records are written together, with a single fsync.
 //!
-//! It does less than a real log, in openraft's favour: no checksums, no compaction, no recovery, reads from memory.
+//! This log does less than a real log, which favours openraft. It has no checksums, compaction or recovery, and it reads from
+//! memory.
 
 use crate::Types;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
@@ -12,7 +13,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 
-/// Pages written in advance, so that a sync has no metadata to write. The file grows beyond them if it must.
+/// Number of pages written in advance, so that an fsync has no metadata to write. The file grows beyond them if necessary.
 const ZEROED_PAGES: usize = 16_384;
 
 type Pending = (usize, Record, IOFlushed<Types>);
@@ -59,9 +60,9 @@ fn write_batches(mut file: File, queue: &mpsc::Receiver<Pending>, runtime: &toki
             callbacks.push(callback);
         }
         file.write_all(&bytes)?;
-        // openraft counts a replica towards the majority at its callback, so the sync must come first.
+        // openraft counts a replica towards the majority when its callback runs, so the fsync must come first.
         file.sync_data()?;
-        // One wake-up across threads for the batch, not one for each group.
+        // Use one cross-thread wake-up per batch instead of one per group.
         runtime.spawn(async { callbacks.into_iter().for_each(|callback| callback.io_completed(Ok(()))) });
     }
     Ok(())

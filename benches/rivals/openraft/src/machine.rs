@@ -1,4 +1,4 @@
-//! A state machine that counts the commands that it answers. Snapshots are turned off.
+//! A state machine that counts the commands to which it responds. Snapshots are disabled.
 
 use crate::Types;
 use futures_util::{Stream, TryStreamExt};
@@ -24,7 +24,7 @@ impl RaftStateMachine<Types> for Counter {
     type SnapshotData = ();
     type SnapshotBuilder = Counter;
 
-    /// Asked only at the start, and every run starts empty.
+    /// Called only at startup, and every run starts with no state.
     async fn applied_state(&mut self) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
         Ok(Default::default())
     }

@@ -44,7 +44,7 @@ fn main() -> Result<(), Failure> {
             }
             println!("{report}");
         }
-        // An orderly end would close links under tasks that take that for a failure.
+        // A clean shutdown would close links that tasks still use, and they would treat that as a failure.
         std::process::exit(0)
     })
 }

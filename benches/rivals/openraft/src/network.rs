@@ -1,6 +1,6 @@
-//! One TCP connection from each node to each other, shared by all groups. Messages that wait go out in one send.
+//! One TCP connection from each node to each other node, shared by all groups. Queued messages are sent as one batch.
 //!
-//! It never reconnects: on loopback within one process, a broken link is a broken run.
+//! There is no reconnection, because a broken loopback link within one process invalidates the run.
 
 use crate::{Raft, Types};
 use openraft::alias::{SnapshotOf, VoteOf};
@@ -37,7 +37,7 @@ enum Response {
     Vote(VoteResponse<Types>),
 }
 
-/// The calling end of a connection.
+/// The client side of a connection.
 pub(crate) struct Link {
     requests: mpsc::UnboundedSender<(CallId, usize, Request)>,
     next_call: AtomicU64,
@@ -60,7 +60,7 @@ pub(crate) async fn connect(addresses: &[SocketAddr]) -> io::Result<Vec<Arc<Link
     Ok(links)
 }
 
-/// Answers the requests to one node's replicas.
+/// Serves the requests to one node's replicas.
 pub(crate) async fn serve(listener: TcpListener, replicas: Arc<[Raft]>) {
     loop {
         let (incoming, responses) = listener.accept().await.and_then(|(stream, _)| split(stream)).expect(LINK_WORKS);
@@ -91,7 +91,7 @@ fn split<T: Serialize + Send + 'static>(stream: TcpStream) -> io::Result<(OwnedR
 async fn send<T: Serialize>(mut socket: OwnedWriteHalf, mut queue: mpsc::UnboundedReceiver<T>) {
     let mut frame = Vec::new();
     while let Some(first) = queue.recv().await {
-        // tokio runs a woken task next; without this the other groups would never get their messages into the batch.
+        // tokio runs a woken task next. Yield, so that the other groups can add their messages to the batch.
         tokio::task::yield_now().await;
         let rest = std::iter::from_fn(|| queue.try_recv().ok());
         let batch: Vec<T> = std::iter::once(first).chain(rest).take(BATCH_MESSAGES_MAX).collect();
@@ -115,7 +115,7 @@ async fn receive<T: DeserializeOwned>(socket: OwnedReadHalf, mut deliver: impl F
     }
 }
 
-/// One replica's ways to all nodes.
+/// One replica's links to all nodes.
 pub(crate) struct Peers {
     pub(crate) group: usize,
     pub(crate) links: Vec<Arc<Link>>,
