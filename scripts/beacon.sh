@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Longer proofs of the beacon than `cargo test` gives.
+# Runs longer tests of the beacon than `cargo test` does.
 # Usage: scripts/beacon.sh seeds [A..B]     simulated clusters (default 0..10000, minutes)
 #        scripts/beacon.sh kills [TIMES]    three processes, one killed each second (default 120)
-#        scripts/beacon.sh python [RAFTYARD]    members of another make, in Python; installs grpcio into target/
+#        scripts/beacon.sh python [RAFTYARD]    interoperation with Python members; installs grpcio into target/
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Newer ones should do, too; these are known to.
+# These versions are known to work. Newer versions should work too.
 PACKAGES=(grpcio==1.86.0 grpcio-tools==1.86.0)
 
 case "${1:-}" in
@@ -16,7 +16,7 @@ seeds)
     ;;
 kills)
     RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard --test beacon --locked -- \
-        --exact --nocapture processes::processes_that_are_killed_keep_their_promises
+        --exact --nocapture processes::confirmed_publications_survive_killed_processes
     ;;
 python)
     venv=target/beacon-python

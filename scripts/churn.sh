@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The example's storage engine on a cluster that changes under load: nodes are killed, lose their disks and are followed by others, groups get other
-# members. After every few troubles all replicas are compared with what clients were told.
-# Usage: scripts/churn.sh [KILLS [SEED]]    (default 200 and 1; about a second a kill)
+# Runs the example's storage engine under load on a changing cluster. Nodes are killed, lose their disks and are replaced, and
+# groups change members. After every few disruptions, all replicas are compared with the acknowledged writes.
+# Usage: scripts/churn.sh [KILLS [SEED]]    (default 200 and 1; about one second per kill)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -11,4 +11,4 @@ if ! [[ "$kills" =~ ^[1-9][0-9]*$ && "$seed" =~ ^[0-9]+$ ]]; then
     exit 2
 fi
 RAFTYARD_CHURN_KILLS="$kills" RAFTYARD_CHURN_SEED="$seed" exec cargo test --locked --test kill -- \
-    --exact --nocapture --ignored --test-threads=1 engines_keep_everything_while_nodes_come_and_go
+    --exact --nocapture --ignored --test-threads=1 engines_lose_no_writes_while_nodes_are_killed_and_replaced

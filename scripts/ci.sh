@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# The whole gate: format, lints, tests, documentation, and the builds that must stay possible.
+# Runs all CI checks: formatting, lints, tests, documentation, and the supported feature and target combinations.
 # Usage: scripts/ci.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-# Everything is built once and runs once: what helps the next build, a debugger, or whoever runs it often costs more than it saves.
+# Everything is built once and run once, so incremental builds, debug info and LTO would cost more time than they save.
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_TEST_DEBUG=false
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 
@@ -19,11 +19,11 @@ step cargo fmt --all --check
 step bash scripts/lint.sh
 step cargo clippy --workspace --all-targets --locked -- -D warnings
 step cargo test --workspace --locked
-# The tests of a core once more, with state machines that work beside it.
+# Run the core's tests again, with engines instead of state machines that run on the core.
 RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core
-# Members of another make beside the beacon's, with the program that the tests built. Says so if Python is not here.
+# Test the beacon against Python members, using the binary that the tests built. Skipped with a message if Python is missing.
 step bash scripts/beacon.sh python target/debug/raftyard
-# Bugs that whole nodes under faults must be caught with, and the same nodes without them: one build has both.
+# The simulator must find these planted bugs, and must pass without them. One build serves both runs.
 step bash scripts/bugs.sh 1,3,4,5 0..2000
 RUSTFLAGS="--cfg raftyard_planted" step cargo run --release -p raftyard-sim --locked --target-dir target/planted -- \
     sim --seeds 0..1500
@@ -31,7 +31,7 @@ step bash scripts/instructions.sh
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
 # The synchronous core, without the executor that drives it.
 step cargo check -p raftyard-runtime --no-default-features --locked
-# The command line alone, as README begins.
+# Only the command line, as in the README's quick start.
 step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
 # The beacon without the command line.
 step cargo check -p raftyard --lib --no-default-features --features beacon --locked

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Client libraries of Redis against three nodes that are killed, paused and restarted. Needs Python, Node.js 20 and
-# Debian's packages below, which it installs if it runs as root. The other libraries go under target/.
+# Runs Redis client libraries against three nodes that are killed, paused and restarted. Needs Python, Node.js 20 and the Debian
+# packages below, which it installs if it runs as root. The other libraries are installed under target/.
 # Usage: scripts/clients.sh [--help]
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/..")

@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# A failing disk: three nodes, the first on an ext4 image whose device begins to fail, in turn its writes (error filter)
-# and its flushes (error filter below a cache). That node's log must fail and acknowledge nothing more, the other two
-# must lead and serve, and the node must say in one line which file failed and what to do. When the disk is mended and
-# the nodes are started again, everything that was acknowledged must be on all of them.
-# Usage: scripts/disk_error.sh [ROUNDS] [SEED]    (default 20 rounds, seed 1; about 8 seconds a round)
-# Ends with 1 if a promise is broken, with 77 if this machine doesn't allow it (root, loop devices, FUSE, nbdkit).
+# Tests a failing disk with three nodes. The first node uses an ext4 image whose device starts to fail. Rounds alternate between
+# failing writes (error filter) and failing flushes (error filter below a cache). That node's log must fail and acknowledge
+# nothing more, the other two nodes must lead and serve, and the node must log one line that names the file and the remedy.
+# After the disk is repaired and the nodes are restarted, all nodes must have every acknowledged write.
+# Usage: scripts/disk_error.sh [ROUNDS] [SEED]    (default 20 rounds, seed 1; about 8 seconds per round)
+# Exits with 1 if a guarantee is violated, and with 77 if this host lacks root, loop devices, FUSE or nbdkit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/disk_rig.sh
 
 readonly IMAGE_MIB=512
-# What the node must say: the file, what the system said, what to do, and where.
+# The line that the node must log: the file, the system's error, the remedy and the data directory.
 readonly LINE='log failed .*wal-0/segment-[0-9]*\.wal: .*Input/output error.*; check the disk .* data_dir=.*/mount/node'
 
 rig_arguments "scripts/disk_error.sh [ROUNDS] [SEED]" 20 "$@"
@@ -24,7 +24,7 @@ attach() {
     if [[ "$1" == writes ]]; then
         rig_attach_nbdkit --filter=error file "$image" "${errors[@]}"
     else
-        # Writes go to the cache and are well; what a flush writes from there fails, and the flush with it.
+        # Writes succeed because they go to the cache. A flush fails because its write-back fails.
         rig_attach_nbdkit --filter=cache --filter=error file "$image" cache=writeback "${errors[@]}"
     fi
 }

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# A full disk: a node writes to a small ext4 image, a file takes the space, and the log what that leaves. Values must be
-# refused as DiskFull, reads go on, the log must not fail; when the file is removed the node must serve again by itself;
-# and everything that was acknowledged must be there after the next start.
-# Usage: scripts/disk_full.sh [ROUNDS] [SEED]    (default 20 rounds, seed 1; about 10 seconds a round)
-# Ends with 1 if a promise is broken, with 77 if this machine doesn't allow it (root, loop devices).
+# Tests a full disk. A node writes to a small ext4 image, a filler file takes most of the space, and the log takes the rest.
+# Writes must be rejected with DiskFull, reads must keep working, and the log must not fail. When the filler is removed, the
+# node must resume automatically. Every acknowledged write must survive a restart.
+# Usage: scripts/disk_full.sh [ROUNDS] [SEED]    (default 20 rounds, seed 1; about 10 seconds per round)
+# Exits with 1 if a guarantee is violated, and with 77 if this host lacks root or loop devices.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/disk_rig.sh
@@ -26,7 +26,7 @@ for ((round = 1; round <= rounds; round++)); do
     workload_start "${place[@]}" full --filler "$mount/filler"
     workload_end 180 || status=$?
     full="$(told)"
-    # A run that failed has left it, and the next start wants room.
+    # A failed run leaves the filler behind, and the restart needs free space.
     rm -f "$mount/filler"
     rig_detach
     rig_attach_plain

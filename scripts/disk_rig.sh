@@ -1,12 +1,12 @@
 # shellcheck shell=bash
-# A disk that can be broken: an ext4 image on a loop device, for scripts/power_loss.sh, disk_full.sh, disk_error.sh and
-# stall.sh, which source this. Everything it makes is below $rig. Nothing stays mounted, attached or running when the
-# script ends, and no file where it did not fail.
+# Provides a disk for fault injection: an ext4 image on a loop device. scripts/power_loss.sh, disk_full.sh, disk_error.sh and
+# stall.sh source this file. Its files are below $rig. When the script exits, nothing stays mounted, attached or running, and
+# the files are kept only after a failure.
 #
-#   rig_attach_nbdkit    ext4 at $mount - loop device - file of nbdfuse - nbdkit with its filters - $image
+#   rig_attach_nbdkit    ext4 at $mount - loop device - nbdfuse file - nbdkit with its filters - $image
 #   rig_attach_plain     ext4 at $mount - loop device - $image
 
-# What a script ends with when this machine doesn't allow what it needs.
+# The exit code when this host lacks a requirement.
 readonly SKIPPED=77
 
 rig=""
@@ -35,12 +35,12 @@ rig_arguments() {
         echo "usage: $usage" >&2
         exit 2
     fi
-    # The same seed makes the same choices; what the machine makes of the moments is its own.
+    # The same seed produces the same choices, but the host's timing still varies.
     RANDOM=$((seed % 32768))
 }
 
-# shellcheck disable=SC2034 # Those who source this use it.
-# Sets drawn to a number below its argument. Not by an output, for a subshell would draw from numbers of its own.
+# shellcheck disable=SC2034 # The scripts that source this file use the variable.
+# Sets drawn to a random number below $1. It does not print the number, because a subshell has a separate RANDOM sequence.
 draw() {
     drawn=$(((RANDOM * 32768 + RANDOM) % $1))
 }
@@ -49,7 +49,7 @@ seconds_of_ms() {
     printf '%d.%03d' $(($1 / 1000)) $(($1 % 1000))
 }
 
-# Installs what is missing of the named commands: need COMMAND:PACKAGE..
+# Installs the packages of any missing commands: need COMMAND:PACKAGE..
 need() {
     local item missing=()
     [[ "$(id -u)" == 0 ]] || skip "mounting an image needs root"
@@ -64,14 +64,14 @@ need() {
     fi
 }
 
-# Builds the workload, and makes the place for everything. rig_prepare NAME rig_attach_plain|rig_attach_nbdkit
+# Builds the workload and creates the rig's directory. rig_prepare NAME rig_attach_plain|rig_attach_nbdkit
 rig_prepare() {
     cargo build --quiet --release --locked -p raftyard-disk
     workload="${CARGO_TARGET_DIR:-target}/release/raftyard-disk"
     rig_make_place "$@"
 }
 
-# Makes the place for everything, and tries whether this machine allows it. Arguments as those of rig_prepare.
+# Creates the rig's directory, and checks that this host can attach an image. Takes the same arguments as rig_prepare.
 rig_make_place() {
     mkdir -p "${CARGO_TARGET_DIR:-target}/tmp"
     rig="$(mktemp -d "$(realpath "${CARGO_TARGET_DIR:-target}/tmp")/$1.XXXXXX")"
@@ -91,11 +91,11 @@ rig_make_place() {
     rig_detach
 }
 
-# An empty file system. make_image MIB
+# Creates an empty file system. make_image MIB
 make_image() {
     rm -f "$image"
     truncate -s "$1M" "$image"
-    # No blocks kept for root, so that full means full. Nothing is left to be made later, by a thread of the kernel.
+    # Reserve no blocks for root, so that the disk can really fill up. Disable lazy initialisation by a kernel thread.
     mkfs.ext4 -q -F -m 0 -E lazy_itable_init=0,lazy_journal_init=0 "$image"
 }
 
@@ -109,23 +109,23 @@ wait_until() {
     return 1
 }
 
-# The image by way of nbdkit. rig_attach_nbdkit NBDKIT_ARGUMENT..
+# Mounts the image through nbdkit. rig_attach_nbdkit NBDKIT_ARGUMENT..
 rig_attach_nbdkit() {
     local socket="$socket_dir/nbd"
     rm -f "$socket" "$rig/nbdfuse.pid"
-    # The cache of its filter is an unlinked file in TMPDIR: gone with the process.
+    # The cache filter uses an unlinked file in TMPDIR, which disappears with the process.
     TMPDIR="$rig" nbdkit --foreground --unix "$socket" "$@" >>"$rig/nbdkit.log" 2>&1 &
     nbdkit_pid=$!
     wait_until test -S "$socket" 2>/dev/null || skip "nbdkit does not start here: $(tail -n 1 "$rig/nbdkit.log")"
     nbdfuse --pidfile "$rig/nbdfuse.pid" "$rig/fuse/disk" --unix "$socket" >>"$rig/nbdfuse.log" 2>&1 &
     nbdfuse_pid=$!
-    # It aborts when its server dies; the shell need not tell.
+    # nbdfuse aborts when its server dies. Disown it, so that the shell does not report that.
     disown "$nbdfuse_pid"
     wait_until test -s "$rig/nbdfuse.pid" 2>/dev/null || skip "nbdfuse does not start here: $(tail -n 1 "$rig/nbdfuse.log")"
     rig_mount "$rig/fuse/disk"
 }
 
-# The image itself.
+# Mounts the image directly.
 rig_attach_plain() {
     rig_mount "$image"
 }
@@ -136,28 +136,28 @@ rig_mount() {
     error="$(mount -t ext4 "$loop" "$mount" 2>&1)" || skip "an image can't be mounted: ${error%%$'\n'*}"
 }
 
-# The moment of the power loss: what nbdkit had not written is gone, and every request fails from now on.
+# Simulates a power loss. Data that nbdkit has not written is lost, and all further requests fail.
 rig_lose_power() {
     kill -KILL "$nbdkit_pid"
     wait "$nbdkit_pid" 2>/dev/null || true
     nbdkit_pid=""
 }
 
-# Takes everything down from the top, whatever state it is in. Waits for nothing that is dead.
+# Detaches all layers from the top down, in any state. It does not wait for processes that are already dead.
 rig_detach() {
-    # It may stand still, and everything above it with it.
+    # nbdkit may be stopped, which blocks all layers above it.
     if [[ -n "$nbdkit_pid" ]]; then kill -CONT "$nbdkit_pid" 2>/dev/null || true; fi
     if mountpoint -q "$mount"; then
         wait_until umount "$mount" || umount --lazy "$mount"
     fi
     if [[ -n "$loop" ]]; then
         losetup --detach "$loop" || true
-        # Detaching is lazy: whoever attaches next must not meet it.
+        # Detaching is lazy. Wait for it, so that the next attach does not find the old device.
         wait_until loop_is_free
         loop=""
     fi
     if [[ -n "$nbdfuse_pid" ]]; then
-        # When its server died it may be gone already, and its mount not.
+        # If its server died, nbdfuse may have exited and left its mount behind.
         fusermount3 -u "$rig/fuse" 2>/dev/null || umount --lazy "$rig/fuse" 2>/dev/null || true
         wait_until process_is_gone "$nbdfuse_pid" || true
         nbdfuse_pid=""
@@ -179,13 +179,13 @@ loop_is_free() {
 
 workload_pid=""
 
-# Runs the workload beside the script, its output in $rig/told: workload_start ARGUMENT..
+# Starts the workload in the background, with its output in $rig/told: workload_start ARGUMENT..
 workload_start() {
     "$workload" "$@" >"$rig/told" 2>"$rig/log" &
     workload_pid=$!
 }
 
-# Its exit status, when it ends by itself within so many seconds; otherwise it is killed. workload_end SECONDS
+# Waits for the workload and returns its exit status. Kills it after the timeout. workload_end SECONDS
 workload_end() {
     local pid="$workload_pid" step status=0
     for ((step = 0; step < $1 * 20; step++)); do
@@ -198,7 +198,7 @@ workload_end() {
     return "$status"
 }
 
-# The last line of what the workload said.
+# Prints the last line of the workload's output.
 told() {
     tail -n 1 "$rig/told"
 }

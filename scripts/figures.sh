@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The figures of the first system: `raftyard bench` over concurrency, groups and value size, in interleaved rounds;
-# prints the median of each figure over the rounds, with the floor of the same runs beside it.
+# Runs `raftyard bench` over a range of concurrencies, group counts and value sizes, in interleaved rounds. Prints the median of
+# each figure, together with the hardware baseline of the same runs.
 # Usage: scripts/figures.sh [ROUNDS] [SECONDS]    (default 5 rounds of 3 s; about 12 minutes on two cores)
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -36,7 +36,7 @@ for value in 128 1024; do
         for concurrency in 1 64 1024; do
             files=("$out/$value-$groups-$concurrency-"*.json)
             ops=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
-            # The first three p50 and p99: the operations', the durable write's, the round trip's.
+            # The first three p50 and p99 values in a report belong to operations, durable writes and round trips.
             p50=$(scripts/median.sh p50 1 "${files[@]}")
             p99=$(scripts/median.sh p99 1 "${files[@]}")
             cpu=$(scripts/median.sh cpu_us_per_op 1 "${files[@]}")

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Counts the instructions of one proposal and one heartbeat (benches/turns under valgrind), and fails if one is more than the margin
-# away from benches/turns/instructions.txt. A count repeats on a busy machine too; the margin is for other C libraries and
-# processors. Another compiler or architecture may need new numbers.
-# Usage: scripts/instructions.sh [--update]    (--update writes the file anew)
+# Counts the instructions per proposal and per heartbeat (benches/turns under valgrind). Fails if a count differs from
+# benches/turns/instructions.txt by more than the margin. The counts are reproducible on a busy host; the margin allows for
+# other C libraries and processors. Another compiler or architecture may need new numbers.
+# Usage: scripts/instructions.sh [--update]    (--update rewrites the file)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,7 +16,7 @@ if ! command -v valgrind >/dev/null; then
     exit 2
 fi
 
-# With several units, what is inlined changes with code that has nothing to do with it.
+# With several codegen units, unrelated changes would affect inlining.
 CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_DEBUG=false \
     cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
 

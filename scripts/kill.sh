@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The kill -9 campaign: three node processes of three cores under load, killed one, two and three at a time, while groups move
-# between their cores and while they start with another number of cores. Every 20 rounds begin anew, with the next seed.
+# Runs the kill -9 campaign. Three node processes with three cores each run under load. One, two or all three are killed while
+# groups move between cores, and while they start with a different core count. Every 20 rounds, the campaign starts from scratch
+# with the next seed.
 # Usage: scripts/kill.sh [ROUNDS [SEED]]    (default 200 and 1; the tests run 20)
 set -euo pipefail
 cd "$(dirname "$0")/.."

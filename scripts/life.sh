@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# The life of a cluster under load: nodes in network namespaces are upgraded, taken back, added, killed, emptied, drained and removed,
-# and the cluster is backed up and restored. Checks every acknowledged write, and prints how long each step kept clients waiting.
-# Needs root, iproute2 and Python. RAFTYARD and RAFTYARD_OLD name the two programs; by default this tree and the first release are built.
+# Exercises the lifecycle of a cluster under load. Nodes in network namespaces are upgraded, rolled back, added, killed, wiped,
+# drained and removed, and the cluster is backed up and restored. Checks every acknowledged write, and prints how long each step
+# kept clients waiting.
+# Needs root, iproute2 and Python. RAFTYARD and RAFTYARD_OLD name the two binaries. By default, the script builds this tree and
+# the first release.
 # Usage: scripts/life.sh [--minutes 60] [--seed 1] [--ballast-mb 30]
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -22,6 +24,6 @@ fi
 [[ -x $work/venv/bin/pip ]] || python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check redis==8.2.1
 
-# The network and all processes end with the script.
+# The namespaces ensure that the network and all processes disappear when the script exits.
 exec unshare --net --pid --fork --kill-child --mount-proc "$work/venv/bin/python" -B tests/life/life.py \
     --new "$RAFTYARD" --old "$RAFTYARD_OLD" --work "$work" "$@"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints what the Rust workspace's gate does not see. Needs Go, Python and cargo; installs its linters under target/.
+# Lints the code that the Rust workspace's checks do not cover. Needs Go, Python and cargo; installs its linters under target/.
 # Usage: scripts/lint.sh
 set -euo pipefail
 shopt -s nullglob
@@ -22,7 +22,7 @@ check_gofmt() {
     gofmt -d "$1" | diff /dev/null -
 }
 
-# The image is built from what this file lets through. Its patterns mean the same to git.
+# Checks that the ignore file excludes no tracked file from the image build. Git interprets its patterns in the same way.
 check_dockerignore() {
     local pattern
     while read -r pattern; do

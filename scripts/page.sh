@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks the status page in a browser: three real nodes, and a node of 100,000 groups; dark and light, wide and narrow.
+# Checks the status page in a browser, with three real nodes and with a node of 100,000 groups. It covers the dark and light
+# themes, and wide and narrow windows.
 # Needs Node.js, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
 # Usage: scripts/page.sh
 set -euo pipefail

@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Power loss on a real ext4: a node writes to an image whose unflushed writes are held by nbdkit; nbdkit is killed at any
-# moment, which loses them; the image is mounted again, and everything that was acknowledged must be in it. Then a
-# control with durability off, which must lose some, or the rig proves nothing.
-# Usage: scripts/power_loss.sh [ROUNDS] [SEED]    (default 60 rounds, seed 1; about 3 seconds a round)
-# Ends with 1 if a promise is broken, with 77 if this machine doesn't allow it (root, loop devices, FUSE, nbdkit).
+# Tests power loss on a real ext4. A node writes to an image whose unflushed writes are held by nbdkit. Killing nbdkit at a
+# random moment loses those writes. The image is then mounted again, and must contain every acknowledged write. A control run
+# with durability disabled must lose some writes, which shows that the rig can detect a loss.
+# Usage: scripts/power_loss.sh [ROUNDS] [SEED]    (default 60 rounds, seed 1; about 3 seconds per round)
+# Exits with 1 if a guarantee is violated, and with 77 if this host lacks root, loop devices, FUSE or nbdkit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/disk_rig.sh
 
-# Rounds until everything starts from nothing again.
+# Number of rounds before the test starts again with an empty image.
 readonly ROUNDS_A_DIRECTORY=10
 readonly CONTROL_ROUNDS=5
-# The image, and the latest moment of the loss after the start.
+# The size of the image, and the maximum delay from startup to the power loss.
 readonly IMAGE_MIB=512
 readonly LOSS_MS_MAX=2500
 
@@ -21,12 +21,13 @@ need nbdkit:nbdkit nbdfuse:libnbd-bin fusermount3:fuse3 mkfs.ext4:e2fsprogs lose
 rig_prepare power-loss rig_attach_nbdkit
 
 attach() {
-    # Unflushed writes stay in its cache and are lost with it. A flush that is cut short has written some of its blocks.
-    # Its cache-max-size is not for us: nbdkit 1.32 drops unflushed blocks for it, and answers the next flush with success.
+    # Unflushed writes stay in nbdkit's cache and are lost with it. An interrupted flush writes only some of its blocks. Do not
+    # set cache-max-size: nbdkit 1.32 then evicts unflushed blocks and still reports success for the next flush.
     rig_attach_nbdkit --filter=cache file "$image" cache=writeback "cache-min-block-size=$block"
 }
 
-# One power loss, and what was left. Sets: verdict (the verifier's line), kept (0: all of it). lose RUN AFTER_MS ARGUMENT..
+# Simulates one power loss and verifies the image. lose RUN AFTER_MS ARGUMENT..
+# Sets verdict to the verifier's output, and kept to 0 if no write was lost.
 lose() {
     local run="$1" after_ms="$2" status=0
     shift 2
@@ -34,10 +35,10 @@ lose() {
     workload_start --dirs "$mount/node" --ledger "$rig/ledger" --run "$run" --seed "$((seed + run))" "$@" load
     sleep "$(seconds_of_ms "$after_ms")"
     rig_lose_power
-    # It ends by itself when its log has failed, or didn't open.
+    # The workload exits when its log fails or cannot be opened.
     workload_end 20 || status=$?
     rig_detach
-    # Where the loss met it before it served it may say that it could not start, which is 1. More is a crash or a hang.
+    # Status 1 is acceptable only if the power loss came before the node was serving. A higher status is a crash or a hang.
     if ((status > 1)) || { ((status == 1)) && grep -q '^serving' "$rig/told"; }; then
         verdict="$(told)"
         kept=1
@@ -49,7 +50,7 @@ lose() {
     rig_detach
 }
 
-# Sets acknowledged to how many were, since it was last asked.
+# Sets acknowledged to the number of writes that were acknowledged since the previous call.
 count_acknowledged() {
     local now
     now=$(wc -l <"$rig/ledger")
@@ -95,13 +96,13 @@ lossy=0
 for ((round = 1; round <= CONTROL_ROUNDS; round++)); do
     fresh
     block=64K
-    # Large segments: the making of one flushes the disk, and what was written before with it.
+    # Use large segments, because creating a segment flushes the disk, including all earlier writes.
     draw "$LOSS_MS_MAX"
     after_ms=$((1000 + drawn))
     lose "$round" "$after_ms" --durability-none --segment-bytes $((64 << 20))
     count_acknowledged
     echo "| control $round | $after_ms | $block | --durability-none | $acknowledged | $verdict |"
-    # A loss at the very end of a flush loses nothing: not every round must, but one.
+    # A power loss just after a flush loses nothing, so require a loss in at least one round instead of every round.
     lost="$(sed -n 's/.*lost=\([0-9]*\).*/\1/p' <<<"$verdict")"
     if ((${lost:-0} > 0)); then lossy=$((lossy + 1)); fi
 done

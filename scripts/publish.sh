@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Packages the crates and uses them as their users get them: from the packages alone it builds the command, which runs a short
-# benchmark, and README's program; then both from a git URL.
-# Publishes them only when it is told to, in the order in which they need each other.
-# Usage: scripts/publish.sh [--release] [--publish]    (default: a debug build, and nothing leaves this machine)
+# Packages the crates and tests them as users receive them. From the packages only, it builds the binary, runs a short
+# benchmark, and runs the README's example. It then repeats this from a git URL.
+# With --publish, it also publishes the crates in dependency order.
+# Usage: scripts/publish.sh [--release] [--publish]    (default: a debug build, and nothing is uploaded)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 clone="$PWD"
@@ -24,7 +24,7 @@ if ((${#dry[@]} == 0)) && ! grep -q '^repository = ' Cargo.toml; then
     exit 2
 fi
 
-# Runs README's program, which must print this.
+# Runs the README's example, which must print $1.
 says() {
     local said
     said=$(cargo run "${profile[@]}")
@@ -35,15 +35,15 @@ says() {
 }
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-# What was built before serves here, too, as far as it came from the registry.
+# Share the target directory, so that dependencies from the registry are not rebuilt.
 export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 rm -rf "$target/package" "$target/unpacked"
-# The default members are the published ones. What is not committed yet can be tried, and is never published.
+# The default members are the published crates. Uncommitted changes can be tested, but are never published.
 cargo package --no-verify --locked "${dirty[@]}"
 
 unpacked="$target/unpacked"
 mkdir -p "$unpacked/.cargo" "$unpacked/program/src"
-# Instead of the registry, which doesn't have them yet.
+# Use the unpacked crates instead of the registry, which does not have them yet.
 echo '[patch.crates-io]' >"$unpacked/.cargo/config.toml"
 for package in "$target"/package/*.crate; do
     folder=$(basename "$package" .crate)
@@ -51,10 +51,10 @@ for package in "$target"/package/*.crate; do
     tar -xzf "$package" -C "$unpacked"
     mv "$unpacked/$folder" "$unpacked/$crate"
     echo "$crate = { path = \"$crate\" }" >>"$unpacked/.cargo/config.toml"
-    # Else cargo takes them for members of this clone's workspace, where the target folder is in it.
+    # Otherwise cargo treats the crate as a member of this clone's workspace if the target directory is inside the clone.
     echo '[workspace]' >>"$unpacked/$crate/Cargo.toml"
 done
-# The versions of all other crates stay those that were tested.
+# Keep the tested versions of all other crates.
 sed -i '/^name = "raftyard-/,/^dependencies/{/^source/d;/^checksum/d}' "$unpacked/raftyard/Cargo.lock"
 
 cd "$unpacked/raftyard"
@@ -76,13 +76,13 @@ END
 says "1 so far"
 echo "the packages work: $(cd "$target/package" && echo *.crate)"
 
-# From a git URL, which gives what is committed.
+# Install from a git URL, which contains only committed changes.
 cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard
 "$unpacked/installed/bin/raftyard" bench --duration 3s
 sed -i "s|version = \"\*\"|git = \"file://$clone\"|" Cargo.toml
 says "2 so far"
 echo "the repository works"
 
-# Each crate goes when those that it needs are there.
+# cargo publishes each crate after its dependencies.
 cd "$clone"
 cargo publish --no-verify --locked "${dirty[@]}" "${dry[@]}"

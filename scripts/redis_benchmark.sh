@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# redis-benchmark against three nodes and one Redis that syncs every write, in interleaved rounds.
+# Runs redis-benchmark against three nodes and against one Redis that fsyncs every write, in interleaved rounds.
 # Needs Debian's redis-server and redis-tools.
 # Usage: scripts/redis_benchmark.sh [--help]
 set -euo pipefail

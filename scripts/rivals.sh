@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Raftyard and its rivals in interleaved rounds; benches/rivals/README.md says how each is set.
+# Benchmarks Raftyard and its rivals in interleaved rounds. benches/rivals/README.md describes their settings.
 # Usage: scripts/rivals.sh [--help]
 set -euo pipefail
 

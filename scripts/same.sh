@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Whether two builds of the simulator do the same with the same seeds, as they must after a change that alters no behaviour.
-# Compares how often each thing happened in all of them, and every line of the first three.
-# Usage: scripts/same.sh OLD NEW [A..B]    (two binaries; default 0..500, some two minutes on two cores)
-# RENAMED='s/Old/New/g' is a sed script for what has another name in the traces of the new one.
+# Checks that two builds of the simulator behave identically on the same seeds, as they must after a pure refactoring. Compares
+# the event counts over all seeds, and the full traces of the first three seeds.
+# Usage: scripts/same.sh OLD NEW [A..B]    (two binaries; default 0..500, about two minutes on two cores)
+# RENAMED='s/Old/New/g' is a sed script that maps names in the old traces to their new names.
 set -euo pipefail
 
 old="$1" new="$2" seeds="${3:-0..500}" renamed="${RENAMED:-}"
@@ -20,7 +20,7 @@ for seed in "$first" $((first + 1)) $((first + 2)); do
     compare "the traces of seed $seed"
 done
 for build in old new; do
-    # The first line has the time that it took. A violation is compared like all else.
+    # Skip the first line, which contains the elapsed time. Violations are compared like any other output.
     { "${!build}" sim --seeds "$seeds" --all 2>/dev/null || true; } | tail -n +2 >"$dir/$build"
 done
 compare "the counts of seeds $seeds"

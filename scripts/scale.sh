@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# What many groups cost: three nodes with 100, 10,000 and 100,000 groups at rest, killed and back; then the durable throughput of
-# one group and of 10,000, in interleaved rounds, with the device's floor of the same runs beside it.
+# Measures the cost of 100, 10,000 and 100,000 groups on three nodes: while idle, after a kill and during recovery. Then
+# measures the durable throughput of one group and of 10,000 groups in interleaved rounds, with the device baseline of the same
+# runs.
 # Usage: scripts/scale.sh [GROUPS,..] [ROUNDS] [DIRECTORY]    (default 100,10000,100000, 3 rounds, target; about six minutes)
 # Writes DIRECTORY/scale.json.
 set -euo pipefail

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Trouble that goes by, with three node processes under load on every group: the disk of a node's log stands still, then that of
-# either of two cores, then ways between the nodes are blocked in one direction. The groups concerned must get other leaders while
-# it lasts, and all others keep theirs; nothing acknowledged may be lost, and all replicas must be equal when it is over.
-# Usage: scripts/stall.sh [ROUNDS] [SEED]    (default 3 rounds for each disk, seed 1; about 15 seconds a round)
-#   RAFTYARD_STALL_GROUPS=n        groups (default 300)
-#   RAFTYARD_STALL_WATCHED_MS=n    how long the load is watched before, and how long a trouble lasts at least (default 5000)
-# Ends with 77 if this machine doesn't allow it (root, loop devices, FUSE, nbdkit).
+# Injects transient faults into three node processes with load on every group. First the log disk of a single-core node stalls,
+# then the disk of each core of a two-core node, and then links are blocked in one direction. The affected groups must change
+# leaders during the fault, and all other groups must keep theirs. No acknowledged write may be lost, and all replicas must be
+# identical afterwards.
+# Usage: scripts/stall.sh [ROUNDS] [SEED]    (default 3 rounds for each disk, seed 1; about 15 seconds per round)
+#   RAFTYARD_STALL_GROUPS=n        number of groups (default 300)
+#   RAFTYARD_STALL_WATCHED_MS=n    observation time before a fault, and minimum duration of a fault (default 5000)
+# Exits with 77 if this host lacks root, loop devices, FUSE or nbdkit.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/disk_rig.sh
@@ -30,7 +31,7 @@ for place in "1 0" "2 0" "2 1"; do
     rig_attach_nbdkit file "$image"
     mkdir "$mount/log"
     RAFTYARD_STALL_DISK="$mount/log" RAFTYARD_STALL_PROCESS="$nbdkit_pid" RAFTYARD_STALL_CORES="$cores" \
-        RAFTYARD_STALL_CORE="$core" run only_groups_on_a_stalled_disk_get_other_leaders
+        RAFTYARD_STALL_CORE="$core" run stalled_disk_changes_only_the_leaders_of_affected_groups
     rig_detach
 done
-run only_groups_that_a_blocked_way_concerns_get_other_leaders
+run blocked_link_changes_only_the_leaders_of_affected_groups
