@@ -1,4 +1,4 @@
-//! The beacon's own port, and who has to go when too many are connected ([`callers`](super::callers)).
+//! The beacon's listening port. [`callers`](super::callers) decides which connection to close when there are too many.
 
 use super::callers::{Caller, Callers};
 use super::handle::StartBeaconError;
@@ -18,21 +18,21 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 use tonic::transport::{Error, Server};
 
-/// Calls at once on one connection: each may hold a configuration.
+/// Maximum number of concurrent calls per connection. Each call may hold a configuration in memory.
 const CALLS_PER_CONNECTION_MAX: u32 = 16;
-/// A connection whose other end is gone is found by this.
+/// Interval of the HTTP/2 pings that detect a dead peer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often somebody looks for those who say nothing, and how long a port rests that the system refused a connection for.
+/// Interval between sweeps for silent connections. After a failed `accept`, the port also pauses until the next sweep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A port that is taken, and what it takes to serve on it.
+/// A bound port and the server for it.
 pub(super) struct Port {
     server: Server,
     incoming: Incoming,
 }
 
 impl Port {
-    /// To be called on the runtime that is to serve.
+    /// Must be called inside the runtime that will serve the port.
     pub(super) fn new(listener: TcpListener, tls: Option<Tls>) -> Result<Port, StartBeaconError> {
         let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -50,20 +50,21 @@ impl Port {
         Ok(Port { server, incoming })
     }
 
-    /// Serves until `end`, and then until the calls under way are answered.
+    /// Serves until `end` resolves, and then waits for the calls in flight.
     pub(super) async fn serve(self, service: BeaconService, end: impl Future<Output = ()>) -> Result<(), Error> {
         self.server.serve_with_incoming_shutdown(service, self.incoming, end).await
     }
 }
 
-/// Connections as they come.
+/// The stream of accepted connections.
 struct Incoming {
     listener: tokio::net::TcpListener,
     callers: Callers,
     sweep: Interval,
-    /// Whether the system had no file for a connection. Another try at once would fail as well, for ever.
+    /// Set after `accept` failed, typically for lack of file descriptors. Retrying immediately would spin on the same error.
     rests: bool,
-    /// Whether a connection was just accepted. It gets a turn before the next: a burst would else push it out unheard.
+    /// Set after a connection was accepted. The stream then yields once, so that the connection can be read before a burst of
+    /// newer connections evicts it.
     yields: bool,
 }
 
@@ -72,7 +73,7 @@ impl Stream for Incoming {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<io::Result<Connection>>> {
         if std::mem::take(&mut self.yields) {
-            // Unlike a plain wake-up, this lets the runtime look at its sockets first.
+            // Unlike a plain wake-up, this lets the runtime poll its sockets first.
             ready!(std::pin::pin!(tokio::task::yield_now()).poll(context));
         }
         loop {
@@ -85,7 +86,7 @@ impl Stream for Incoming {
             }
             match ready!(self.listener.poll_accept(context)) {
                 Ok((stream, _)) => {
-                    // Whoever can't have it waits a little longer.
+                    // A failure here only adds latency.
                     let _ = stream.set_nodelay(true);
                     self.yields = true;
                     match self.callers.admit() {
@@ -106,7 +107,7 @@ impl Stream for Incoming {
     }
 }
 
-/// A connection that counts as long as it lives, and fails when it has to go.
+/// A connection that counts towards the limit until it is dropped. Its I/O fails once it has been evicted.
 #[derive(Debug)]
 struct Connection {
     stream: TcpStream,

@@ -1,5 +1,5 @@
-//! Who is connected, and who has to go when there are too many: whoever says nothing, then those who wait for a newer
-//! configuration. Never a member, or anybody else whose call is under way.
+//! Tracks the open connections, and decides which to evict when there are too many. Idle connections are evicted first, and
+//! then watchers. A member's connection is never evicted, and neither is a connection with any other call in flight.
 
 use rustix::process::{Resource, getrlimit};
 use std::io::{self, ErrorKind};
@@ -7,28 +7,30 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
 
-/// Connections at once, whatever the process may open.
+/// Maximum number of connections, regardless of the process's file descriptor limit.
 const CONNECTIONS_MAX: usize = 16 << 10;
-/// Who has not called by then is taken for somebody who never will.
+/// A connection that has made no call within this time is closed.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Who connected, or called, so shortly before may be about to call. The way there and back is shorter.
+/// A client that connected or finished a call within this time may be about to call. This is longer than a round trip.
 const GRACE: Duration = Duration::from_secs(1);
-/// Of all connections one in so many may be that new.
+/// Fresh connections are protected only while they use at most `1 / FRESH_SHARE` of the connection limit.
 const FRESH_SHARE: usize = 4;
-/// A member's connection belongs to it for so long after a call, though the next election may be far.
+/// A connection is protected for this long after a member's call, even if the member has nothing to send until the next
+/// election.
 const MEMBER_REST: Duration = Duration::from_secs(10);
 
-/// Half of the files that the process may open. The others are for its state, its own connections, and whatever else it does.
+/// Allows half of the process's file descriptor limit. The rest is for the state files, outgoing connections and the
+/// application.
 fn connections_max() -> usize {
     let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
     (files.unwrap_or(usize::MAX) / 2).clamp(1, CONNECTIONS_MAX)
 }
 
-/// All who are connected, in the order in which they came.
+/// All open connections, in the order in which they were accepted.
 #[derive(Debug)]
 pub(super) struct Callers {
     connected: Vec<Arc<Caller>>,
-    /// Asked each time: a program may raise its limits later.
+    /// Evaluated on each use, because the application may raise its limits later.
     connections_max: fn() -> usize,
 }
 
@@ -38,38 +40,38 @@ impl Default for Callers {
     }
 }
 
-/// One of them, as its connection and the services see it.
+/// The state of one connection, shared between the connection and the services.
 #[derive(Debug)]
 pub(super) struct Caller(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// When it connected, or ended its last call.
+    /// When the connection was accepted or its last call finished.
     rests_since: Instant,
     has_called: bool,
-    /// Calls under way, but for those that wait for a newer configuration.
+    /// Number of calls in flight, excluding watches.
     calls: usize,
     watches: usize,
-    /// It spoke as a member, and counts as one until then.
+    /// After a call to the members' service, the connection counts as a member's until this time.
     member_until: Option<Instant>,
     must_go: bool,
     has_gone: bool,
-    /// To be woken when it must go.
+    /// Woken when the connection is evicted.
     waker: Option<Waker>,
 }
 
-/// What somebody calls for.
+/// The kind of a call, which determines how well its connection is protected from eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// Whatever a member asks.
+    /// Any call to the members' service.
     Member,
     /// Waits for a newer configuration.
     Watch,
-    /// A question that is answered soon.
+    /// Any other call. These complete quickly.
     Other,
 }
 
-/// A call under way, until it is dropped.
+/// Marks a call as in flight until it is dropped.
 #[derive(Debug)]
 pub(super) struct Call {
     caller: Arc<Caller>,
@@ -77,7 +79,7 @@ pub(super) struct Call {
 }
 
 impl Callers {
-    /// Takes one more, in the place of another if need be. `None`: everybody is needed more.
+    /// Admits a connection, and evicts another if necessary. Returns `None` if the limit is reached and none can be evicted.
     pub(super) fn admit(&mut self) -> Option<Arc<Caller>> {
         let max = (self.connections_max)();
         if self.connected.len() >= max {
@@ -101,16 +103,16 @@ impl Callers {
         Some(caller)
     }
 
-    /// Closes the connection that is needed least; `false`: there is none.
+    /// Evicts the connection with the lowest priority. Returns `false` if none can be evicted.
     pub(super) fn close_one(&mut self) -> bool {
         let now = Instant::now();
         let needs: Vec<_> = self.connected.iter().map(|caller| caller.lock().need(now)).collect();
-        // A flood of new ones is no better than the silent, and has to make do with its share.
+        // When fresh connections exceed their share, treat them as idle, so that a flood cannot evict the watchers.
         let fresh = needs.iter().filter(|need| **need == Some(Need::Fresh)).count();
         let is_flood = fresh > (self.connections_max)() / FRESH_SHARE;
         let needs = needs.into_iter().enumerate().filter_map(|(place, need)| {
             let need = need.map(|need| if need == Need::Fresh && is_flood { Need::Silent } else { need })?;
-            // Of those who watch, the first may stay: else each that comes back would push out another, which comes back, too.
+            // Evict the newest watcher. Otherwise each reconnecting watcher would evict another, which would reconnect in turn.
             Some((need, if need == Need::Watch { usize::MAX - place } else { place }, place))
         });
         let Some((.., place)) = needs.min() else { return false };
@@ -118,7 +120,7 @@ impl Callers {
         true
     }
 
-    /// Closes the connections on which nobody has ever called for anything.
+    /// Closes the connections that have not made a first call within `SILENCE_MAX`.
     pub(super) fn close_silent(&mut self) {
         let now = Instant::now();
         self.connected.retain(|caller| {
@@ -134,7 +136,7 @@ impl Callers {
     }
 }
 
-/// Nobody looks for the silent any more; whoever is being answered stays until then.
+/// No more sweeps will run, so close the connections that never made a call. The others may finish their calls.
 impl Drop for Callers {
     fn drop(&mut self) {
         for caller in &self.connected {
@@ -146,7 +148,7 @@ impl Drop for Callers {
     }
 }
 
-/// How much a connection is needed, the least first.
+/// The priority of an evictable connection, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
     Silent,
@@ -155,7 +157,7 @@ enum Need {
 }
 
 impl State {
-    /// `None`: it must stay.
+    /// Returns `None` if the connection must not be evicted.
     fn need(&self, now: Instant) -> Option<Need> {
         if self.calls > 0 || self.member_until.is_some_and(|until| now < until) {
             return None;
@@ -170,7 +172,7 @@ impl State {
 }
 
 impl Caller {
-    /// Fails when this connection has to go; else it is woken when that comes.
+    /// Fails if the connection has been evicted. Otherwise registers the task to be woken on eviction.
     pub(super) fn check(&self, context: &Context<'_>) -> io::Result<()> {
         let mut state = self.lock();
         if state.must_go {
@@ -182,7 +184,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Its connection is closed.
+    /// Records that the connection is closed.
     pub(super) fn leave(&self) {
         self.lock().has_gone = true;
     }
@@ -198,7 +200,7 @@ impl Caller {
         }
     }
 
-    /// Counts a call until the answer is there.
+    /// Counts a call as in flight until the returned guard is dropped.
     pub(super) fn begin(self: &Arc<Caller>, purpose: Purpose) -> Call {
         let mut state = self.lock();
         state.has_called = true;
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn members_and_those_who_are_being_answered_stay_and_the_silent_go_first() {
+    fn eviction_takes_idle_connections_first_and_spares_members_and_active_calls() {
         let (mut callers, one) = callers(4);
         drop(one[0].begin(Purpose::Member));
         let watches = [one[1].begin(Purpose::Watch), one[3].begin(Purpose::Watch)];
@@ -253,7 +255,7 @@ mod tests {
         assert_eq!([0, 1, 2, 3].map(|place| must_go(&one[place])), [false, false, true, false]);
         let sixth = callers.admit().expect("who watches last goes");
         assert_eq!([0, 1, 3].map(|place| must_go(&one[place])), [false, false, true]);
-        // It may call in a moment: others who watch go before it.
+        // The sixth connection is fresh and may be about to call, so the watcher is evicted first.
         let seventh = callers.admit().expect("the other one who watches goes");
         assert!(must_go(&one[1]) && !must_go(&sixth));
         let (_sixth, _seventh) = (sixth.begin(Purpose::Other), seventh.begin(Purpose::Member));
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_calls_is_closed_after_a_while() {
+    fn connection_without_a_call_is_closed_after_the_timeout() {
         let (mut callers, one) = callers(3);
         drop(one[0].begin(Purpose::Other));
         for silent in &one[..2] {

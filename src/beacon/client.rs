@@ -1,4 +1,4 @@
-//! Asks a running beacon from outside: what `raftyard beacon status`, `publish` and `watch` do.
+//! A client for a running beacon. `raftyard beacon status`, `publish` and `watch` use it.
 
 use super::config::TlsFiles;
 use super::configuration::{Configuration, Stamp};
@@ -25,11 +25,11 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Response, Status};
 
-/// How long connecting may take, and an answer that waits for nothing.
+/// Timeout for connecting, and for calls that the member can complete immediately.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
-/// Longer than any sensible `publish_timeout`.
+/// Timeout for a publication. It is longer than any sensible `publish_timeout`.
 const PUBLISH_MAX: Duration = Duration::from_secs(30);
-/// How often a publication follows who says that another leads.
+/// Maximum number of redirects that a publication follows.
 const REDIRECTS_MAX: usize = 4;
 
 /// A blocking client for one beacon member. Do not call its methods from an async executor.
@@ -134,7 +134,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Whether the call surely did nothing: it was never sent, or refused before anybody looked at what it asks.
+    /// Returns whether the call definitely had no effect: it was never sent, or it was rejected before it was processed.
     pub(super) fn is_harmless(&self) -> bool {
         let Failure::Status(status) = self else { return false };
         if is_planted(Bug::BrokenIsRefused) {
@@ -180,7 +180,7 @@ impl Client {
     pub fn publish(&mut self, configuration: impl Into<Bytes>) -> Result<Stamp, ClientError> {
         self.submit(configuration.into(), None).map_err(|error| match error {
             ReplaceError::Publish(error) => error,
-            // Who was asked for no comparison answers with none.
+            // An unconditional publication cannot fail a comparison, so the reply is invalid.
             _ => self.unknown(IMPOSSIBLE),
         })
     }
@@ -235,7 +235,8 @@ impl Client {
         Err(ClientError::NoLeader { address: self.address.clone() }.into())
     }
 
-    /// A member of an earlier version doesn't know how to replace, and so can't say who leads. Its status does.
+    /// Finds the leader through the status call. A member of an earlier release does not implement `Replace`, so it cannot
+    /// redirect that call.
     fn pass_over(&mut self) -> Result<(), ReplaceError<ClientError>> {
         let asked = self.address.clone();
         let leader = self.status()?.leader_url.ok_or_else(|| ClientError::NoLeader { address: asked.clone() })?;
@@ -316,7 +317,7 @@ impl Client {
         ClientError::Refused { address: self.address.clone(), message: message.to_owned() }
     }
 
-    /// Something was sent to be published, and nobody said what became of it.
+    /// Builds the error for a publication that was sent but whose outcome is unknown.
     fn unknown(&self, why: &str) -> ClientError {
         let message = format!(
             "{why}: the configuration may have been published, or may still be published; check the current \
@@ -329,7 +330,7 @@ impl Client {
 const IMPOSSIBLE: &str = "the reply is invalid";
 
 fn in_words(status: &Status) -> String {
-    // A connection that failed has its reason at the bottom.
+    // For a connection failure, the useful reason is the last error in the chain.
     let reason = causes_of(status).last().map(|reason| format!(": {reason}")).unwrap_or_default();
     format!("{}{reason}", status.message())
 }

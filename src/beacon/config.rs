@@ -1,4 +1,4 @@
-//! What a beacon is told, and what of it can't be.
+//! A beacon's settings and their validation.
 
 use super::member::{Address, MemberId};
 use super::protocol::Settings;
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn it_listens_on_loopback_alone_where_that_is_its_address() {
+    fn listen_address_is_loopback_only_for_a_loopback_host() {
         for (address, listen) in [
             ("127.0.0.1:1", "127.0.0.1:1"),
             ("localhost:1", "127.0.0.1:1"),

@@ -1,11 +1,12 @@
-//! The one thing that a beacon's members agree on, and how new it is.
+//! The configuration on which a beacon's members agree, and the stamp that orders configurations.
 
 use bytes::Bytes;
 use std::fmt;
 use std::str::FromStr;
 
-/// Numbers above this are believed of nobody alone: who takes one near the wire's largest can't go on from there, and locks the
-/// cluster. What is above is left for the elections after such a number ([`protocol`](super::protocol) counts them).
+/// The highest term or version that is accepted from a single message without further checks. A number near `i32::MAX` would
+/// leave no successor, and would block the cluster permanently. The terms above this limit are reserved for the elections that
+/// follow such a number, and [`protocol`](super::protocol) accepts them only in small steps.
 const NUMBER_MAX: i32 = i32::MAX - (1 << 20);
 
 /// An election term. Each term has at most one leader.
@@ -20,11 +21,11 @@ pub struct Version(i32);
 macro_rules! number {
     ($name:ident, $last:expr) => {
         impl $name {
-            /// The highest value that a member accepts.
+            /// The highest value that a member accepts unconditionally. Only a term can exceed it, through later elections.
             pub const MAX: $name = $name(NUMBER_MAX);
 
-            /// Converts a number from a protocol message. Returns `None` if it is negative or greater than
-            /// [`Self::MAX`].
+            /// Converts a number from a protocol message. Returns `None` if it is negative or too large. A version may not
+            /// exceed [`Self::MAX`], and a term must be less than `i32::MAX`.
             #[must_use]
             pub fn new(number: i32) -> Option<$name> {
                 (0..=$last).contains(&number).then_some($name(number))
@@ -36,7 +37,7 @@ macro_rules! number {
                 self.0
             }
 
-            /// The one after it; `None` after the last.
+            /// Returns the successor, or `None` if there is none.
             pub(crate) fn next(self) -> Option<$name> {
                 $name::new(self.0 + 1)
             }
@@ -79,7 +80,7 @@ pub struct StampError {
 impl FromStr for Stamp {
     type Err = StampError;
 
-    /// `3.7`, or as it is printed, `term 3 version 7`.
+    /// Parses `3.7`, or the display form `term 3 version 7`.
     fn from_str(text: &str) -> Result<Stamp, StampError> {
         let words: Vec<_> = text.split_whitespace().collect();
         let numbers = match words[..] {
@@ -108,7 +109,8 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    /// What stands for no configuration: members of another make would take empty bytes as an order to forget theirs.
+    /// The placeholder for "no configuration". Empty bytes would make members that run the Go package discard their
+    /// configuration.
     pub(crate) const NONE: Bytes = Bytes::from_static(b"{}\n");
 }
 

@@ -1,6 +1,7 @@
-//! Runs the protocol on a real machine: one thread with one runtime, which waits for mail and for time to pass.
+//! Runs the protocol with real I/O, on one thread with one runtime that waits for requests and timers.
 //!
-//! The disk is written on that very thread. Nothing may leave before it anyway, and configurations are rare.
+//! The same thread writes to the disk. Blocking is acceptable, because no message may be sent before the write completes, and
+//! configurations change rarely.
 
 use super::config::BeaconConfig;
 use super::configuration::{Configuration, Stamp};
@@ -17,14 +18,14 @@ use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
-/// The same complaint is logged at most this often.
+/// Minimum interval between two warnings about the same kind of rejection.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The protocol and everything that it moves.
+/// The protocol and the I/O that it drives.
 #[derive(Debug)]
 pub(super) struct Driver {
     pub(super) member: Guarded<Disk>,
-    /// The protocol's time begins here.
+    /// The origin of the protocol's clock.
     pub(super) began: Instant,
     pub(super) addresses: BTreeMap<MemberId, Address>,
     pub(super) peers: Peers,
@@ -35,11 +36,11 @@ pub(super) struct Driver {
     pub(super) history: History,
     pub(super) publishes: Publishes,
     pub(super) complaints: BTreeMap<Refusal, Instant>,
-    /// What was complained about last.
+    /// The most recently logged problem.
     pub(super) trouble: Option<Trouble>,
 }
 
-/// Who waits for a publication.
+/// The callers that wait for the result of a publication.
 #[derive(Debug, Default)]
 pub(super) struct Publishes {
     last: u64,
@@ -47,13 +48,13 @@ pub(super) struct Publishes {
 }
 
 impl Driver {
-    /// Runs until it is told to stop.
+    /// Runs until `stop` resolves.
     ///
     /// # Errors
-    /// The disk failed. What the member promised last may not be kept, so it says nothing more.
+    /// The disk failed. The member's latest state may not be durable, so it must not send any more messages.
     pub(super) async fn run(mut self, stop: tokio::sync::oneshot::Receiver<()>) -> Result<(), StoreError> {
         let result = self.serve(stop).await;
-        // Whoever asks later must not read that it leads.
+        // A stopped member must not report that it is the leader.
         self.status.send_modify(|status| {
             status.role = Role::Follower;
             status.leader = None;
@@ -66,7 +67,7 @@ impl Driver {
         loop {
             let deadline = self.began + self.member.protocol().next_deadline();
             tokio::select! {
-                // Also when the beacon's handle is gone.
+                // This also fires when the beacon's handle is dropped.
                 _ = &mut stop => return Ok(()),
                 () = tokio::time::sleep_until(deadline) => self.turn(Protocol::handle_time)?,
                 tls = renewal::next(&mut self.renewals) => self.peers.renew(&tls),
@@ -80,7 +81,7 @@ impl Driver {
 
     fn handle(&mut self, mail: Mail) -> Result<(), StoreError> {
         match mail {
-            // Whoever asked may have gone.
+            // Send errors are ignored, because the caller may have gone away.
             Mail::Heartbeat(beat, reply) => {
                 let _ = reply.send(self.turn(|protocol, now| protocol.handle_heartbeat(now, &beat))?);
             }
@@ -103,7 +104,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Lets the protocol do something, keeps what it must not forget, and only then carries out what it wants.
+    /// Passes an input to the protocol, persists its state, and only then executes its outputs.
     fn turn<T>(&mut self, handle: impl FnOnce(&mut Protocol, Duration) -> T) -> Result<T, StoreError> {
         let now = self.began.elapsed();
         let (answer, outputs) = self.member.turn(|protocol| handle(protocol, now))?;
@@ -112,7 +113,7 @@ impl Driver {
                 self.history.add(configuration.clone());
             }
         }
-        // Before anybody else hears of it: whoever reads the logs of all members sees each leader.
+        // Update and log the status before sending any message, so that the members' logs show every leader.
         self.tell_status();
         for output in outputs {
             self.carry_out(output);
@@ -127,7 +128,7 @@ impl Driver {
             Output::Taken(configuration) => {
                 let Configuration { stamp, bytes } = &configuration;
                 tracing::info!(term = %stamp.term, version = %stamp.version, bytes = bytes.len(), "accepted a new configuration");
-                // Nobody may have subscribed.
+                // There may be no subscribers.
                 let _ = self.taken.send(configuration);
             }
             Output::Published(id, result) => self.answer_publisher(id, result),
@@ -143,7 +144,7 @@ impl Driver {
     fn answer_publisher(&mut self, id: PublishId, result: Result<Stamp, NotPublished>) {
         let publisher = self.publishes.waiting.remove(&id).expect("answered once");
         let result = result.map_err(|why| self.publish_error(why));
-        // Whoever asked may have gone.
+        // Send errors are ignored, because the caller may have gone away.
         match publisher {
             Publisher::Of(_, reply) => drop(reply.send(result)),
             Publisher::Any(reply) => drop(reply.send(result.map_err(|error| match error {
@@ -193,7 +194,7 @@ impl Driver {
     }
 }
 
-/// What a member's protocol looks like from outside.
+/// Builds the public status from the protocol's state.
 pub(super) fn picture(protocol: &Protocol, addresses: &BTreeMap<MemberId, Address>) -> BeaconStatus {
     let leader = protocol.leader().cloned();
     BeaconStatus {
@@ -208,7 +209,7 @@ pub(super) fn picture(protocol: &Protocol, addresses: &BTreeMap<MemberId, Addres
     }
 }
 
-/// The addresses of all members, this one's among them.
+/// Returns the addresses of all members, including this member.
 pub(super) fn addresses(config: &BeaconConfig) -> BTreeMap<MemberId, Address> {
     let others = config.others().map(|(id, address)| (id.clone(), address.clone()));
     others.chain([(config.id.clone(), config.address.clone())]).collect()

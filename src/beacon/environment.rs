@@ -1,4 +1,4 @@
-//! A beacon's configuration from environment variables: those of the Go package, and `RAFTYARD_` ones for the rest.
+//! Reads a beacon's settings from environment variables: the Go package's variables, and `RAFTYARD_` variables for the rest.
 
 use super::config::{BeaconConfig, BeaconConfigError, ServiceName, TlsFiles};
 use super::member::{Address, AddressError, MemberId, MemberIdError};
@@ -168,7 +168,7 @@ impl BeaconConfig {
         let settings = Settings(look_up);
         let members = settings.cluster()?;
         let (id, own) = if settings.flag(K8S)? { settings.pod(&members)? } else { settings.broker()? };
-        // The others dial what the list says, and name that as the leader's address; so does this member.
+        // Prefer the address in the member list, because the other members dial it and report it as the leader's address.
         let address = members.get(&id).unwrap_or(&own).clone();
         let mut config = BeaconConfig::new(id, address);
         config.members.extend(members);
@@ -245,7 +245,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         }
     }
 
-    /// Who and where this member is, outside Kubernetes.
+    /// Returns this member's id and address outside Kubernetes.
     fn broker(&self) -> Result<(MemberId, Address)> {
         let id = self.needed(ID, "set it to this member's id, such as 1, or set K8S=true in a StatefulSet")?;
         let id = id.parse().map_err(|error| EnvironmentError::Id { setting: ID, error })?;
@@ -257,8 +257,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         Ok((id, address))
     }
 
-    /// Who and where this member is, as a pod of a StatefulSet: `my-app-0` is member 0, whether or not its host's name goes on with
-    /// that of its domain.
+    /// Returns this member's id and address as a pod of a StatefulSet. `my-app-0` is member 0, with or without a domain suffix.
     fn pod(&self, members: &BTreeMap<MemberId, Address>) -> Result<(MemberId, Address)> {
         let host = self.needed(HOSTNAME, "Kubernetes sets it to the pod's name")?;
         let expected = "expected the name of a StatefulSet pod, which ends in a dash and a number, such as my-app-0";
@@ -268,7 +267,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
             return Err(value(HOSTNAME, &host, expected));
         }
         let id = ordinal.parse().map_err(|error| EnvironmentError::Id { setting: HOSTNAME, error })?;
-        // The others go by the list.
+        // Default to the port in the member list, which the other members dial.
         let listed = members.get(&id).map_or(BeaconConfig::PORT, Address::port);
         let port = self.parsed(PORT, "expected a port between 1 and 65535")?.unwrap_or(listed);
         if port == 0 {
@@ -279,7 +278,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
         Ok((id, address))
     }
 
-    /// The members, `1=host:port,2=host:port`. A second port, which some lists have, means nothing here.
+    /// Parses the member list, `1=host:port,2=host:port`. Some lists have a second port per member, which is ignored.
     fn cluster(&self) -> Result<BTreeMap<MemberId, Address>> {
         let mut members = BTreeMap::new();
         let Some(text) = self.text(CLUSTER)? else { return Ok(members) };
@@ -326,12 +325,12 @@ mod tests {
     const BROKER: [(&str, &str); 3] = [
         ("BROKER_ID", "1"),
         ("NODE_ADDRESS", "10.0.0.1:7001"),
-        // Its own entry, a second port, blanks.
+        // The list includes this member's own entry, a second port and spaces.
         ("CLUSTER", "1=10.0.0.1:7001,2=10.0.0.2:7001:9000, 3=[::1]:7001"),
     ];
 
     #[test]
-    fn the_go_packages_variables_mean_what_they_meant() {
+    fn variables_of_the_go_package_keep_their_meaning() {
         let config = from(&BROKER).expect("valid");
         assert_eq!((config.id.as_str(), config.address.to_string()), ("1", "10.0.0.1:7001".to_owned()));
         let others: Vec<_> = config.others().map(|(id, address)| format!("{id}={address}")).collect();
@@ -340,12 +339,12 @@ mod tests {
         assert_eq!(config.listen.expect("a port").to_string(), "0.0.0.0:7001");
         let times = [config.heartbeat_interval, config.election_timeout_min, config.election_timeout_max];
         assert_eq!(times.map(|time| time.as_millis()), [150, 1500, 3000]);
-        // A list of nobody else is a cluster of one.
+        // Without a member list, the cluster has one member.
         assert_eq!(from(&BROKER[..2]).expect("valid").others().count(), 0);
     }
 
     #[test]
-    fn a_pod_is_named_by_its_ordinal_whatever_the_letter_case_of_true() {
+    fn pod_id_is_its_ordinal_and_the_k8s_flag_ignores_case() {
         let list = ("CLUSTER", "0=my-app-0.my-app:5000,1=my-app-1.my-app:5000");
         for yes in ["true", "TRUE", "True"] {
             let config = from(&[("K8S", yes), ("HOSTNAME", "my-app-1"), ("RAFTYARD_BEACON_PORT", "5000"), list]);
@@ -358,13 +357,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_starts_with_all_that_kubernetes_sets() {
+    fn variables_that_kubernetes_generates_are_accepted() {
         let pod = [
             ("K8S", "true"),
-            // setHostnameAsFQDN
+            // The host name of a pod with `setHostnameAsFQDN`.
             ("HOSTNAME", "my-app-1.my-app.default.svc.cluster.local"),
             ("CLUSTER", "0=my-app-0.my-app:5000,1=my-app-1.my-app:5000"),
-            // A Service called raftyard-beacon.
+            // Kubernetes sets this for a Service named `raftyard-beacon`.
             ("RAFTYARD_BEACON_PORT", "tcp://10.96.0.12:19877"),
         ];
         let config = from(&pod).expect("valid");
@@ -373,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_means_what_whoever_set_it_meant() {
+    fn variables_are_unquoted_and_empty_or_service_values_are_ignored() {
         for (name, value, means) in [
             ("CLUSTER", "1=a:1", Some("1=a:1")),
             ("CLUSTER", "\"1=a:1\"", Some("1=a:1")),
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn every_error_names_the_variable_and_what_it_said() {
+    fn every_error_names_the_variable_or_its_value() {
         let with = |name: &'static str, value: &'static str| -> Vec<(&str, &str)> {
             [(name, value)].into_iter().chain(BROKER).collect()
         };

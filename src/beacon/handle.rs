@@ -1,4 +1,4 @@
-//! A running beacon: its start, its thread and its end.
+//! The handle of a running beacon: startup, the beacon's thread, and shutdown.
 
 use super::accept::Port;
 use super::config::{BeaconConfig, BeaconConfigError};
@@ -32,7 +32,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-/// How long calls under way may take to end when the beacon does.
+/// Maximum time that shutdown waits for calls in flight.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// One member of a cluster that agrees on a leader and on one configuration.
@@ -45,7 +45,7 @@ pub struct Beacon {
     listen: Option<SocketAddr>,
     mailbox: Mailbox,
     taken: broadcast::WeakSender<Configuration>,
-    /// Dropped to end the thread.
+    /// Dropping this stops the thread.
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), StoreError>>>,
 }
@@ -113,7 +113,7 @@ impl Beacon {
     pub fn start(config: BeaconConfig) -> Result<Beacon, StartBeaconError> {
         config.validate()?;
         let tls = config.tls.as_ref().map(Tls::read).transpose()?;
-        // Before the directory: a second start of the same member should name the port rather than leave traces.
+        // Bind before opening the directory, so that a duplicate start of a member reports the port and creates no files.
         let listener = config.listen.map(bind).transpose()?;
         let listen = listener.as_ref().map(TcpListener::local_addr).transpose()?;
         let (disk, durable) = Disk::open(&config.data_dir, &config.id, StoreId(random()?))?;
@@ -130,7 +130,7 @@ impl Beacon {
         let service = BeaconService::new(&mailbox);
         let (renewed, renewals) = watch::channel(None);
         let (server, peers) = {
-            // Connections belong to the runtime that they are made on.
+            // Sockets are bound to the runtime on which they are created.
             let _on_runtime = runtime.enter();
             let refused = |error| StartBeaconError::TlsRefused { error: io::Error::other(error) };
             let peers = Peers::new(&config, tls.as_ref(), mail).map_err(refused)?;
@@ -203,16 +203,16 @@ impl Beacon {
     /// Subscribes to configurations. The subscription yields the current configuration first, then each later one.
     #[must_use]
     pub fn subscribe(&self) -> Subscription {
-        // A beacon that has ended has no sender any more; its subscribers are told so at once.
+        // A stopped beacon has no sender. Use a closed channel, so that the subscription ends without waiting.
         let newer = match self.taken.upgrade() {
             Some(taken) => taken.subscribe(),
             None => broadcast::channel(1).1,
         };
-        // In this order: what counts from now on is in one of them.
+        // Read the current configuration after subscribing, so that no configuration is missed in between.
         Subscription::new(self.mailbox.status.borrow().configuration.clone(), newer)
     }
 
-    /// Nodes will tell their places in the configuration: tools may publish only what can hold them.
+    /// Records that nodes announce their addresses in the configuration. Remote clients may then publish only UTF-8 text.
     pub(super) fn hold_places(&self) {
         self.mailbox.holds_places.store(true, Ordering::Relaxed);
     }
@@ -263,8 +263,8 @@ impl Drop for Beacon {
     }
 }
 
-/// A runtime that nobody waits for when it is dropped: that is forbidden inside another one, where a failed start may drop
-/// it, and elsewhere it could wait long for the answer of a name server.
+/// A runtime whose drop does not block. A blocking drop panics inside another runtime, where a failed startup may drop it.
+/// Elsewhere, it could wait a long time for a DNS lookup.
 struct OwnRuntime(Option<Runtime>);
 
 impl Deref for OwnRuntime {
@@ -298,15 +298,15 @@ fn run(
         let result = driver.run(stopped).await;
         drop(ended);
         if let Some(served) = served {
-            // Calls that don't end by then are cut off with the runtime.
+            // Calls that are still in flight after the timeout are cancelled when the runtime is dropped.
             let _ = tokio::time::timeout(SHUTDOWN_MAX, served).await;
         }
         result
     })
 }
 
-/// A thread inherits the CPUs of the one that starts it, and that may be a core's single one. The beacon would wait there
-/// until the core rests; it goes where the process's first thread may go.
+/// Resets the thread's CPU affinity to that of the process's main thread. A thread inherits the affinity of its creator, which
+/// may be pinned to a core's CPU. The beacon would then have to compete with that core.
 fn leave_core() {
     let process = rustix::process::getpid();
     if let Err(error) = sched_getaffinity(Some(process)).and_then(|cpus| sched_setaffinity(None, &cpus)) {
@@ -325,18 +325,18 @@ fn bind(listen: SocketAddr) -> Result<TcpListener, StartBeaconError> {
 fn random() -> io::Result<NonZeroU64> {
     let mut bytes = [0; 8];
     let got = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
-    // The system gives up to 256 bytes whole or not at all.
+    // `getrandom` never returns a partial result for up to 256 bytes.
     assert_eq!(got, bytes.len(), "getrandom gives small requests whole");
-    // Zero, once in 2^64 times, stands for something else.
+    // Zero is reserved, so map it to another value.
     Ok(NonZeroU64::new(u64::from_le_bytes(bytes)).unwrap_or(NonZeroU64::MAX))
 }
 
-/// An error and what caused it, in one line: this library's own says little.
+/// Formats an error and its sources as one line, because tonic's top-level errors have little detail.
 pub(super) fn causes(error: &(dyn Error + 'static)) -> String {
     chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// An error, what caused it, and so on.
+/// Iterates over an error and its chain of sources.
 pub(super) fn chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
 }

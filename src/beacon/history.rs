@@ -1,4 +1,5 @@
-//! The last configurations that counted on a member: for those who want each of them, and for answers that are read slowly.
+//! A member's most recent configurations. They serve watchers that want every configuration, and responses that are read
+//! slowly.
 
 use super::configuration::{Configuration, Stamp};
 use super::planted::{Bug, is_planted};
@@ -6,12 +7,12 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Configurations that are kept, the one that counts among them.
+/// Maximum number of retained configurations, including the current configuration.
 const KEPT_MAX: usize = 64;
-/// Bytes of the others: of large configurations fewer are kept.
+/// Maximum total size of the retained configurations, excluding the current configuration.
 const OLDER_BYTES_MAX: usize = 8 << 20;
 
-/// Shared by the beacon's thread, which adds to it, and its services. Invariant: never empty, stamps rise.
+/// Shared by the beacon's thread, which appends to it, and the services. Invariant: it is never empty, and its stamps increase.
 #[derive(Clone, Debug)]
 pub(super) struct History(Arc<Mutex<VecDeque<Configuration>>>);
 
@@ -30,7 +31,7 @@ impl History {
         }
     }
 
-    /// The oldest that is newer than `seen`. Who has seen nothing begins with what counts.
+    /// Returns the oldest configuration that is newer than `seen`. For the default stamp, returns the current configuration.
     pub(super) fn next(&self, seen: Stamp) -> Option<Configuration> {
         let kept = self.lock();
         let newer = |configuration: &&Configuration| configuration.stamp > seen;
@@ -41,9 +42,9 @@ impl History {
         }
     }
 
-    /// The bytes of one, if it is still kept.
+    /// Returns the bytes of a configuration, if it is still retained.
     pub(super) fn bytes(&self, stamp: Stamp) -> Option<Bytes> {
-        // Most ask for the newest.
+        // Search backwards, because most requests are for the newest configuration.
         self.lock().iter().rev().find(|kept| kept.stamp == stamp).map(|kept| kept.bytes.clone())
     }
 
@@ -61,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_found_until_there_are_too_many_or_too_large_ones() {
+    fn history_is_limited_by_count_and_size() {
         let history = History::new(configuration(0, 1));
         let next = |seen: i32| history.next(Stamp::new(1, seen).expect("a stamp")).map(|next| next.stamp.version.get());
         for version in 1..=100 {

@@ -1,4 +1,4 @@
-//! The way to a beacon's thread, from any thread and any runtime.
+//! Sends requests to a beacon's thread from any thread or runtime.
 
 use super::configuration::{Stamp, Term};
 use super::history::History;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{mpsc, watch};
 
-/// Messages that may wait for the beacon's thread. Whoever brings more waits, too.
+/// Capacity of the queue to the beacon's thread. When it is full, messages from members wait, and publications are rejected.
 pub(super) const MAIL_MAX: usize = 256;
 
-/// What the beacon's thread is told.
+/// A request to the beacon's thread.
 #[derive(Debug)]
 pub(super) enum Mail {
     Heartbeat(HBeat, tokio::sync::oneshot::Sender<Result<HBeatReturn, HeartbeatError>>),
@@ -24,16 +24,16 @@ pub(super) enum Mail {
     Answered(MemberId, MemberAnswer),
 }
 
-/// Who waits for what becomes of a publication.
+/// The reply channel of a publication.
 #[derive(Debug)]
 pub(super) enum Publisher {
-    /// Whatever counts may be replaced.
+    /// An unconditional publication.
     Any(oneshot::Sender<Result<Stamp, PublishError>>),
-    /// Only this may be.
+    /// A publication that may replace only the configuration with this stamp.
     Of(Stamp, oneshot::Sender<Result<Stamp, ReplaceError>>),
 }
 
-/// What another member answered.
+/// A response from another member.
 #[derive(Debug)]
 pub(super) enum MemberAnswer {
     Question(HBeatReturn),
@@ -129,26 +129,26 @@ pub type Publish = Pending<Result<Stamp, PublishError>>;
 /// block.
 pub type Replace = Pending<Result<Stamp, ReplaceError>>;
 
-/// Sends mail, and sees the beacon's status.
+/// Sends requests to the beacon's thread, and reads the beacon's status.
 #[derive(Clone, Debug)]
 pub(super) struct Mailbox {
     pub(super) mail: mpsc::Sender<Mail>,
     pub(super) status: watch::Receiver<BeaconStatus>,
-    /// Invariant: it has what `status` names before that does.
+    /// Invariant: a configuration is added here before it appears in `status`.
     pub(super) history: History,
-    /// Whether nodes tell their places in the configuration.
+    /// Whether nodes announce their addresses in the configuration.
     pub(super) holds_places: Arc<AtomicBool>,
 }
 
 impl Mailbox {
-    /// `None` if the beacon has ended.
+    /// Returns `None` if the beacon has stopped.
     pub(super) async fn heartbeat(&self, beat: HBeat) -> Option<Result<HBeatReturn, HeartbeatError>> {
         let (reply, answer) = tokio::sync::oneshot::channel();
         self.mail.send(Mail::Heartbeat(beat, reply)).await.ok()?;
         answer.await.ok()
     }
 
-    /// `None` if the beacon has ended.
+    /// Returns `None` if the beacon has stopped.
     pub(super) async fn vote(&self, request: ReqVote) -> Option<ReqVoteReturn> {
         let (reply, answer) = tokio::sync::oneshot::channel();
         self.mail.send(Mail::Vote(request, reply)).await.ok()?;

@@ -1,4 +1,4 @@
-//! Who is in the cluster, and where.
+//! Member ids and addresses.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -122,14 +122,14 @@ impl Address {
             Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
             Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
             Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
-            // Nobody knows yet which kind of address the name has.
+            // The name is not resolved yet, so its address family is unknown.
             Err(_) => everywhere(),
         };
         SocketAddr::new(ip, self.port)
     }
 }
 
-/// All addresses of this machine: a socket for IPv6 hears IPv4, too, unless the system says otherwise or has no IPv6.
+/// Returns the wildcard address. An IPv6 socket also accepts IPv4, unless `bindv6only` is set or the host has no IPv6.
 fn everywhere() -> IpAddr {
     let only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
     if only.is_ok_and(|only| only.trim() == "0") { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_printed_as_it_was_written_and_what_is_none_is_named() {
+    fn valid_addresses_round_trip_and_errors_quote_invalid_ones() {
         for good in ["127.0.0.1:80", "[::1]:19877", "app-0.app.default.svc:1", "localhost:65535"] {
             assert_eq!(good.parse::<Address>().expect(good).to_string(), good);
         }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_holds_nothing_that_separates_or_surprises() {
+    fn id_rejects_separators_non_ascii_and_invalid_lengths() {
         for bad in ["", "a=b", "a,b", "a b", "a\nb", "\u{e9}", &"x".repeat(65)] {
             bad.parse::<MemberId>().expect_err(bad);
         }

@@ -1,4 +1,4 @@
-//! What the command line asks a running beacon, on the beacon's side.
+//! The server side of the operator service, which the command-line tools call.
 
 use super::configuration::Stamp;
 use super::history::History;
@@ -14,19 +14,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// Who watches is answered after so long at the latest, and asks again.
+/// Maximum duration of a watch call. The client then calls again.
 pub(super) const WATCH_MAX: Duration = Duration::from_secs(20);
 
-/// Which configuration belongs into an answer: [`service`](super::service) puts it there.
+/// Identifies the configuration that a watch response must carry. [`service`](super::service) adds its bytes to the response.
 #[derive(Clone, Debug)]
 pub(super) struct Watching(pub(super) History, pub(super) Stamp);
 
-/// Answers tools.
+/// Implements the operator service.
 #[derive(Clone, Debug)]
 pub(super) struct OperatorEndpoint(pub(super) Mailbox);
 
 impl OperatorEndpoint {
-    /// Nodes that find each other through this beacon would lose each other.
+    /// Rejects a binary configuration if nodes discover each other through this beacon, because it cannot hold their addresses.
     fn refuse(&self, config: &[u8]) -> Option<Response<PublishReply>> {
         let is_refused = self.0.holds_places.load(Ordering::Relaxed) && std::str::from_utf8(config).is_err();
         let why = "the configuration must be text (UTF-8), because nodes announce their addresses in it";
@@ -86,7 +86,7 @@ impl Operator for OperatorEndpoint {
         let stamp = next.map_or(newest, |next| next.stamp);
         let Stamp { term, version } = stamp;
         let mut answer = Response::new(WatchReply { term: term.get(), version: version.get(), config: Bytes::new() });
-        // Who has seen it already needs no bytes to learn that there is nothing new.
+        // Omit the bytes if the client has already seen this configuration.
         if stamp > seen || seen == Stamp::default() {
             answer.extensions_mut().insert(Watching(self.0.history.clone(), stamp));
         }

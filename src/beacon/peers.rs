@@ -1,4 +1,4 @@
-//! Calls to the other members: one connection each, a deadline on every call, and a limit on calls that wait.
+//! Calls to the other members. Each member has one connection, each call has a deadline, and the calls in flight are limited.
 
 use super::config::{BeaconConfig, ServiceName};
 use super::configuration::{Stamp, Term};
@@ -15,19 +15,19 @@ use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status, client::Grpc};
 use tonic_prost::ProstCodec;
 
-/// Calls to one member that may wait for an answer. What comes on top is dropped: the next heartbeat says it again.
+/// Maximum number of calls in flight to one member. Further calls are dropped, because the next heartbeat repeats the state.
 const CALLS_MAX: usize = 4;
 
-/// A connection on which calls wait and nothing comes for so long is tried, and given up after as long again: the member
-/// may be elsewhere by now, and its name be looked up anew. TCP alone would take a quarter of an hour.
+/// A connection with calls in flight is pinged after this much silence, and closed after the same time again. The member may
+/// have moved, and reconnecting resolves its name again. TCP would take about fifteen minutes to detect the failure.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// The other members, as this one calls them.
+/// The connections to the other members.
 #[derive(Debug)]
 pub(super) struct Peers {
     links: BTreeMap<MemberId, Link>,
     mailbox: mpsc::Sender<Mail>,
-    /// A member that doesn't answer for so long is as good as gone; the protocol asks again.
+    /// A call is abandoned after this time. The protocol sends it again.
     call_timeout: Duration,
     heartbeat: PathAndQuery,
     vote: PathAndQuery,
@@ -41,7 +41,7 @@ struct Link {
 }
 
 impl Peers {
-    /// To be called on the runtime that the calls are to run on. Connects to nobody yet.
+    /// Must be called inside the runtime that will run the calls. Connections are established on first use.
     pub(super) fn new(config: &BeaconConfig, tls: Option<&Tls>, mailbox: mpsc::Sender<Mail>) -> Result<Peers, Error> {
         let call_timeout = config.election_timeout_min / 2;
         let link = |address: &Address| {
@@ -62,7 +62,7 @@ impl Peers {
         })
     }
 
-    /// Shows the others another certificate from now on. What is under way ends as it began.
+    /// Uses a new certificate for future calls. Calls in flight finish on their old connections.
     pub(super) fn renew(&mut self, tls: &Tls) {
         for link in self.links.values_mut() {
             match endpoint(&link.address, Some(tls), self.call_timeout) {
@@ -78,9 +78,9 @@ impl Peers {
         }
     }
 
-    /// Sends a heartbeat. Its answer, if one comes, goes to the mailbox.
+    /// Sends a heartbeat. Any response is delivered to the mailbox.
     pub(super) fn heartbeat(&self, to: &MemberId, beat: HBeat) {
-        // A question has a negative term, and no stamp.
+        // A probe has a negative term, and therefore no stamp.
         let sent = Stamp::new(beat.term, beat.version);
         self.call(to, self.heartbeat.clone(), beat, move |answer| match sent {
             Some(sent) => MemberAnswer::Heartbeat(sent, answer),
@@ -88,7 +88,7 @@ impl Peers {
         });
     }
 
-    /// Asks for a vote. The answer, if one comes, goes to the mailbox.
+    /// Requests a vote. Any response is delivered to the mailbox.
     pub(super) fn vote(&self, to: &MemberId, request: ReqVote) {
         let asked = Term::new(request.term).expect("a candidate's own term");
         self.call(to, self.vote.clone(), request, move |answer| MemberAnswer::Vote(asked, answer));
@@ -112,7 +112,7 @@ impl Peers {
             let answered = tokio::time::timeout(timeout, unary(channel, path, question)).await;
             drop(permit);
             match answered {
-                // The beacon may be gone by now.
+                // The beacon may have stopped in the meantime.
                 Ok(Ok(answer)) => drop(mailbox.send(Mail::Answered(to, wrap(answer))).await),
                 Ok(Err(status)) => tracing::debug!(member = %to, %status, "a call failed"),
                 Err(_) => tracing::debug!(member = %to, "a call timed out"),
@@ -132,7 +132,7 @@ where
     Ok(client.unary(Request::new(question), path, codec).await?.into_inner())
 }
 
-/// How any member is dialled.
+/// Builds the endpoint settings for connecting to a member.
 pub(super) fn endpoint(address: &Address, tls: Option<&Tls>, connect_timeout: Duration) -> Result<Endpoint, Error> {
     let scheme = if tls.is_some() { "https" } else { "http" };
     let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))?

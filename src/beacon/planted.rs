@@ -1,16 +1,16 @@
-//! Bugs that the simulator must find: a rule that nobody misses is not tested. Each leaves out the line that asks for it. Only a
-//! test can switch one on; in every other build [`is_planted`] is `false`, and what asks compiles to nothing.
+//! Planted bugs that the simulator must find, which shows that it tests the corresponding rules. Each bug disables one rule.
+//! Only a test can enable a bug. In all other builds, [`is_planted`] is `false` and the checks are compiled out.
 
-/// A bug.
+/// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bug {
-    /// A publication replaces whatever counts, not only what its writer had read.
+    /// A conditional publication ignores its expected stamp.
     ReplacesAnything,
-    /// Who watches is given the newest configuration, and not the next.
+    /// A watcher receives the newest configuration instead of the next configuration.
     WatchSkips,
-    /// A member refuses what counts if it is larger than what it would publish itself.
+    /// A member rejects the leader's configuration if it exceeds the member's own limit for publishing.
     LimitForAll,
-    /// A connection that broke before the answer is taken for a refusal.
+    /// A connection that broke before the response is mistaken for a rejection.
     BrokenIsRefused,
 }
 
@@ -24,7 +24,7 @@ pub(super) fn is_planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Switches one on for this thread, or all off.
+/// Enables one bug on this thread, or disables all bugs.
 #[cfg(test)]
 pub(super) fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);

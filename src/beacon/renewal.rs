@@ -1,5 +1,5 @@
-//! Certificates are renewed while members run. Files that hold something else are read again, and whoever connects from then on
-//! sees it; connections that stand end when their calls do.
+//! Renews certificates while a member runs. The TLS files are reloaded when their contents change, and new connections use the
+//! new certificate. Existing connections close when their calls finish.
 
 use super::accept::Port;
 use super::config::TlsFiles;
@@ -10,13 +10,13 @@ use std::net::TcpListener;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// How often the files are looked at.
+/// Interval between checks of the TLS files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the TLS files held each time that they changed.
+/// Receives the contents of the TLS files after each change.
 pub(super) type Renewals = watch::Receiver<Option<Tls>>;
 
-/// Looks at the files for as long as somebody wants to know.
+/// Polls the TLS files until all receivers are dropped.
 pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<Option<Tls>>) {
     while !renewed.is_closed() {
         tokio::time::sleep(LOOK_INTERVAL).await;
@@ -27,7 +27,7 @@ pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<
                     held = tls.clone();
                     renewed.send_replace(Some(tls));
                 }
-                // Perhaps one of them is new already, and the next not yet.
+                // The files may be in the middle of an update, with only some of them replaced.
                 Err(error) => tracing::warn!(
                     "the new TLS files are invalid or do not match, so the previous ones stay in use: {}",
                     causes(&error)
@@ -39,7 +39,7 @@ pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<
     }
 }
 
-/// The next renewal. Never, where there are none.
+/// Waits for the next renewal. Never resolves if no more renewals can arrive.
 pub(super) async fn next(renewals: &mut Renewals) -> Tls {
     loop {
         if renewals.changed().await.is_err() {
@@ -54,14 +54,14 @@ pub(super) async fn next(renewals: &mut Renewals) -> Tls {
 /// A beacon's server.
 pub(super) struct Server {
     pub(super) port: Port,
-    /// The same port, to be taken again.
+    /// A handle to the same listening socket, from which the port is rebuilt after a renewal.
     pub(super) listener: TcpListener,
     pub(super) service: BeaconService,
     pub(super) renewals: Renewals,
 }
 
 impl Server {
-    /// Serves until `end`, and then until the calls under way are answered.
+    /// Serves until `end` resolves, and then waits for the calls in flight.
     pub(super) async fn run(self, mut end: oneshot::Receiver<()>) {
         let Server { mut port, listener, service, mut renewals } = self;
         loop {
@@ -76,7 +76,7 @@ impl Server {
                 tls = next(&mut renewals) => {
                     let renewed = listener.try_clone().map_err(Into::into).and_then(|same| Port::new(same, Some(tls)));
                     match renewed {
-                        // The one before goes on until its connections have ended.
+                        // The previous server keeps running until its connections have closed.
                         Ok(renewed) => port = renewed,
                         Err(error) => {
                             tracing::error!("the beacon's gRPC server stopped: {error}");

@@ -1,7 +1,7 @@
-//! The gRPC services, as part of the beacon's own server or of somebody else's.
+//! The gRPC services, which run in the beacon's own server or in the application's server.
 //!
-//! The members' service answers under the names of both packages that speak this wire. A request for a vote that can't be
-//! read is refused like any other: members of another make take an error for a member that is gone.
+//! The members' service is available under the names of both Go packages that use this protocol. A vote request that cannot be
+//! decoded gets a normal denial, because the Go package treats an error as a member that is down.
 
 use super::callers::{Caller, Purpose};
 use super::config::BeaconConfig;
@@ -24,9 +24,9 @@ use tonic::codegen::http::{self, Uri, header::CONTENT_TYPE, uri::PathAndQuery};
 use tonic::server::NamedService;
 use tonic::{Request, Response, Status};
 
-/// What a message may have beside the configuration.
+/// Allowance for the parts of a message other than the configuration.
 const MESSAGE_OVERHEAD_BYTES: usize = 64 << 10;
-/// A configuration that counts is taken, however little this member would publish itself.
+/// Maximum size of a received message. It is independent of this member's own limit for publishing.
 const MESSAGE_BYTES_MAX: usize = BeaconConfig::CONFIGURATION_BYTES_MAX + MESSAGE_OVERHEAD_BYTES;
 
 const OPERATOR: &str = "/raftyard.beacon.Operator/";
@@ -35,7 +35,7 @@ const RAFT: &str = "/raft.Raft/";
 const TWIN: &str = "/rafts.Raft/";
 const VOTE: &str = "/raft.Raft/requestVote";
 
-/// An empty message, framed for gRPC: not compressed, no bytes.
+/// An empty gRPC message frame: uncompressed, with length zero.
 const EMPTY_MESSAGE: Bytes = Bytes::from_static(&[0; 5]);
 
 /// All gRPC services of a beacon in one service, which routes each request by its path.
@@ -60,7 +60,7 @@ impl BeaconService {
             return Box::pin(async move { Ok(with_configuration(answer.await?)) });
         }
         if let Some(method) = request.uri().path().strip_prefix(TWIN) {
-            // What isn't a path after all is no method either, and is answered so.
+            // If the result is not a valid path, the request is left unchanged and fails as an unknown method.
             if let Ok(path) = format!("{RAFT}{method}").parse::<PathAndQuery>() {
                 *request.uri_mut() = Uri::from(path);
             }
@@ -71,13 +71,13 @@ impl BeaconService {
         let mut raft = self.raft.clone();
         Box::pin(async move {
             let answer = raft.call(request).await?;
-            // Only a failure has its status in front.
+            // Only a failed call has its status in the headers instead of the trailers.
             if answer.headers().contains_key(Status::GRPC_STATUS) { raft.call(empty_vote()).await } else { Ok(answer) }
         })
     }
 }
 
-/// Puts the configuration behind the answer to who watches.
+/// Replaces the body of a watch response with a body that streams the configuration.
 fn with_configuration(mut answer: http::Response<Body>) -> http::Response<Body> {
     let Some(Watching(history, stamp)) = answer.extensions_mut().remove() else { return answer };
     match WatchBody::new(history, stamp) {
@@ -86,7 +86,7 @@ fn with_configuration(mut answer: http::Response<Body>) -> http::Response<Body> 
     }
 }
 
-/// What a call is for: when there are too many connections, that decides who stays.
+/// Classifies a call. The class determines which connections are evicted when there are too many.
 fn purpose(path: &str) -> Purpose {
     match path {
         WATCH => Purpose::Watch,
@@ -107,7 +107,7 @@ impl Service<http::Request<Body>> for BeaconService {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Answering {
-        // Who calls through another server is that server's business.
+        // Calls through the application's server have no `Caller`, because that server manages its own connections.
         let caller = request.extensions().get::<Arc<Caller>>();
         let Some(call) = caller.map(|caller| caller.begin(purpose(request.uri().path()))) else {
             return self.answer(request);
@@ -121,7 +121,7 @@ impl Service<http::Request<Body>> for BeaconService {
     }
 }
 
-/// What stands for a vote that can't be read: it names nobody, and is refused for that.
+/// The substitute for a vote request that cannot be decoded. It names no candidate, so the protocol denies it.
 fn empty_vote() -> http::Request<Body> {
     http::Request::post(VOTE)
         .header(CONTENT_TYPE, "application/grpc")
@@ -191,7 +191,7 @@ impl From<BeaconService> for Services {
     }
 }
 
-/// Takes the members' messages to the beacon's thread.
+/// Forwards the members' messages to the beacon's thread.
 #[derive(Clone, Debug)]
 struct RaftEndpoint(Mailbox);
 
@@ -207,7 +207,7 @@ impl Raft for RaftEndpoint {
 
     async fn request_vote(&self, request: Request<ReqVote>) -> Result<Response<ReqVoteReturn>, Status> {
         let answer = self.0.vote(request.into_inner()).await;
-        // A beacon that has ended grants nothing more.
+        // A stopped beacon denies every vote.
         let refusal = || ReqVoteReturn { term: self.0.status.borrow().term.get(), vote_granted: false, store: 0 };
         Ok(Response::new(answer.unwrap_or_else(refusal)))
     }

@@ -1,4 +1,4 @@
-//! What a beacon knows at the moment, for whoever wants to look.
+//! The public status of a beacon.
 
 use super::configuration::{Configuration, Term};
 use super::member::MemberId;

@@ -1,9 +1,9 @@
-//! Every configuration that counts on a member, one after the other.
+//! A stream of the configurations that a member accepts.
 
 use super::configuration::{Configuration, Stamp};
 use tokio::sync::broadcast::{self, error::RecvError};
 
-/// Configurations that may wait for one subscriber. A slower one misses the oldest.
+/// Maximum number of configurations queued for one subscriber. A slower subscriber misses the oldest.
 pub(super) const BACKLOG_MAX: usize = 64;
 
 /// A stream of configurations, created by [`Beacon::subscribe`](super::Beacon::subscribe).
@@ -18,9 +18,9 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// `current` was read after `newer` was made, so that nothing falls between them.
+    /// The caller must read `current` after creating `newer`, so that no configuration is missed in between.
     pub(super) fn new(current: Configuration, newer: broadcast::Receiver<Configuration>) -> Subscription {
-        // Where nothing ever counted there is nothing to tell.
+        // Do not yield the initial placeholder, which was never sent by a leader.
         let current = Some(current).filter(|current| current.stamp > Stamp::default());
         Subscription { current, seen: Stamp::default(), newer, missed: 0 }
     }
@@ -60,14 +60,14 @@ impl Subscription {
         self.missed
     }
 
-    /// What to return, or `None` to go on.
+    /// Returns the value to yield, or `None` to keep waiting.
     fn judge(&mut self, received: Result<Configuration, RecvError>) -> Option<Option<Configuration>> {
         match received {
             Ok(next) if next.stamp > self.seen => {
                 self.seen = next.stamp;
                 Some(Some(next))
             }
-            // It was the current one already.
+            // This configuration was already yielded as the current configuration.
             Ok(_) => None,
             Err(RecvError::Lagged(missed)) => {
                 self.missed += missed;

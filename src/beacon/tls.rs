@@ -1,4 +1,4 @@
-//! Mutual TLS: each side shows a certificate that the cluster's authority signed.
+//! Mutual TLS: each side presents a certificate that the cluster's CA signed.
 
 use super::config::TlsFiles;
 use super::member::Address;
@@ -18,7 +18,7 @@ pub struct TlsError {
     pub error: io::Error,
 }
 
-/// What the files hold.
+/// The contents of the TLS files.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Tls {
     certificate: Vec<u8>,
@@ -26,7 +26,7 @@ pub(super) struct Tls {
     authority: Vec<u8>,
 }
 
-/// A key is not for logs.
+/// Omits the fields, so that the private key never appears in logs.
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Tls").finish_non_exhaustive()
@@ -40,7 +40,7 @@ impl Tls {
         Ok(Tls { certificate, key, authority: read(&files.authority, "CERTIFICATE")? })
     }
 
-    /// Whether they go together.
+    /// Checks that the TLS library accepts the certificate, key and CA certificate together.
     pub(super) fn check(&self) -> Result<(), Error> {
         Server::builder().tls_config(self.server()).map(drop)
     }
@@ -53,7 +53,7 @@ impl Tls {
         Identity::from_pem(&self.certificate, &self.key)
     }
 
-    /// For a connection to this address, whose host must be in the other's certificate.
+    /// Returns the client settings for `address`. The server's certificate must be valid for that host.
     pub(super) fn client(&self, address: &Address) -> ClientTlsConfig {
         ClientTlsConfig::new()
             .identity(self.identity())
@@ -62,7 +62,7 @@ impl Tls {
     }
 }
 
-/// Reads a PEM file. That it has none of what it should hold is said here, where its name is known.
+/// Reads a PEM file, and checks that it contains a `label` block. Checking here lets the error name the file.
 fn read(path: &Path, label: &str) -> Result<Vec<u8>, TlsError> {
     let failed = |error| TlsError { path: path.to_owned(), error };
     let bytes = fs::read(path).map_err(failed)?;

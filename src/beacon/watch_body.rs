@@ -1,5 +1,6 @@
-//! The answer to who watches, made while it is sent. A copy for each of many slow readers would take memory that the members
-//! need; so the bytes stay where all share them, and who reads a replaced one too slowly is cut off and asks again.
+//! Streams the response to a watch call. A copy of the configuration for each of many slow readers would use memory that the
+//! member needs, so the bytes are read in chunks from the shared history. If the configuration leaves the history before a slow
+//! reader has finished, the call is aborted and the client retries.
 
 use super::configuration::Stamp;
 use super::history::History;
@@ -13,17 +14,17 @@ use std::task::{Context, Poll};
 use tonic::Status;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
-/// As many bytes are copied at a time.
+/// Maximum number of bytes copied at a time.
 const CHUNK_BYTES: usize = 16 << 10;
-/// The number of `WatchReply.config`.
+/// The protobuf field number of `WatchReply.config`.
 const CONFIG_FIELD: u32 = 3;
 
-/// A framed `WatchReply`, and the status behind it.
+/// A framed `WatchReply`, followed by the status trailer.
 #[derive(Debug)]
 pub(super) struct WatchBody {
     history: History,
     stamp: Stamp,
-    /// All that comes before the configuration's bytes.
+    /// The bytes that precede the configuration.
     head: Option<Bytes>,
     sent: usize,
     length: usize,
@@ -31,7 +32,7 @@ pub(super) struct WatchBody {
 }
 
 impl WatchBody {
-    /// `None`: it was replaced so often meanwhile that nobody has it any more.
+    /// Returns `None` if the configuration is no longer in the history.
     pub(super) fn new(history: History, stamp: Stamp) -> Option<WatchBody> {
         let length = history.bytes(stamp)?.len();
         let Stamp { term, version } = stamp;

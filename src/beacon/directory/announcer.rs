@@ -1,8 +1,8 @@
-//! Tells a node's place through a beacon, and reads there what the others told.
+//! Announces this node's address through a beacon, and reads the addresses of the other nodes.
 //!
-//! There is one configuration, and whoever changes a line of it publishes all of it. So a node publishes only in the place of what
-//! it read, and reads again if another was faster. Whoever publishes a configuration without the lines takes them out: each node
-//! watches its own, and puts it back, later the higher its id.
+//! There is only one configuration, so changing a line means publishing all of it. A node therefore publishes with
+//! compare-and-swap, and reads again after a conflict. Publishing a configuration without the nodes' lines removes those lines.
+//! Each node watches its own line and restores it, after a delay that grows with the rank of its id.
 
 use super::place::{Place, read, write};
 use super::{LOOK_INTERVAL, TlsFiles};
@@ -15,16 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// How long a change takes to reach everybody, about: a heartbeat.
+/// The approximate time for a change to reach all members, which is about one heartbeat.
 const SPREAD: Duration = Duration::from_millis(200);
 
-/// A place that could not be told so often in a row is worth a warning, and another after as many more times ten.
+/// Log a warning after this many consecutive failures, and again after each further ten times as many.
 const FAILURES_QUIET: u32 = 20;
 
-/// Tries in a row when others publish all the time.
+/// Maximum number of consecutive attempts when other publications cause conflicts.
 const TRIES_MAX: usize = 5;
 
-/// Why a place could not be told.
+/// The reason why an announcement failed.
 #[derive(Debug, thiserror::Error)]
 enum AnnounceError {
     #[error(transparent)]
@@ -40,17 +40,17 @@ enum AnnounceError {
 
 #[derive(Debug)]
 pub(super) struct Announcer {
-    /// It ends when its owner wants.
+    /// A weak reference, so that the announcer does not keep the beacon running.
     beacon: Weak<Beacon>,
     tls: Option<TlsFiles>,
     node: NodeId,
     place: Place,
-    /// Who is believed.
+    /// The nodes whose announcements are accepted.
     nodes: BTreeSet<NodeId>,
     seen: Option<Stamp>,
-    /// When to say again where this node is; `None`: the others know.
+    /// When to announce next. `None` if the configuration already contains this node's address.
     due: Option<Instant>,
-    /// How often it failed in a row.
+    /// Number of consecutive failures.
     failures: u32,
 }
 
@@ -65,7 +65,7 @@ impl Announcer {
         Announcer { beacon: Arc::downgrade(beacon), tls, node, place, nodes, seen: None, due: None, failures: 0 }
     }
 
-    /// The places, if they may have changed.
+    /// Announces this node if that is due. Returns the other nodes' addresses if the configuration has changed.
     pub(super) fn look(&mut self) -> Option<BTreeMap<NodeId, Place>> {
         let status = self.beacon.upgrade()?.status();
         let mut places = None;
@@ -75,7 +75,7 @@ impl Announcer {
             told.retain(|node, _| self.nodes.contains(node));
             let is_known = told.get(&self.node) == Some(&self.place);
             self.due = (!is_known).then(|| Instant::now() + self.turn());
-            // Of itself a node knows best.
+            // Never override this node's own address with the announced copy.
             told.remove(&self.node);
             places = Some(told);
         }
@@ -86,13 +86,13 @@ impl Announcer {
                 Ok(()) => self.failures = 0,
                 Err(error) => self.complain(&error),
             }
-            // Unless it is seen to be known by then.
+            // Schedule a retry. It is cancelled if the announcement appears in the configuration first.
             self.due = Some(Instant::now() + SPREAD + LOOK_INTERVAL + self.turn());
         }
         places
     }
 
-    /// Nodes take turns, so that few get into each other's way.
+    /// Returns this node's delay. Staggering the nodes reduces conflicts between their announcements.
     fn turn(&self) -> Duration {
         SPREAD * self.nodes.range(..self.node).count() as u32 / 4
     }
@@ -106,7 +106,7 @@ impl Announcer {
         }
     }
 
-    /// Puts this node's place into what the leader has now: that is newer than what has arrived here.
+    /// Adds this node's address to the leader's configuration, which may be newer than the local copy.
     fn announce(&self, leader: &str) -> Result<(), AnnounceError> {
         let mut client = Client::new(leader, self.tls.as_ref())?;
         for _ in 1..TRIES_MAX {
@@ -126,7 +126,8 @@ impl Announcer {
         }
         let told = write(text, self.node, &self.place);
         match client.replace(configuration.stamp, told.clone()) {
-            // Nobody would find this node until the last member is updated. What is published in this very moment can be lost.
+            // The leader is too old for compare-and-swap. Publish unconditionally, because otherwise this node could not be
+            // found until the upgrade is complete. This can overwrite a concurrent publication.
             Err(ReplaceError::Unsupported) => drop(client.publish(told)?),
             replaced => drop(replaced?),
         }

@@ -1,5 +1,5 @@
-//! Where the nodes of a cluster are: from a list, or found through a beacon, to which each node tells its own place. Names are
-//! looked up here, on a thread that may wait for that, and again whenever somebody had to connect anew.
+//! The addresses of a cluster's nodes, taken from a list or discovered through a beacon to which each node announces itself.
+//! Host names are resolved on a dedicated thread that may block, and are resolved again whenever a core reconnects.
 
 mod announcer;
 mod place;
@@ -18,7 +18,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-/// How often the directory looks whether something changed.
+/// Interval at which the directory checks for changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An address resolver for [`Node::open_with`](crate::Node::open_with). It takes node addresses from a fixed list or
@@ -26,7 +26,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct Directory {
     known: Arc<Known>,
-    /// Dropped to end the thread.
+    /// Dropping this stops the thread.
     _stop: Sender<()>,
 }
 
@@ -36,11 +36,11 @@ struct Known(RwLock<BTreeMap<NodeId, Entry>>);
 #[derive(Debug)]
 struct Entry {
     place: Place,
-    /// Where the name in it was found last.
+    /// The most recently resolved addresses of the host.
     ips: Vec<IpAddr>,
-    /// Whether somebody has to connect there, so that the name should be looked up again.
+    /// Set when a core asks for the address, so that the host name is resolved again.
     wanted: AtomicBool,
-    /// Whether it is from [`Directory::set_others`].
+    /// Whether the entry comes from [`Directory::set_others`].
     is_other: bool,
 }
 
@@ -60,16 +60,14 @@ impl Directory {
         Directory::start(places, None)
     }
 
-    /// Creates a directory that announces this node's [`Place`] through a beacon and discovers the other nodes in the
-    /// same way.
+    /// Creates a directory that announces this node's [`Place`] through a beacon and discovers the other nodes in the same way.
     ///
-    /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was
-    /// started with.
+    /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was started with.
     ///
-    /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can
-    /// therefore also hold your own content. The added lines start with `#`, so your content must use a text format
-    /// that tolerates such lines, such as YAML. If the beacon stops, the directory keeps the addresses that it has
-    /// already discovered.
+    /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can therefore
+    /// also hold your own content. If that content is a YAML block mapping, the line is a top-level key such as `raftyard-1`.
+    /// Otherwise, the line starts with `#`. Your content must use a text format that tolerates such lines, such as YAML. If the
+    /// beacon stops, the directory keeps the addresses that it has already discovered.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
@@ -140,7 +138,7 @@ fn keep(known: &Known, mut announcer: Option<Announcer>, stopped: &Receiver<()>)
 }
 
 impl Known {
-    /// Takes what was heard of other nodes; whoever is not named any more may still be where it was.
+    /// Stores the announced addresses. A node that is no longer listed keeps its entry, because its address may still be valid.
     fn replace(&self, places: BTreeMap<NodeId, Place>) {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for (node, place) in places {
@@ -151,7 +149,7 @@ impl Known {
         }
     }
 
-    /// Looks up the names that somebody needs. Nobody waits for it but this thread.
+    /// Resolves the host names that were requested. Resolution blocks only this thread, because it runs without the lock.
     fn look_up(&self) {
         let wanted: Vec<_> = {
             let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
@@ -163,10 +161,11 @@ impl Known {
             let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
             let Some(entry) = known.get_mut(&node).filter(|entry| entry.place.address == address) else { continue };
             match found {
-                // Name servers rotate their answers, and cores go through the addresses in order.
+                // Keep the order if the set is unchanged. DNS servers rotate their results, and cores try the addresses in
+                // order.
                 Ok(found) if found.len() == entry.ips.len() && found.iter().all(|ip| entry.ips.contains(ip)) => {}
                 Ok(found) if !found.is_empty() => entry.ips = found,
-                // It keeps the last ones, and is asked for again with the next connection.
+                // Keep the previous addresses. The next connection attempt requests another lookup.
                 Ok(_) => tracing::debug!(%node, %address, "the host name resolved to no addresses"),
                 Err(error) => tracing::debug!(%node, %address, "failed to resolve the host name: {error}"),
             }
@@ -179,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_places_are_replaced_as_a_whole_and_the_list_wins() {
+    fn set_others_replaces_earlier_entries_but_not_the_fixed_list() {
         let at = |node, port| (NodeId(node), format!("127.0.0.1:{port}").parse::<Place>().expect("a place"));
         let directory = Directory::fixed([at(1, 10)].into()).expect("a thread");
         let ports = || [1, 2, 3].map(|node| directory.address(NodeId(node), CoreId(0)).map(|found| found.port()));
@@ -190,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_are_found_one_port_after_the_other_and_names_are_looked_up() {
+    fn cores_use_consecutive_ports_and_host_names_are_resolved() {
         let place = |text: &str| text.parse::<Place>().expect(text);
         let places = [(NodeId(1), place("10.0.0.1:100 cores=2")), (NodeId(2), place("localhost:200"))];
         let directory = Directory::fixed(places.into()).expect("a thread");

@@ -1,4 +1,4 @@
-//! Where a node is, as the nodes tell each other.
+//! A node's addresses, and their representation as a line in the beacon's configuration.
 
 use crate::NodeId;
 use crate::beacon::member::{Address, AddressError};
@@ -44,7 +44,7 @@ impl fmt::Display for Place {
 impl FromStr for Place {
     type Err = PlaceError;
 
-    /// What it doesn't know, later versions do.
+    /// Unknown words are ignored, so that later releases can add fields.
     fn from_str(text: &str) -> Result<Place, PlaceError> {
         let (address, rest) = text.split_once(' ').unwrap_or((text, ""));
         let mut place = Place { address: address.parse()?, cores: None, clients: None };
@@ -60,27 +60,27 @@ impl FromStr for Place {
     }
 }
 
-/// What a line of a node's place begins with; its id follows.
+/// The prefix of a node's line. The node id follows it.
 const PREFIX: &str = "raftyard-";
 
-/// Some editors put it before everything else, and YAML allows it only there.
+/// Some editors put this at the start of a file, which is the only position where YAML allows it.
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// The places in a beacon's configuration.
+/// Parses the nodes' addresses from a beacon's configuration.
 pub(super) fn read(configuration: &str) -> BTreeMap<NodeId, Place> {
     configuration.trim_start_matches(BYTE_ORDER_MARK).lines().filter_map(read_line).collect()
 }
 
-/// A place stands there as a key of the map, or as a comment where the text is none.
+/// Parses one node's line. It is a key if the configuration is a YAML map, and a comment otherwise.
 fn read_line(line: &str) -> Option<(NodeId, Place)> {
     let (node, place) = line.strip_prefix("# ").unwrap_or(line).strip_prefix(PREFIX)?.split_once(": ")?;
     Some((NodeId(node.parse().ok()?), place.trim().trim_matches('"').parse().ok()?))
 }
 
-/// The configuration with this node's place in it. Every other byte stays as it is, and means what it meant.
+/// Returns the configuration with this node's line added or replaced. All other content keeps its bytes and its meaning.
 ///
-/// The line stands before all else that the text says: how a YAML text ends tells little of what may follow it, how it
-/// begins tells whether a key may stand there. A comment always may.
+/// The line goes before all other content. The end of a YAML text reveals little about what may follow it, whereas the start
+/// shows whether a key is allowed there. A comment is always allowed.
 pub(super) fn write(configuration: &str, node: NodeId, place: &Place) -> String {
     let (mark, text) = match configuration.strip_prefix(BYTE_ORDER_MARK) {
         Some(text) => (&configuration[..BYTE_ORDER_MARK.len_utf8()], text),
@@ -89,24 +89,24 @@ pub(super) fn write(configuration: &str, node: NodeId, place: &Place) -> String 
     let is_own = |line: &str| read_line(line).is_some_and(|(of, _)| of == node);
     let mut lines: Vec<&str> = text.split_inclusive('\n').filter(|line| !is_own(line)).collect();
     if lines.concat().trim() == "{}" {
-        // It says nothing, and would have to be the only thing there.
+        // Drop the empty map. It has no content, and no key could be added next to it.
         lines.clear();
     }
     let (at, is_map) = top(&lines, node);
     let (before, after) = (lines[..at].concat(), lines[at..].concat());
     let end = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
-    // The key may be taken: by something that is no place.
+    // The key may already be in use for something that is not an address.
     let is_taken = lines.iter().any(|line| line.starts_with(&format!("{PREFIX}{node}:")));
     let comment = if is_map && !is_taken { "" } else { "# " };
-    // In quotes, since YAML takes an address that begins with a bracket for a list.
+    // Quote the value, because YAML would parse an address that starts with a bracket as a list.
     format!("{mark}{before}{end}{comment}{PREFIX}{node}: \"{place}\"\n{after}")
 }
 
-/// Before which line a node's place belongs, and whether that is in a map whose keys stand at the margin.
+/// Returns the index at which to insert a node's line, and whether that position is in a map with unindented keys.
 fn top(lines: &[&str], node: NodeId) -> (usize, bool) {
     let mut has_key = false;
     for (at, line) in lines.iter().enumerate() {
-        // The nodes stand in order, if they can.
+        // Keep the nodes sorted by id where possible.
         if read_line(line).is_some_and(|(other, _)| other < node) {
             has_key |= line.starts_with(PREFIX);
         } else if !line.trim().is_empty() && !line.trim_start().starts_with('#') && line.trim_end() != "---" {
@@ -116,7 +116,7 @@ fn top(lines: &[&str], node: NodeId) -> (usize, bool) {
     (lines.len(), true)
 }
 
-/// Whether a line begins with a key, as far as that can be told without reading all of YAML.
+/// Returns whether a line starts with a key. This is a heuristic that avoids a full YAML parser.
 fn begins_with_key(line: &str) -> bool {
     let is_colon =
         |rest: &str| rest.strip_prefix(':').is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\n', '\r']));
@@ -139,19 +139,19 @@ mod tests {
     }
 
     #[test]
-    fn places_stand_among_other_lines_and_each_node_changes_its_own() {
+    fn each_node_changes_only_its_own_line() {
         let (first, second) = (place("[::1]:16379 cores=2 clients=[::1]:6379"), place("node-2.example:1"));
         let text = write(&write("{}\n", NodeId(2), &second), NodeId(1), &first);
         let expected = "raftyard-1: \"[::1]:16379 cores=2 clients=[::1]:6379\"\nraftyard-2: \"node-2.example:1\"\n";
         assert_eq!(text, expected);
         assert_eq!(read(&text), BTreeMap::from([(NodeId(1), first.clone()), (NodeId(2), second.clone())]));
-        // As earlier versions leave it: behind the rest.
+        // Earlier releases put the nodes' lines after the other content.
         let moved = write(&format!("color: red\n{text}"), NodeId(2), &first);
         assert_eq!(read(&moved), BTreeMap::from([(NodeId(1), first.clone()), (NodeId(2), first)]));
         assert_eq!(moved.lines().count(), 3);
     }
 
-    /// Each text as it was published, and whether a key can stand in it.
+    /// Published texts, and whether a key can be added to each.
     const TEXTS: [(&str, bool); 24] = [
         ("color: red\n", true),
         ("color: red", true),
@@ -180,7 +180,7 @@ mod tests {
     ];
 
     #[test]
-    fn whatever_was_published_stays_as_it_was_to_the_byte() {
+    fn announcement_preserves_every_byte_of_the_published_text() {
         let (old, new) = (place("a:1 cores=2"), place("b:2"));
         for (text, is_map) in TEXTS {
             let told = write(&write(text, NodeId(1), &old), NodeId(1), &new);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_passed_over() {
+    fn invalid_lines_and_unknown_fields_are_ignored() {
         for line in ["raftyard-x: \"a:1\"", "raftyard-1: a", "raftyard-1: a:1 cores=0", "raftyard-1", "other-1: a:1"] {
             assert_eq!(read(line), BTreeMap::new(), "{line}");
         }

@@ -1,9 +1,11 @@
-//! Who has which data directory. A member whose directory was lost has forgotten its votes and what it took; under its old
-//! id it could elect a second leader of a term, or one that lacks what was published. So the others remember its directory,
-//! and a fresh one is admitted only when every other member has answered and none remembers another.
+//! Tracks the identity of each member's data directory. A member that lost its directory has forgotten its votes and the
+//! configurations that it accepted. Under its old id, it could elect a second leader in a term, or a leader that lacks a
+//! confirmed publication. The members therefore record each other's directory ids. A new directory is admitted only after every
+//! other member has replied, and none of them has recorded a different directory for that member.
 //!
-//! One answer is not enough: of two leaders' majorities the forgetful member may be the only one in both. The price is that a
-//! cluster's very first start needs every member once.
+//! A reply from only some members is not enough, because the member that lost its state may be the only member that the
+//! majorities of two leaders have in common. As a result, the first startup of a cluster needs every member to be reachable
+//! once.
 
 use super::{Output, Protocol, Refusal, State, StoreId};
 use crate::beacon::configuration::Configuration;
@@ -48,10 +50,10 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// How far a fresh member got.
+/// The progress of a new member's admission.
 #[derive(Debug)]
 pub(super) struct Admission {
-    /// The next round of questions.
+    /// When to send the next round of probes.
     ask_at: Duration,
     consents: BTreeSet<MemberId>,
     refused_by: Option<MemberId>,
@@ -68,7 +70,7 @@ impl Admission {
 }
 
 impl Protocol {
-    /// What keeps this member from voting and leading, if anything.
+    /// Returns the problem, if any, that prevents this member from voting and leading.
     pub(crate) fn trouble(&self) -> Option<Trouble> {
         if self.durable.admitted {
             return None;
@@ -79,7 +81,7 @@ impl Protocol {
         Some(Trouble::Waiting(self.settings.others.difference(&self.admission.consents).cloned().collect()))
     }
 
-    /// Asks those who have not answered yet whether they know this member.
+    /// Probes the members that have not yet consented to this member's admission.
     pub(super) fn introduce(&mut self, now: Duration) {
         if self.durable.admitted || now < self.admission.ask_at {
             return;
@@ -91,7 +93,8 @@ impl Protocol {
         self.admit_if_known();
     }
 
-    /// A heartbeat that changes nothing: no member of any make follows a negative term, and each answers with its own.
+    /// Builds a probe, which is a heartbeat with a negative term. No implementation follows such a term, and each replies with
+    /// its own term.
     pub(super) fn question(&self) -> HBeat {
         HBeat {
             term: -1,
@@ -102,12 +105,13 @@ impl Protocol {
         }
     }
 
-    /// Answers such a heartbeat. Whoever asks is told the term; a member's directory is remembered first.
+    /// Replies to a probe with the current term. If the sender is a member that was not seen before, its directory id is
+    /// recorded first.
     pub(super) fn answer_question(&mut self, now: Duration, question: &HBeat) -> HBeatReturn {
         let asker = self.other(&question.leader_id);
         match &asker {
             Some(asker) => drop(self.is_recognised(asker, question.store)),
-            // Nobody in particular may ask, too.
+            // Anonymous probes are allowed.
             None if question.leader_id.is_empty() => {}
             None => self.refuse(Refusal::Stranger, &question.leader_id),
         }
@@ -122,14 +126,14 @@ impl Protocol {
         }
     }
 
-    /// Takes the answer to such a heartbeat: for a fresh member's admission, or before an election.
+    /// Handles the response to a probe, which serves both admission and pre-vote.
     pub(crate) fn handle_probe_answer(&mut self, now: Duration, from: &MemberId, answer: &HBeatReturn) {
         if !self.is_recognised(from, answer.store) {
             return;
         }
         if !self.durable.admitted {
-            // A member of another make has no directory and remembers nobody. One of ours that remembers nothing does not
-            // have this member in its list.
+            // A member of another implementation has no directory id and records none, so it always consents. A Raftyard member
+            // that reports no recorded id does not have this member in its list.
             let is_other_make = answer.store == 0;
             if is_other_make || answer.remembered == self.durable.store.to_wire() {
                 self.admission.consents.insert(from.clone());
@@ -149,7 +153,7 @@ impl Protocol {
         }
     }
 
-    /// As [`recognise`](Protocol::recognise), and reports a member that is not who it was.
+    /// Like [`recognise`](Protocol::recognise), but also reports a mismatch.
     pub(super) fn is_recognised(&mut self, member: &MemberId, store: u64) -> bool {
         let recognised = self.recognise(member, store);
         if let Err(refusal) = recognised {
@@ -158,7 +162,7 @@ impl Protocol {
         recognised.is_ok()
     }
 
-    /// Checks that a member has the data directory that it always had. The first one seen is remembered.
+    /// Checks that a member's directory id matches the recorded id. The first id seen for a member is recorded.
     pub(super) fn recognise(&mut self, member: &MemberId, store: u64) -> Result<(), Refusal> {
         let store = StoreId::from_wire(store);
         match self.durable.stores.get(member) {

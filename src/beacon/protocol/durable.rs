@@ -1,4 +1,4 @@
-//! What a member must never forget, and the rule that nothing leaves before it is kept.
+//! A member's durable state, and the rule that no output is released before that state is persisted.
 
 use super::{Output, Protocol};
 use crate::beacon::configuration::{Configuration, Term};
@@ -6,13 +6,13 @@ use crate::beacon::member::MemberId;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-/// A data directory, by a number made at random with it. A member that lost its directory has forgotten what it promised,
-/// and is told from the one it was by this.
+/// The random id of a data directory, generated when the directory is created. It distinguishes a member that lost its
+/// directory, and with it its votes, from the member that it was before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct StoreId(pub(crate) NonZeroU64);
 
 impl StoreId {
-    /// As on the wire, where 0 is a member of another make.
+    /// Converts from the wire format, in which 0 denotes a member of another implementation.
     pub(crate) fn from_wire(number: u64) -> Option<StoreId> {
         NonZeroU64::new(number).map(StoreId)
     }
@@ -22,25 +22,25 @@ impl StoreId {
     }
 }
 
-/// What a member keeps on disk.
+/// The state that a member stores on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Durable {
     pub(crate) store: StoreId,
-    /// Whether every other member remembers this directory. Until then this member neither votes nor leads: it may have
-    /// been here before, with another directory that was lost.
+    /// Whether every other member has recorded this directory. Until then, this member neither votes nor leads, because it may
+    /// have taken part earlier with a directory that was lost.
     pub(crate) admitted: bool,
     pub(crate) term: Term,
-    /// Who has this member's vote of the term.
+    /// The candidate for which this member voted in the current term.
     pub(crate) vote: Option<MemberId>,
-    /// Who leads the term. Invariant: once known it never changes within a term.
+    /// The leader of the current term. Invariant: once set, it never changes within a term.
     pub(crate) leader: Option<MemberId>,
-    /// The directories of the others, as first seen.
+    /// The directory id that was first seen for each other member.
     pub(crate) stores: BTreeMap<MemberId, StoreId>,
     pub(crate) configuration: Configuration,
 }
 
 impl Durable {
-    /// What a member knows that never ran.
+    /// Returns the state of a member that has never run.
     pub(crate) fn fresh(store: StoreId) -> Durable {
         Durable {
             store,
@@ -54,15 +54,15 @@ impl Durable {
     }
 }
 
-/// Where it is kept: a disk, or the simulator's idea of one.
+/// Storage for the durable state: a real or a simulated disk.
 pub(crate) trait Store {
     type Error;
 
-    /// Returns when it would survive the loss of power.
+    /// Returns only after the state would survive a power loss.
     fn save(&mut self, state: &Durable) -> Result<(), Self::Error>;
 }
 
-/// The protocol behind its disk: whatever it says comes out only when all that it rests on is kept.
+/// Wraps the protocol, and releases its responses and outputs only after the state on which they depend is durable.
 #[derive(Debug)]
 pub(crate) struct Guarded<S> {
     protocol: Protocol,
@@ -78,10 +78,10 @@ impl<S: Store> Guarded<S> {
         &self.protocol
     }
 
-    /// Lets the protocol handle something, and returns its answer and what it wants done.
+    /// Passes an input to the protocol, persists any changed state, and returns the response and the outputs.
     ///
     /// # Errors
-    /// The disk failed. What the protocol knows is ahead of what it keeps, so it must not be asked again.
+    /// The disk failed. The state in memory is then ahead of the state on disk, so the protocol must not be used again.
     pub(crate) fn turn<T>(&mut self, handle: impl FnOnce(&mut Protocol) -> T) -> Result<(T, Vec<Output>), S::Error> {
         let answer = handle(&mut self.protocol);
         if self.protocol.take_unsaved() {

@@ -1,4 +1,4 @@
-//! Elections: asking whether one would disturb, asking for votes, and giving one.
+//! Elections: pre-vote probes, requesting votes, and granting votes.
 
 use super::{Output, Protocol, Refusal, State};
 use crate::beacon::configuration::{Stamp, Term, Version};
@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Protocol {
-    /// Nobody leads, it seems. Asks all others first: a member that was cut off, and whom nobody missed, must not depose the
-    /// leader that the others hear.
+    /// Starts a pre-vote after the election timeout. Probing first prevents a member that was partitioned from deposing a
+    /// leader with which the other members are still in contact.
     pub(super) fn probe(&mut self, now: Duration) {
         self.leader = None;
         self.retry_later(now);
@@ -24,14 +24,15 @@ impl Protocol {
         self.campaign_if_welcome(now);
     }
 
-    /// Two members that disturbed each other try again at different times, and sooner than after a leader's silence: it is
-    /// known by now that nobody leads.
+    /// Schedules the next attempt at a random time, so that competing candidates diverge. The delay is shorter than the
+    /// election timeout, because it is already known that there is no leader.
     fn retry_later(&mut self, now: Duration) {
         let min = self.settings.election_timeout_min;
         self.patience_ends = now + self.random.between(min / 4, min);
     }
 
-    /// Counts who would not be disturbed by an election, and learns the term that it must exceed.
+    /// Counts a probe response as consent if its sender has no leader, and tracks the highest term, which the election must
+    /// exceed.
     pub(super) fn count_consent(&mut self, now: Duration, from: &MemberId, answer: &HBeatReturn) {
         let Ok(term) = self.believe(answer.term) else {
             self.refuse(Refusal::NumberTooHigh, from.as_str());
@@ -45,7 +46,7 @@ impl Protocol {
         self.campaign_if_welcome(now);
     }
 
-    /// Takes part again in a cluster that went far beyond this member's term, once a majority says that it did.
+    /// Adopts a term that `believe` rejected as too far ahead, once a majority has reported such a term.
     fn catch_up(&mut self, now: Duration, from: &MemberId, term: i32) {
         let (State::Probing { beyond, .. }, Some(term)) = (&mut self.state, Term::new(term)) else { return };
         beyond.insert(from.clone(), term);
@@ -76,7 +77,7 @@ impl Protocol {
             last_leader_id: last_leader.map(|leader| leader.to_string()).unwrap_or_default(),
             last_version: stamp.version.get(),
             last_term: stamp.term.get(),
-            // Members of another make give a second vote of a term to an earlier time stamp. Nothing is later than this.
+            // The Go package grants a second vote in a term to a request with an earlier timestamp. The maximum never wins one.
             timestamp: i64::MAX,
             store: self.durable.store.to_wire(),
         };
@@ -86,8 +87,8 @@ impl Protocol {
         self.lead_if_elected(now);
     }
 
-    /// Answers who asks for this member's vote. Whatever the request says there is an answer, since members of another make
-    /// take an error for a member that is gone.
+    /// Handles a vote request. Even an invalid request gets a normal response, because the Go package treats an error as a
+    /// member that is down.
     pub(crate) fn handle_vote(&mut self, now: Duration, request: &ReqVote) -> ReqVoteReturn {
         let judged = self.judge(now, request);
         if let Err(refusal) = judged {
@@ -130,7 +131,7 @@ impl Protocol {
         Ok(())
     }
 
-    /// Takes a vote, or a refusal, that was asked for in `asked`.
+    /// Handles the response to a vote request that was sent in term `asked`.
     pub(crate) fn handle_vote_answer(&mut self, now: Duration, from: &MemberId, asked: Term, answer: &ReqVoteReturn) {
         if !self.still_counts(now, from, answer.store, answer.term) {
             return;
@@ -152,7 +153,7 @@ impl Protocol {
         }
     }
 
-    /// The member that a request says it comes from.
+    /// Validates the sender id of a request.
     pub(super) fn sender(&self, id: &str) -> Result<MemberId, Refusal> {
         if id.is_empty() {
             return Err(Refusal::Malformed);
@@ -164,7 +165,7 @@ impl Protocol {
     }
 }
 
-/// A term or version as it came, if it can be one.
+/// Validates a term or version from the wire.
 pub(super) fn number<T>(raw: i32, new: impl Fn(i32) -> Option<T>) -> Result<T, Refusal> {
     let refusal = if raw < 0 { Refusal::Malformed } else { Refusal::NumberTooHigh };
     new(raw).ok_or(refusal)

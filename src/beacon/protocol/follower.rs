@@ -1,4 +1,4 @@
-//! What a member does with a leader's heartbeat.
+//! Handling of a leader's heartbeats.
 
 use super::election::number;
 use super::{Protocol, Refusal, State};
@@ -8,7 +8,7 @@ use crate::beacon::planted::{Bug, is_planted};
 use crate::beacon::wire::raft::{HBeat, HBeatReturn};
 use std::time::Duration;
 
-/// Why a heartbeat gets no answer but an error: whoever sent it leads nobody here.
+/// The reason why a heartbeat fails with an error. Its sender is not accepted as a leader.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HeartbeatError {
     #[error("leaderId is empty: a heartbeat must name its leader")]
@@ -29,10 +29,10 @@ pub(crate) enum HeartbeatError {
 }
 
 impl Protocol {
-    /// Takes a heartbeat, with the configuration in it if that is newer.
+    /// Handles a heartbeat, and accepts its configuration if that is newer.
     ///
     /// # Errors
-    /// It comes from no leader that there could be. It changed nothing.
+    /// The heartbeat cannot come from a valid leader. It has not changed the durable state.
     pub(crate) fn handle_heartbeat(&mut self, now: Duration, beat: &HBeat) -> Result<HBeatReturn, HeartbeatError> {
         if beat.term < 0 {
             return Ok(self.answer_question(now, beat));
@@ -44,7 +44,8 @@ impl Protocol {
             (Ok(leader), Ok(term), Ok(version)) => (leader, term, version),
             (Err(refusal), ..) | (_, Err(refusal), _) | (.., Err(refusal)) => return Err(self.reject(refusal, beat)),
         };
-        // Whatever the leader published counts. What this member would publish itself has limits of its own.
+        // Accept any size that a leader can publish. The local `configuration_bytes_max` limits only this member's
+        // publications.
         let bytes = beat.config.len();
         let max = if is_planted(Bug::LimitForAll) {
             self.settings.configuration_bytes_max
@@ -66,7 +67,7 @@ impl Protocol {
             self.enter(now, term);
         }
         if self.durable.leader.as_ref().is_some_and(|known| *known != leader) {
-            // Refused with its own term, a leader of another make moves on to the next one.
+            // A leader that runs the Go package moves on to the next term when it is rejected with its own term.
             self.refuse(Refusal::SecondLeader, leader.as_str());
             return Ok(self.answer(false));
         }
@@ -85,15 +86,16 @@ impl Protocol {
             self.enter(now, next);
             return Ok(self.answer(false));
         }
-        // Empty bytes are a sign of life from a member of another make that has nothing, and no reason to forget.
+        // A leader of another implementation sends empty bytes if it has no configuration. Keep the current configuration.
         if stamp > self.durable.configuration.stamp && !beat.config.is_empty() {
             self.take(Configuration { stamp, bytes: beat.config.clone() });
         }
         Ok(self.answer(true))
     }
 
-    /// Whether the term's leader has long said nothing but what is older than what this member has. So it never sent that: somebody did
-    /// in its name, or it began anew and forgot. Nothing that it publishes would be taken before another term.
+    /// Returns whether the leader has sent only stamps older than this member's for a whole election timeout. In that case,
+    /// either the stored configuration was forged in the leader's name, or the leader restarted and lost its state. This member
+    /// would ignore the leader's publications until the next term.
     fn is_stuck(&mut self, now: Duration, said: Stamp) -> bool {
         if said >= self.durable.configuration.stamp {
             self.contradicted = None;
@@ -102,7 +104,8 @@ impl Protocol {
         now >= *self.contradicted.get_or_insert(now) + self.settings.election_timeout_min
     }
 
-    /// Invariant: a refusal never names a lower term than the heartbeat's. A leader of another make would go back to it.
+    /// Invariant: a rejection never carries a lower term than the heartbeat, because a leader that runs the Go package would
+    /// adopt it.
     fn answer(&self, success: bool) -> HBeatReturn {
         HBeatReturn {
             term: self.durable.term.get(),
@@ -115,7 +118,7 @@ impl Protocol {
 
     fn reject(&mut self, refusal: Refusal, beat: &HBeat) -> HeartbeatError {
         self.refuse(refusal, &beat.leader_id);
-        // The name comes from a stranger: no more of it is repeated than a member's can have.
+        // The name is untrusted, so truncate it to the maximum length of a member id.
         let name = || beat.leader_id.chars().take(crate::beacon::MemberId::BYTES_MAX).collect();
         match refusal {
             Refusal::Stranger => HeartbeatError::Stranger(name()),

@@ -1,4 +1,5 @@
-//! What a leader does: sends its configuration to everybody, learns who has it, and publishes newer ones.
+//! The leader's logic: it sends its configuration to all members, tracks which members have it, and publishes new
+//! configurations.
 
 use super::{Output, Protocol, Refusal, State};
 use crate::beacon::configuration::{Configuration, Stamp, Version};
@@ -9,35 +10,37 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Names a publication between the protocol and its driver.
+/// Identifies a publication between the protocol and its driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PublishId(pub(crate) u64);
 
-/// Why a configuration was not published, or may not have been.
+/// The reason why a publication failed. Except after `Unknown`, the configuration was not published and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NotPublished {
-    /// It never will be.
+    /// This member is not the leader. Contains the leader, if known.
     NotLeader(Option<MemberId>),
-    /// It never will be: empty bytes stand for no configuration.
+    /// Empty bytes are reserved for "no configuration".
     Empty,
-    /// It never will be.
+    /// The configuration exceeds `configuration_bytes_max`.
     TooLarge { bytes: usize, max: usize },
-    /// It never will be: too many others wait, or waited too long.
+    /// The queue is full, or the publication timed out in the queue.
     Overloaded,
-    /// It never will be: there is no next version.
+    /// There is no next version.
     Exhausted,
-    /// It never will be: this one counts, and not the one that it should replace.
+    /// The current configuration has this stamp instead of the expected stamp.
     Outdated(Stamp),
-    /// This member took it and a majority did not say so in time; it may be overtaken, or may still win.
+    /// This member accepted the configuration, but a majority did not confirm it in time. It may be overwritten, or may still
+    /// take effect.
     Unknown(Stamp),
 }
 
-/// What only a leader has.
+/// State that only a leader has.
 #[derive(Debug)]
 pub(super) struct Leading {
     beat_at: Duration,
     others: BTreeMap<MemberId, Progress>,
-    /// The configuration that waits for a majority, one at a time: so each was taken by a majority, and none is skipped.
+    /// The publication that is waiting for a majority. Only one is in flight, so that a majority stores each confirmed
+    /// configuration before the next replaces it.
     current: Option<Publishing>,
     waiting: VecDeque<WaitingPublish>,
 }
@@ -45,7 +48,7 @@ pub(super) struct Leading {
 #[derive(Debug)]
 struct Progress {
     heard: Duration,
-    /// The newest that it has durably.
+    /// The newest stamp that the member has stored durably.
     taken: Stamp,
 }
 
@@ -59,7 +62,7 @@ struct Publishing {
 #[derive(Debug)]
 struct WaitingPublish {
     id: PublishId,
-    /// What must count when its turn comes; `None`: anything.
+    /// The stamp that must be current when this publication starts. `None` if the publication is unconditional.
     replaces: Option<Stamp>,
     bytes: Bytes,
     give_up_at: Duration,
@@ -72,7 +75,7 @@ impl Leading {
 }
 
 impl Protocol {
-    /// A majority voted for this member.
+    /// Becomes the leader after a majority has voted for this member.
     pub(super) fn lead(&mut self, now: Duration) {
         let term = self.durable.term;
         assert!(self.durable.leader.is_none(), "a term has one leader");
@@ -81,16 +84,17 @@ impl Protocol {
         let progress = || Progress { heard: now, taken: Stamp::default() };
         let others = self.settings.others.iter().map(|other| (other.clone(), progress())).collect();
         self.state = State::Leading(Leading { beat_at: now, others, current: None, waiting: VecDeque::new() });
-        // What an earlier leader published must not lose to something older that another member has: it becomes this
-        // term's, before anybody hears of the term's leader.
+        // Restamp the configuration with this term before announcing the leadership. Otherwise an earlier leader's publication
+        // could lose against an older configuration that another member holds.
         let Configuration { stamp, bytes } = self.durable.configuration.clone();
-        // The version goes on, unless a leader of another make left hardly one that could follow. The term alone makes it newer.
+        // Keep the version, unless a leader of another implementation has used up more than half of the range. Resetting it is
+        // safe, because the higher term already makes the stamp newer.
         let version = if stamp.version.get() > Version::MAX.get() / 2 { Version::default() } else { stamp.version };
         self.take(Configuration { stamp: Stamp { term, version }, bytes });
         self.beat(now);
     }
 
-    /// Goes on leading, if a majority still answers.
+    /// Handles the leader's timers. Steps down if a majority has not responded within the minimum election timeout.
     pub(super) fn lead_on(&mut self, now: Duration) {
         let State::Leading(leading) = &mut self.state else { return };
         let silence_max = self.settings.election_timeout_min;
@@ -110,7 +114,7 @@ impl Protocol {
         self.publish_next(now);
     }
 
-    /// Sends the configuration to everybody: it is the heartbeat, too.
+    /// Sends the configuration to all other members. This message is also the heartbeat.
     fn beat(&mut self, now: Duration) {
         let State::Leading(leading) = &mut self.state else { return };
         leading.beat_at = now + self.settings.heartbeat_interval;
@@ -128,7 +132,7 @@ impl Protocol {
         }
     }
 
-    /// Takes the answer to a heartbeat that carried `sent`.
+    /// Handles the response to a heartbeat that carried the stamp `sent`.
     pub(crate) fn handle_heartbeat_answer(
         &mut self,
         now: Duration,
@@ -143,17 +147,17 @@ impl Protocol {
         let progress = leading.others.get_mut(from).expect("only members are asked");
         progress.heard = now;
         if answer.success {
-            // The answer to an earlier leadership's heartbeat confirms nothing of this one: its stamp is lower.
+            // A response to a heartbeat from an earlier term cannot confirm a current publication, because its stamp is lower.
             progress.taken = progress.taken.max(sent);
             self.confirm(now);
         } else {
-            // It costs this leader nothing: only a higher term ends a term.
+            // Only count the rejection. A leader steps down for a higher term, not for a rejection.
             self.refuse(Refusal::HeartbeatRefused, from.as_str());
         }
     }
 
-    /// Publishes a configuration; an [`Output::Published`] tells what became of it. With `replaces` only if that one counts
-    /// when its turn comes: whoever read it undoes nothing that was published since.
+    /// Queues a publication, whose result is reported by an [`Output::Published`]. With `replaces`, it succeeds only if that
+    /// stamp is current when it leaves the queue, so it cannot overwrite a change that the caller has not read.
     pub(crate) fn handle_publish(&mut self, now: Duration, id: PublishId, replaces: Option<Stamp>, bytes: Bytes) {
         let max = self.settings.configuration_bytes_max;
         let refused = match &self.state {
@@ -197,7 +201,8 @@ impl Protocol {
         }
     }
 
-    /// Answers a publication that a majority has. This member's own copy counts: no output leaves before it is kept.
+    /// Completes the current publication if a majority has it. The leader's own copy counts, because it is persisted before any
+    /// output is released.
     fn confirm(&mut self, now: Duration) {
         let State::Leading(leading) = &mut self.state else { return };
         let Some(current) = &leading.current else { return };
@@ -209,7 +214,7 @@ impl Protocol {
         }
     }
 
-    /// Answers what can't be published any more by a member that no longer leads.
+    /// Fails the pending publications of a member that is no longer the leader.
     pub(super) fn abandon_publishes(&mut self, leading: Leading) {
         if let Some(current) = leading.current {
             self.outputs.push(Output::Published(current.id, Err(NotPublished::Unknown(current.stamp))));

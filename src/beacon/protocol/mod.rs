@@ -1,13 +1,14 @@
-//! The protocol: who leads, and which configuration counts. No clock, no network, no disk: time and seeds are inputs, what
-//! is to be sent and said are outputs, and [`Guarded`] keeps what must not be forgotten. [`driver`](super::driver) runs it
-//! on a real machine, `simulation` in tests.
+//! The protocol that elects a leader and agrees on the configuration. It has no clock, network or disk. Time and random seeds
+//! are inputs, messages and events are outputs, and [`Guarded`] persists the durable state. [`driver`](super::driver) runs the
+//! protocol with real I/O, and `simulation` runs it in tests.
 //!
-//! It is Raft with a log of one entry. The newest configuration is the entry, its stamp the position. A vote is refused to
-//! whoever has an older one; a new leader stamps what it has with its term, as Raft's leaders begin with an entry of their
-//! own; what a majority took is in every later leader.
+//! The protocol is Raft with a log of one entry. The newest configuration is the entry, and its stamp is the log position. A
+//! member denies its vote to a candidate with an older stamp. A new leader restamps its configuration with its own term, just
+//! as a Raft leader appends an entry in its term. Every later leader therefore has any configuration that a majority accepted,
+//! or a successor of it.
 //!
-//! It speaks in the messages of the wire and believes none of their numbers: every rule about bad ones is here, so that the
-//! simulator meets it.
+//! The protocol handles wire messages directly and trusts none of their numbers. All validation is here, so that the simulator
+//! exercises it.
 
 mod admission;
 mod durable;
@@ -34,14 +35,14 @@ use leader::Leading;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// As many terms beyond [`Term::MAX`] are believed at once: elections that a member may have missed.
+/// Maximum increase of the term that is accepted in one step above [`Term::MAX`]. It allows for elections that a member missed.
 const STEP_MAX: i32 = 1 << 10;
 
-/// What the protocol is told once. Times are checked by [`BeaconConfig`](super::BeaconConfig).
+/// The protocol's fixed settings. [`BeaconConfig`](super::BeaconConfig) validates the durations.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) id: MemberId,
-    /// Told to voters, who ignore it; members of another make keep it.
+    /// Sent in vote requests. Raftyard members ignore it, but members that run the Go package store it.
     pub(crate) url: String,
     pub(crate) others: BTreeSet<MemberId>,
     pub(crate) heartbeat_interval: Duration,
@@ -53,40 +54,40 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Members that make a majority of all that are configured, whether they answer or not.
+    /// Returns the size of a majority of all configured members, whether or not they are reachable.
     fn majority(&self) -> usize {
         self.others.len().div_ceil(2) + 1
     }
 }
 
-/// What the protocol wants done, in this order.
+/// An action that the driver must perform. Outputs are executed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Output {
-    /// Ask a member. What it answers goes to [`Protocol::handle_probe_answer`] if the term is negative, else to
-    /// [`Protocol::handle_heartbeat_answer`].
+    /// Send a heartbeat or a probe. Pass the response to [`Protocol::handle_probe_answer`] if the request's term is negative,
+    /// and otherwise to [`Protocol::handle_heartbeat_answer`].
     Heartbeat(MemberId, HBeat),
-    /// Ask a member for its vote; the answer goes to [`Protocol::handle_vote_answer`].
+    /// Request a member's vote. Pass the response to [`Protocol::handle_vote_answer`].
     Vote(MemberId, ReqVote),
-    /// A newer configuration counts here.
+    /// This member accepted a newer configuration.
     Taken(Configuration),
-    /// What became of a configuration that was to be published.
+    /// The result of a publication.
     Published(PublishId, Result<Stamp, NotPublished>),
-    /// This member would look for a leader by now, and may not.
+    /// The election timeout expired, but this member is not allowed to campaign.
     Troubled(Trouble),
-    /// Something that a person should look at: what was refused, and whose it was.
+    /// A rejection that needs an operator's attention, with its reason and the sender's id.
     Refused(Refusal, String),
 }
 
-/// What a member is at the moment.
+/// A member's current role and its state.
 #[derive(Debug)]
 enum State {
     Following,
-    /// Asks whether an election would disturb anybody, before it begins one.
+    /// The pre-vote phase, in which the member checks that an election would not disrupt a working leader.
     Probing {
         consents: BTreeSet<MemberId>,
-        /// The highest term that was heard of.
+        /// The highest term seen in the probe responses.
         highest: Term,
-        /// Who is in a term that nobody is believed alone.
+        /// Members that reported a term too far ahead to be accepted from a single member.
         beyond: BTreeMap<MemberId, Term>,
     },
     Campaigning {
@@ -106,21 +107,21 @@ pub enum Role {
     Follower = 2,
 }
 
-/// One member.
+/// The protocol state of one member.
 #[derive(Debug)]
 pub(crate) struct Protocol {
     settings: Settings,
     durable: Durable,
-    /// Whether `durable` has changed since it was kept.
+    /// Whether `durable` has changed since it was last persisted.
     is_unsaved: bool,
     state: State,
-    /// Who leads, as far as this member has heard lately.
+    /// The leader, if this member has had recent contact with it.
     leader: Option<MemberId>,
-    /// When a leader was heard last.
+    /// When the last heartbeat from a leader arrived.
     heard: Option<Duration>,
-    /// Since when the leader says only what is older than what this member has.
+    /// Since when the leader has sent only stamps that are older than this member's.
     contradicted: Option<Duration>,
-    /// When a member that hears nobody does something about it.
+    /// The election deadline.
     patience_ends: Duration,
     admission: Admission,
     random: Random,
@@ -129,7 +130,7 @@ pub(crate) struct Protocol {
 }
 
 impl Protocol {
-    /// A member that begins, or begins again with what it kept.
+    /// Creates a member from a fresh or recovered durable state.
     pub(crate) fn new(settings: Settings, durable: Durable, seed: u64, now: Duration) -> Protocol {
         let mut protocol = Protocol {
             settings,
@@ -149,7 +150,7 @@ impl Protocol {
         protocol
     }
 
-    /// Lets time pass. To be called at [`next_deadline`](Protocol::next_deadline), or a little later.
+    /// Handles expired timers. Call this at [`next_deadline`](Protocol::next_deadline) or shortly after it.
     pub(crate) fn handle_time(&mut self, now: Duration) {
         self.introduce(now);
         match self.state {
@@ -187,7 +188,7 @@ impl Protocol {
         &self.durable
     }
 
-    /// How often each kind of message was refused.
+    /// Returns the number of rejected messages, by reason.
     pub(crate) fn refusals(&self) -> &BTreeMap<Refusal, u64> {
         &self.refusals
     }
@@ -200,13 +201,14 @@ impl Protocol {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Gives whoever leads, or will, the full time to be heard.
+    /// Resets the election timer to a full, randomised timeout.
     fn wait_for_leader(&mut self, now: Duration) {
         let (min, max) = (self.settings.election_timeout_min, self.settings.election_timeout_max);
         self.patience_ends = now + self.random.between(min, max);
     }
 
-    /// Whether a member's answer, which names its term, is one to this member's present term. A higher term ends that.
+    /// Returns whether a response should be processed: its sender is recognised, and its term is valid and not above this
+    /// member's. If the term is higher, this member moves to that term instead.
     fn still_counts(&mut self, now: Duration, from: &MemberId, store: u64, term: i32) -> bool {
         if !self.is_recognised(from, store) {
             return false;
@@ -219,29 +221,29 @@ impl Protocol {
         false
     }
 
-    /// A term as somebody says it. Near the last number only small steps are believed: a single wrong one would leave no term
-    /// for the next election, and so no leader for ever. Who was away meanwhile believes a majority
-    /// ([`count_consent`](Protocol::count_consent)).
+    /// Validates a term from another member. Near the end of the range, only small increases are accepted, because a single
+    /// bogus term could otherwise leave no term for the next election, and the cluster would never have a leader again. A
+    /// member that missed more elections accepts the term from a majority ([`count_consent`](Protocol::count_consent)).
     fn believe(&self, term: i32) -> Result<Term, Refusal> {
         let said = election::number(term, Term::new)?;
         let is_near = said.get() - self.durable.term.get() <= STEP_MAX;
         if said <= Term::MAX || is_near { Ok(said) } else { Err(Refusal::NumberTooHigh) }
     }
 
-    /// A higher term has begun: the vote is free again, and whatever this member was, it follows now.
+    /// Moves to a higher term, clears the vote, and becomes a follower.
     fn enter(&mut self, now: Duration, term: Term) {
         assert!(term > self.durable.term, "terms only rise");
         self.durable.term = term;
         self.durable.vote = None;
         self.durable.leader = None;
         self.is_unsaved = true;
-        // Whom it heard leads no longer: the next election disturbs nobody.
+        // The previous leader's term is over, so this member no longer objects to an election.
         self.heard = None;
         self.contradicted = None;
         self.follow(now, None);
     }
 
-    /// Stops being anything else than a follower, of this leader if one is known.
+    /// Becomes a follower of `leader`, if a leader is known.
     fn follow(&mut self, now: Duration, leader: Option<MemberId>) {
         self.leader = leader;
         match std::mem::replace(&mut self.state, State::Following) {
@@ -254,7 +256,7 @@ impl Protocol {
         }
     }
 
-    /// A newer configuration counts from now on.
+    /// Accepts a newer configuration as the current configuration.
     fn take(&mut self, configuration: Configuration) {
         assert!(configuration.stamp > self.durable.configuration.stamp, "configurations only get newer");
         assert!(!configuration.bytes.is_empty(), "an empty configuration would be taken for none");

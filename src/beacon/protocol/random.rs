@@ -1,8 +1,8 @@
-//! Pseudo-random numbers for election time-outs. The seed is an input: equal seeds, equal runs.
+//! Pseudo-random numbers for election timeouts. The seed is an input, so runs are reproducible.
 
 use std::time::Duration;
 
-/// SplitMix64, far from cryptographic, which nobody needs here.
+/// SplitMix64. It is not cryptographically secure, which timeouts do not require.
 #[derive(Debug)]
 pub(crate) struct Random(u64);
 
@@ -19,7 +19,7 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// A time from `min` to `max`.
+    /// Returns a duration in `min..=max`.
     pub(crate) fn between(&mut self, min: Duration, max: Duration) -> Duration {
         let span = max.saturating_sub(min).as_micros() as u64;
         min + Duration::from_micros(self.next() % (span + 1))

@@ -1,39 +1,39 @@
-//! Why a message is refused, and who needs to know.
+//! The reasons for rejecting a message, and which of them are reported to the operator.
 
 use super::{Output, Protocol};
 use std::fmt;
 
-/// Why a message was refused. Each is counted.
+/// The reason why a message was rejected. Each reason has a counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Refusal {
-    /// It can't be read, or says what can't be.
+    /// The message cannot be decoded, or has an invalid value.
     Malformed,
-    /// Its sender is no configured member.
+    /// The sender is not a configured member.
     Stranger,
-    /// Its sender calls itself as this member is called.
+    /// The sender uses this member's id.
     OwnId,
-    /// Its sender has another data directory than it had.
+    /// The sender's data directory differs from the recorded directory.
     OtherStore,
-    /// A term or version too high to go on from.
+    /// A term or version is so high that it would leave too few successors.
     NumberTooHigh,
-    /// A term that is over.
+    /// The sender's term is outdated.
     OldTerm,
-    /// This member was not admitted yet, so it votes for nobody.
+    /// This member has not been admitted yet, so it cannot vote.
     NotAdmitted,
-    /// The vote of the term is given, or the term has its leader.
+    /// This member has voted for another candidate in this term, or the term already has another leader.
     VoteGiven,
     /// The candidate's configuration is older.
     OldConfiguration,
-    /// The term has another leader: members of another make may elect two.
+    /// The term already has another leader. Members that run the Go package can elect two leaders in one term.
     SecondLeader,
-    /// What this member has in the leader's name is newer than what the leader says.
+    /// This member holds a configuration from the leader that is newer than the configuration that the leader now sends.
     Contradicted,
-    /// Another member refused this leader's heartbeat.
+    /// Another member rejected this leader's heartbeat.
     HeartbeatRefused,
 }
 
 impl Refusal {
-    /// In normal operation these happen, too; the others want a person's attention.
+    /// Returns whether this rejection also occurs in normal operation. The other rejections need an operator's attention.
     fn is_ordinary(self) -> bool {
         use Refusal::{HeartbeatRefused, NotAdmitted, OldConfiguration, OldTerm, VoteGiven};
         matches!(self, OldTerm | NotAdmitted | VoteGiven | OldConfiguration | HeartbeatRefused)
@@ -85,7 +85,7 @@ impl fmt::Display for Refusal {
 }
 
 impl Protocol {
-    /// Counts a refusal, and reports it if it should not happen. `who` comes from the wire.
+    /// Counts a rejection, and reports it unless it is ordinary. `who` is untrusted input from the wire.
     pub(super) fn refuse(&mut self, refusal: Refusal, who: &str) {
         *self.refusals.entry(refusal).or_default() += 1;
         if !refusal.is_ordinary() {
@@ -94,5 +94,5 @@ impl Protocol {
     }
 }
 
-/// Of a stranger's name only so much is repeated.
+/// Maximum number of characters of an untrusted sender name that are reported.
 const WHO_CHARS_MAX: usize = 64;

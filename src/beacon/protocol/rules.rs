@@ -1,5 +1,5 @@
-//! One test for each rule that the other make breaks (docs/beacon.md has the table). What needs time and luck is in
-//! `simulation`.
+//! One test for each rule that the Go package violates (see the table in docs/beacon.md). Behaviour that depends on timing or
+//! rare schedules is tested in `simulation`.
 
 use super::{
     Durable, Guarded, HeartbeatError, NotPublished, Output, Protocol, PublishId, Refusal, Role, Settings, Store,
@@ -14,7 +14,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// Any patience has ended by then.
+/// A time by which every election timeout has expired.
 const LATE: Duration = Duration::from_secs(10);
 
 fn id(text: &str) -> MemberId {
@@ -51,7 +51,7 @@ fn member_of(others: &[&str]) -> Protocol {
     Protocol::new(settings(others), durable, 1, Duration::ZERO)
 }
 
-/// The same after it won the election of term 6, with the votes of all.
+/// The same member after it has won the election for term 6.
 fn leader() -> Protocol {
     let mut leader = member();
     leader.handle_time(LATE);
@@ -81,7 +81,7 @@ fn heartbeats(outputs: Vec<Output>) -> Vec<HBeat> {
 }
 
 #[test]
-fn a_vote_that_could_not_be_kept_is_never_given() {
+fn vote_is_not_granted_if_it_cannot_be_persisted() {
     struct Full;
     impl Store for Full {
         type Error = ();
@@ -94,7 +94,7 @@ fn a_vote_that_could_not_be_kept_is_never_given() {
 }
 
 #[test]
-fn a_term_has_one_vote_whatever_the_time_stamps_and_the_same_candidate_may_hear_it_again() {
+fn member_votes_for_one_candidate_per_term_regardless_of_timestamps() {
     let mut member = member();
     let mut is_granted = |request: ReqVote| member.handle_vote(SECOND, &request).vote_granted;
     assert!(is_granted(vote("2", 6)));
@@ -105,7 +105,7 @@ fn a_term_has_one_vote_whatever_the_time_stamps_and_the_same_candidate_may_hear_
 }
 
 #[test]
-fn an_election_is_announced_by_a_question_and_won_by_a_majority_of_all_members() {
+fn election_starts_with_a_probe_and_needs_a_majority_of_all_members() {
     let mut member = member_of(&["2", "3", "4", "5"]);
     member.handle_time(LATE);
     let questions = heartbeats(member.take_outputs());
@@ -138,7 +138,7 @@ fn an_election_is_announced_by_a_question_and_won_by_a_majority_of_all_members()
 }
 
 #[test]
-fn a_question_changes_nothing_and_tells_the_term() {
+fn probe_returns_the_term_and_changes_nothing() {
     let mut member = member();
     let _ = member.take_unsaved();
     for question in [beat("2", -1, 0, b"x"), beat("", -1, 0, b""), beat("nobody", i32::MIN, -9, b"")] {
@@ -152,7 +152,7 @@ fn a_question_changes_nothing_and_tells_the_term() {
 }
 
 #[test]
-fn a_refused_heartbeat_is_told_a_term_that_is_not_lower() {
+fn heartbeat_rejection_never_carries_a_lower_term() {
     let mut member = member();
     let answer = member.handle_heartbeat(SECOND, &beat("2", 4, 9, b"x")).expect("answered");
     assert_eq!((answer.success, answer.term), (false, 5), "its term is over");
@@ -172,7 +172,7 @@ fn a_candidate_with_an_older_configuration_gets_no_vote() {
 }
 
 #[test]
-fn only_a_newer_configuration_is_taken_and_never_an_empty_one() {
+fn only_a_newer_non_empty_configuration_is_accepted() {
     let mut member = member();
     for (beat, bytes) in [
         (beat("2", 5, 0, b""), "old"),
@@ -188,7 +188,7 @@ fn only_a_newer_configuration_is_taken_and_never_an_empty_one() {
 }
 
 #[test]
-fn a_new_leader_stamps_what_it_has_with_its_term_before_anybody_hears_of_it() {
+fn new_leader_restamps_its_configuration_before_its_first_heartbeat() {
     let mut leader = leader();
     assert_eq!(leader.durable().configuration.stamp, stamp(6, 7), "the version goes on");
     assert!(leader.take_unsaved(), "it is kept before the outputs leave");
@@ -198,7 +198,7 @@ fn a_new_leader_stamps_what_it_has_with_its_term_before_anybody_hears_of_it() {
 }
 
 #[test]
-fn a_member_without_a_configuration_sends_one_that_says_nothing() {
+fn member_without_a_configuration_uses_the_empty_map() {
     let fresh = Durable::fresh(StoreId(NonZeroU64::MIN));
     let mut alone = Protocol::new(settings(&[]), fresh, 1, Duration::ZERO);
     alone.handle_time(LATE);
@@ -207,7 +207,7 @@ fn a_member_without_a_configuration_sends_one_that_says_nothing() {
 }
 
 #[test]
-fn a_publication_is_confirmed_by_a_majority_or_said_to_be_unknown() {
+fn publication_is_confirmed_by_a_majority_or_reported_as_unknown() {
     let mut leader = leader();
     let _ = leader.take_outputs();
     let published = |leader: &mut Protocol| {
@@ -236,7 +236,7 @@ fn a_publication_is_confirmed_by_a_majority_or_said_to_be_unknown() {
 }
 
 #[test]
-fn no_stranger_and_no_absurd_term_moves_a_member() {
+fn unknown_senders_and_invalid_numbers_change_nothing() {
     let mut member = member();
     let _ = member.take_unsaved();
     let too_high = i32::MAX - (1 << 20) + 1;
@@ -275,7 +275,7 @@ fn no_stranger_and_no_absurd_term_moves_a_member() {
 }
 
 #[test]
-fn a_leader_steps_down_for_a_higher_term_and_for_nothing_else_that_is_said() {
+fn leader_steps_down_for_a_higher_term_but_not_for_a_rejection() {
     let mut leader = leader();
     let refused = |term| HBeatReturn { term, ..HBeatReturn::default() };
     for term in [6, 3, 0] {
@@ -290,7 +290,7 @@ fn a_leader_steps_down_for_a_higher_term_and_for_nothing_else_that_is_said() {
 }
 
 #[test]
-fn a_leader_that_a_majority_does_not_answer_stops_leading() {
+fn leader_steps_down_without_responses_from_a_majority() {
     let mut leader = leader();
     let silence = Duration::from_millis(1500);
     let taken = HBeatReturn { term: 6, success: true, ..HBeatReturn::default() };
@@ -302,7 +302,7 @@ fn a_leader_that_a_majority_does_not_answer_stops_leading() {
 }
 
 #[test]
-fn a_member_that_lost_its_directory_is_told_and_neither_votes_nor_leads() {
+fn member_that_lost_its_directory_is_notified_and_neither_votes_nor_leads() {
     let fresh = Durable::fresh(StoreId(NonZeroU64::new(9).expect("not zero")));
     let mut forgetful = Protocol::new(settings(&["2", "3"]), fresh, 1, Duration::ZERO);
     let waiting = |others: &[&str]| Some(Trouble::Waiting(others.iter().map(|other| id(other)).collect()));
@@ -317,7 +317,7 @@ fn a_member_that_lost_its_directory_is_told_and_neither_votes_nor_leads() {
     assert!(!forgetful.handle_vote(SECOND, &vote("2", 6)).vote_granted);
     forgetful.handle_time(LATE);
     assert_eq!(forgetful.role(), Role::Follower);
-    // And the others don't count what it says, or do what it asks.
+    // The other members neither grant its requests nor count its acknowledgements.
     let mut other = leader();
     let _ = other.take_outputs();
     other.handle_heartbeat(LATE, &HBeat { store: 8, ..beat("3", -1, 0, b"") }).expect("answered");
@@ -332,7 +332,7 @@ fn a_member_that_lost_its_directory_is_told_and_neither_votes_nor_leads() {
 }
 
 #[test]
-fn what_names_the_configuration_that_it_replaces_is_published_only_if_that_counts() {
+fn conditional_publication_requires_the_current_stamp() {
     let mut leader = leader();
     let _ = leader.take_outputs();
     let replace = |leader: &mut Protocol, number, replaces| {
@@ -340,7 +340,7 @@ fn what_names_the_configuration_that_it_replaces_is_published_only_if_that_count
     };
     replace(&mut leader, 1, stamp(4, 7));
     replace(&mut leader, 2, stamp(6, 7));
-    // Both wait, and each names what counts now; so one of them loses.
+    // Both queued publications expect the same stamp, so only the first can succeed.
     replace(&mut leader, 3, stamp(6, 8));
     replace(&mut leader, 4, stamp(6, 8));
     let taken = HBeatReturn { term: 6, success: true, ..HBeatReturn::default() };
@@ -360,14 +360,14 @@ fn what_names_the_configuration_that_it_replaces_is_published_only_if_that_count
 }
 
 #[test]
-fn what_counts_is_taken_also_where_it_could_not_be_published() {
+fn follower_accepts_a_configuration_above_its_own_publishing_limit() {
     let mut member = member();
     assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, &[b'x'; 101])).expect("answered").success);
     assert_eq!(member.durable().configuration.bytes.len(), 101, "its own limit is 100");
 }
 
 #[test]
-fn after_the_highest_numbers_that_are_believed_the_next_leader_goes_on() {
+fn elections_and_publications_continue_after_the_maximum_term_and_version() {
     let last = Term::MAX.get();
     let mut next = member();
     assert!(next.handle_heartbeat(SECOND, &beat("2", last, Version::MAX.get(), b"x")).expect("answered").success);
@@ -380,7 +380,7 @@ fn after_the_highest_numbers_that_are_believed_the_next_leader_goes_on() {
     assert_eq!((next.role(), next.durable().configuration.stamp), (Role::Leader, stamp(last + 1, 0)));
     next.handle_publish(LATE, PublishId(1), None, Bytes::from_static(b"new"));
     assert_eq!(next.durable().configuration.stamp, stamp(last + 1, 1));
-    // Who was in the last term follows, and votes; who was far away believes no single member, but a majority.
+    // A member in the maximum term votes and follows. A member that is far behind accepts the next term only from a majority.
     let mut near = member();
     assert!(near.handle_vote(SECOND, &ReqVote { last_term: last, ..vote("2", last) }).vote_granted);
     assert!(near.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect("answered").success);
@@ -396,7 +396,7 @@ fn after_the_highest_numbers_that_are_believed_the_next_leader_goes_on() {
 }
 
 #[test]
-fn whoever_took_a_version_that_the_leader_never_sent_goes_on_in_another_term() {
+fn member_with_a_forged_version_recovers_by_forcing_a_new_term() {
     let mut member = member();
     let mut say = |millis, version| {
         let answer = member.handle_heartbeat(SECOND + Duration::from_millis(millis), &beat("2", 6, version, b"x"));
@@ -414,7 +414,7 @@ fn whoever_took_a_version_that_the_leader_never_sent_goes_on_in_another_term() {
 }
 
 #[test]
-fn the_last_version_is_the_last() {
+fn publication_fails_when_versions_are_exhausted() {
     let mut leader = leader();
     leader.durable.configuration.stamp.version = Version::MAX;
     let _ = leader.take_outputs();

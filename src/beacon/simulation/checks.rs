@@ -1,4 +1,4 @@
-//! What must hold after every step, whatever went wrong.
+//! The invariants that must hold after every step, under any fault.
 
 use super::world::publication;
 use crate::beacon::client::Failure;
@@ -9,27 +9,27 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
-/// What was seen so far.
+/// The history that the checks have observed so far.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
     leaders: BTreeMap<Term, MemberId>,
     votes: BTreeMap<(MemberId, i32), MemberId>,
-    /// Who said yes to whom, members of the other make among them.
+    /// All granted votes as (term, candidate, voter), including the votes of Go members.
     granted: BTreeSet<(i32, MemberId, MemberId)>,
-    /// How many there are in the list.
+    /// Number of configured members.
     members: usize,
-    /// The newest that each member ever said: a restart takes nothing of it back.
+    /// The newest term and configuration that each member has exposed. A restart must not roll them back.
     newest: BTreeMap<MemberId, (Term, Configuration)>,
     told: BTreeMap<MemberId, Stamp>,
-    /// Which configuration each one replaced, at the leader that published it.
+    /// For each publication, the publication that it replaced on the leader that published it.
     replaced: BTreeMap<PublishId, Option<PublishId>>,
     pub(super) confirmed: BTreeMap<Stamp, PublishId>,
-    /// What a writer had read that publishes in the place of that.
+    /// For each conditional publication, the publication that its writer had read.
     read: BTreeMap<PublishId, Option<PublishId>>,
-    /// What a writer was told that it was not published.
+    /// Publications whose writers were told that they were not published.
     denied: BTreeSet<PublishId>,
     asked: u64,
-    /// Where members of another make vote as they like, ours may lead beside each other.
+    /// Whether the cluster includes Go members. They can vote twice, so two Raftyard members may then lead the same term.
     pub(super) is_mixed: bool,
     pub(super) leaders_beside: u64,
 }
@@ -44,14 +44,14 @@ impl Checks {
         (PublishId(self.asked), Bytes::from(format!("p: {}\n", self.asked)))
     }
 
-    /// A writer publishes in the place of what it read.
+    /// Creates a conditional publication by a writer that has read `read`.
     pub(super) fn next_replacement(&mut self, read: Option<PublishId>) -> (PublishId, Bytes) {
         let (id, bytes) = self.next_publication();
         self.read.insert(id, read);
         (id, bytes)
     }
 
-    /// Each publication that a leader took, and what it took the place of.
+    /// Records that a leader accepted `new` in place of `old`.
     fn took(&mut self, new: PublishId, old: Option<PublishId>) {
         if self.replaced.contains_key(&new) {
             return;
@@ -67,7 +67,7 @@ impl Checks {
         if let Some((term, configuration)) = self.newest.get(at) {
             assert!(durable.term >= *term, "member {at} forgot term {term}");
             assert!(durable.configuration.stamp >= configuration.stamp, "member {at} forgot {}", configuration.stamp);
-            // A leader may have died when this was on disk, and before anybody saw it.
+            // A leader may have crashed after persisting this configuration and before exposing it.
             if let Some(new) = publication(&durable.configuration.bytes) {
                 self.replaced.entry(new).or_insert(publication(&configuration.bytes));
             }
@@ -75,7 +75,7 @@ impl Checks {
     }
 
     pub(super) fn wiped(&mut self, at: &MemberId) {
-        // Its votes are not forgotten here: whoever has its id now must not vote against them.
+        // Keep its votes, because a member with the same id must not contradict them.
         self.newest.remove(at);
         self.told.remove(at);
     }
@@ -120,7 +120,7 @@ impl Checks {
         }
     }
 
-    /// What a majority took in an earlier term is in every later leader's configuration, or was replaced by what is.
+    /// Checks that a leader has the last publication confirmed in an earlier term, or a successor of that publication.
     pub(super) fn check_kept(&self, at: &MemberId, term: Term, has: Option<PublishId>) {
         let earlier = self.confirmed.range(..Stamp { term, ..Stamp::default() });
         let Some((_, confirmed)) = earlier.last() else { return };
@@ -128,18 +128,18 @@ impl Checks {
         assert!(replaced.any(|id| id == *confirmed), "member {at} has {has:?}, and lost {confirmed:?}");
     }
 
-    /// Somebody of any make gave its vote.
+    /// Records a vote by a member of either implementation.
     pub(super) fn granted(&mut self, voter: &MemberId, term: i32, candidate: &MemberId) {
         self.granted.insert((term, candidate.clone(), voter.clone()));
     }
 
-    /// One of ours did.
+    /// Records a vote by a Raftyard member, and checks that it votes for only one candidate per term.
     pub(super) fn voted(&mut self, voter: &MemberId, term: i32, candidate: &MemberId) {
         let first = self.votes.entry((voter.clone(), term)).or_insert_with(|| candidate.clone());
         assert_eq!(first, candidate, "member {voter} voted twice in term {term}");
     }
 
-    /// Whether the cluster was founded: a majority published something.
+    /// Returns whether the cluster has been bootstrapped, which is certain once a publication was confirmed.
     pub(super) fn is_settled(&self) -> bool {
         !self.confirmed.is_empty()
     }
@@ -157,7 +157,7 @@ impl Checks {
         }
     }
 
-    /// The connection broke before the answer came, whatever that was: only what the client says counts now.
+    /// The connection broke before the response arrived, so the writer sees only the client's classification of that failure.
     pub(super) fn unanswered(&mut self, id: PublishId) {
         if Failure::Status(Status::unknown("the connection is closed")).is_harmless() {
             self.denied(id);

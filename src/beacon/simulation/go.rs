@@ -1,5 +1,5 @@
-//! A member as docs/beacon.md says that the Go package behaves: it keeps nothing, votes twice, elects itself by those who
-//! answer, and begins each leadership with version 0.
+//! A model of the Go package as docs/beacon.md describes it. It persists nothing, can vote twice in a term, counts a majority
+//! only among the members that respond, and starts each term as leader with version 0.
 
 use super::world::{Call, Reply};
 use crate::beacon::member::MemberId;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(1500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// How long it counts votes.
+/// How long a candidate collects votes.
 const COUNT_FOR: Duration = Duration::from_millis(300);
 
 #[derive(Debug, PartialEq)]
@@ -54,7 +54,7 @@ impl GoMember {
         match self.role {
             Role::Leader => return self.heartbeats(),
             Role::Candidate { since, answered, granted } if now >= since + COUNT_FOR => {
-                // A majority of those who answered, itself among them. Alone it is one.
+                // It needs a majority of the members that responded, including itself. With no responses, it elects itself.
                 let is_elected = (granted + 1) * 2 > answered + 1;
                 self.role = if is_elected { Role::Leader } else { Role::Follower };
                 if is_elected {
@@ -118,7 +118,7 @@ impl GoMember {
             success = false;
         }
         if success {
-            // Whatever differs is taken, also what is older or empty.
+            // It accepts any configuration, even an older or empty one.
             self.term = beat.term;
             self.leader.clone_from(&beat.leader_id);
             self.version = beat.version;
@@ -133,7 +133,7 @@ impl GoMember {
         let is_granted = match &self.voted {
             _ if request.term < self.term => false,
             _ if request.term > self.term => true,
-            // The same candidate again, or a later one.
+            // It denies the same candidate a second time, but votes again for another candidate with an earlier timestamp.
             Some((candidate, timestamp)) => *candidate != request.candidate_id && request.timestamp < *timestamp,
             None => true,
         };
@@ -152,7 +152,7 @@ impl GoMember {
                 *granted += usize::from(answer.vote_granted);
             }
             (Role::Leader, Call::Heartbeat(_), Reply::Heartbeat(answer)) if !answer.success => {
-                // Also a lower one.
+                // It adopts the term even if that is lower than its own.
                 self.term = answer.term;
                 self.role = Role::Follower;
                 self.heard = Duration::ZERO;

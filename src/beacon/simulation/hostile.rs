@@ -1,4 +1,5 @@
-//! One of our members among others that say anything at all: it goes on, never goes back, and never votes twice.
+//! Sends arbitrary messages to one Raftyard member. The member must keep working, never regress, and never vote twice in a
+//! term.
 
 use super::checks::Checks;
 use super::seeds;
@@ -20,7 +21,7 @@ impl Liar {
         from[self.0.next() as usize % from.len()].clone()
     }
 
-    /// Mostly near the member's own term, at times absurd.
+    /// Returns a number that is usually close to `near`, and occasionally extreme.
     fn number(&mut self, near: i32) -> i32 {
         let offset = self.pick(&[-1, 0, 0, 0, 1, 1, 2]);
         let absurd = self.pick(&[i32::MIN, -1, 0, i32::MAX, Term::MAX.get(), Term::MAX.get() + 1]);
@@ -90,10 +91,11 @@ impl Liar {
     }
 }
 
-/// Whatever it believed, it is back in the cluster soon: the others elect leaders until it takes what one of them publishes.
+/// Checks that the member recovers from any state that it reached. The honest members elect new leaders until it accepts a
+/// leader's publication.
 fn follows_an_honest_leader(protocol: &mut Protocol, mut now: Duration, seed: u64) {
     let mut term = protocol.durable().term;
-    // As the member remembers it: who has another directory is not believed, by design.
+    // Use the directory id that the member recorded, because it rejects any other id by design.
     let store = protocol.durable().stores.get(&id(2)).map_or(0, |store| store.to_wire());
     for round in 0..100 {
         now += Duration::from_millis(150);
@@ -111,7 +113,7 @@ fn follows_an_honest_leader(protocol: &mut Protocol, mut now: Duration, seed: u6
 }
 
 #[test]
-fn whatever_the_others_say_a_member_goes_on_and_never_back() {
+fn member_never_regresses_and_recovers_after_arbitrary_messages() {
     let mut led = 0;
     for seed in seeds() {
         let mut liar = Liar(Random::new(seed));

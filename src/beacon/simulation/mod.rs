@@ -1,9 +1,10 @@
-//! The protocol under loss, delay, partitions, crashes at every bad moment, and lost directories; alone, and beside members
-//! that behave as the Go package does. Some writers publish in the place of what they read, some never get their answer; others
-//! watch; each start may have another limit. Same seed, same run.
+//! A deterministic simulation of the protocol under message loss, delays, partitions, crashes at critical moments, and lost
+//! directories. Clusters consist of Raftyard members only, or include models of the Go package. Some writers publish
+//! conditionally, some lose their responses, and other clients watch. Each restart may change a member's size limit. A seed
+//! determines the whole run.
 //!
-//! [`planted`](super::planted) has bugs that it must find.
-//! `RAFTYARD_BEACON_SEEDS=0..10000` runs that many (`scripts/beacon.sh seeds`). A failure names its seed.
+//! The simulation must find the bugs in [`planted`](super::planted). `RAFTYARD_BEACON_SEEDS=0..10000` selects the seeds (see
+//! `scripts/beacon.sh seeds`). A failure prints its seed.
 
 mod checks;
 mod go;
@@ -12,7 +13,7 @@ mod scenarios;
 mod schedule;
 mod world;
 
-/// Seeds where nobody says otherwise: a second or two.
+/// The default seeds, which take a second or two.
 const SEEDS: std::ops::Range<u64> = 0..400;
 
 fn seeds() -> std::ops::Range<u64> {

@@ -1,4 +1,4 @@
-//! Four stories that the other make gets wrong, each with every seed's delays.
+//! Scripted scenarios, most of which the Go package handles incorrectly. Each runs with the message delays of every seed.
 
 use super::seeds;
 use super::world::{ELECTION_MAX, HEARTBEAT, World, id};
@@ -7,13 +7,13 @@ use crate::beacon::member::MemberId;
 use crate::beacon::protocol::{Protocol, Role};
 use std::time::Duration;
 
-/// Enough for an election that goes wrong a few times.
+/// Long enough for an election that fails a few times.
 const ELECTION: Duration = Duration::from_secs(15);
 
-/// So long after a leader's death nobody has heard it lately, and hardly anybody has lost patience.
+/// This long after a leader's crash, no member has had recent contact with it, but few election timeouts have expired.
 const FORGOTTEN: Duration = Duration::from_millis(1510);
 
-/// A cluster with a leader, and a configuration that a majority has.
+/// Returns a cluster with a confirmed publication, and its leader.
 fn settled(seed: u64, size: usize) -> (World, MemberId) {
     let mut world = World::new(seed, size, 0);
     for number in 1..=size {
@@ -48,13 +48,13 @@ fn cut_off(world: &mut World, at: &MemberId) {
     }
 }
 
-/// Its patience ends now.
+/// Makes the member's election timeout expire now.
 fn hurry(world: &mut World, at: &MemberId) {
     world.turn(at, |protocol: &mut Protocol, now| protocol.handle_time(protocol.next_deadline().max(now)));
 }
 
 #[test]
-fn two_candidates_that_split_the_votes_end_with_one_leader() {
+fn split_vote_is_resolved_to_one_leader() {
     let mut splits = 0;
     for seed in seeds() {
         let (mut world, old) = settled(seed, 5);
@@ -72,7 +72,7 @@ fn two_candidates_that_split_the_votes_end_with_one_leader() {
 }
 
 #[test]
-fn a_leader_that_is_cut_off_stops_leading_and_disturbs_nobody_when_it_returns() {
+fn partitioned_leader_steps_down_and_rejoins_without_disruption() {
     for seed in seeds() {
         let (mut world, old) = settled(seed, 3);
         cut_off(&mut world, &old);
@@ -84,7 +84,7 @@ fn a_leader_that_is_cut_off_stops_leading_and_disturbs_nobody_when_it_returns() 
         world.run_for(ELECTION);
         let new = leader(&world).expect("the others have a leader");
         world.publish(&new);
-        // Away for long, it looks for a leader again and again.
+        // During a long partition, the old leader repeatedly tries to start an election.
         world.run_for(ELECTION);
         let before = term(&world, &new);
         world.cut.clear();
@@ -97,14 +97,15 @@ fn a_leader_that_is_cut_off_stops_leading_and_disturbs_nobody_when_it_returns() 
 }
 
 #[test]
-fn a_member_that_dies_while_it_votes_votes_for_nobody_else() {
+fn member_that_crashes_while_voting_does_not_vote_twice() {
     let mut deaths = 0;
     for seed in seeds() {
         let (mut world, old) = settled(seed, 3);
         world.kill(&old);
         let rest = others(&world, &old);
         world.run_for(FORGOTTEN);
-        // The vote is on disk, or not; the candidate never hears of it. The other asks as soon as the voter is back.
+        // The vote may or may not be durable, and the candidate gets no response. Another candidate asks right after the
+        // restart.
         world.kill_in_save(&rest[1], 0, seed % 2 == 0);
         hurry(&mut world, &rest[0]);
         world.run_for(Duration::from_millis(20));
@@ -121,7 +122,7 @@ fn a_member_that_dies_while_it_votes_votes_for_nobody_else() {
 }
 
 #[test]
-fn a_member_that_returns_with_a_higher_term_and_an_older_configuration_brings_none_of_it_back() {
+fn member_with_a_higher_term_cannot_restore_an_older_configuration() {
     for seed in seeds() {
         let (mut world, leading) = settled(seed, 3);
         let late = others(&world, &leading)[0].clone();
@@ -129,7 +130,7 @@ fn a_member_that_returns_with_a_higher_term_and_an_older_configuration_brings_no
         world.publish(&leading);
         world.run_for(HEARTBEAT);
         assert_eq!(world.checks.confirmed.len(), 2, "seed {seed}: the other two are a majority");
-        // As if it had campaigned for long, alone.
+        // Raise its term, as if it had campaigned in isolation for a long time.
         world.edit_disk(&late, |durable| {
             durable.term = Term::new(1000).expect("a term");
             durable.vote = None;

@@ -1,4 +1,4 @@
-//! Random storms, and the calm after each, in which all must come right.
+//! Random fault schedules, each followed by a fault-free period in which the cluster must converge.
 
 use super::seeds;
 use super::world::{World, id, publication};
@@ -13,22 +13,22 @@ const STORM: Duration = Duration::from_secs(40);
 /// Long enough for the unluckiest election.
 const CALM: Duration = Duration::from_secs(20);
 
-/// What a campaign must have met, or it proves little.
+/// Counts the events that a campaign must exercise to be meaningful.
 #[derive(Debug, Default)]
 struct Met {
     leaders: u64,
     confirmed: u64,
     deaths_in_save: u64,
     wiped: u64,
-    /// Clusters in which two of our members led one term, by grace of the others.
+    /// Clusters in which two Raftyard members led the same term, because Go members voted twice.
     beside: u64,
 }
 
 #[test]
-fn a_cluster_keeps_its_promises_in_any_storm_and_converges_after_it() {
+fn cluster_is_safe_under_random_faults_and_converges_afterwards() {
     let mut met = Met::default();
     for seed in seeds() {
-        // The seed is printed if the run panics, and only then.
+        // Prints the seed only if the run panics.
         let printed = PrintSeed(seed);
         storm_and_calm(seed, &mut met);
         drop(printed);
@@ -57,14 +57,14 @@ fn storm_and_calm(seed: u64, met: &mut Met) {
 }
 
 #[test]
-fn members_keep_their_own_promises_beside_those_that_keep_none() {
+fn members_keep_their_guarantees_in_a_cluster_with_go_members() {
     let mut met = Met::default();
     for seed in seeds() {
         let printed = PrintSeed(seed);
         let (ours, go) = [(2, 1), (1, 2), (3, 2), (4, 1)][seed as usize % 4];
         let mut world = World::new(seed, ours, go);
         world.checks.is_mixed = true;
-        // One that never restarts forgets no vote, and our requests win no second one.
+        // A Go member that never restarts forgets no vote, and our vote requests never win a second vote from it.
         let steady = (go == 1 && seed / 4 % 2 == 0).then(|| id(ours + 1));
         storm(&mut world, ours, steady.as_ref(), &mut met);
         met.confirmed += world.checks.confirmed.len() as u64;
@@ -88,7 +88,7 @@ impl Drop for PrintSeed {
 
 fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Met) {
     let members = world.ids();
-    // The first start of a member needs every other once; they come one after the other.
+    // A member's first startup needs a reply from every other member. Start them one at a time.
     for at in &members {
         world.run_for(Duration::from_millis(200));
         world.start(at);
@@ -136,7 +136,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
     }
 }
 
-/// Cuts some members off from the others, in one direction or both.
+/// Partitions some members from the others, in one or both directions.
 fn cut(world: &mut World) {
     let members = world.ids();
     let side: BTreeSet<_> = members.iter().filter(|_| world.chance(500)).cloned().collect();

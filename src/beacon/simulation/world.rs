@@ -1,4 +1,4 @@
-//! Members, the messages between them, and one clock for all.
+//! The simulated members, the network between them, and a shared clock.
 
 use super::checks::Checks;
 use super::go::GoMember;
@@ -17,14 +17,14 @@ pub(super) const HEARTBEAT: Duration = Duration::from_millis(150);
 pub(super) const ELECTION_MIN: Duration = Duration::from_millis(1500);
 pub(super) const ELECTION_MAX: Duration = Duration::from_millis(3000);
 
-/// What each member would publish has fewer bytes.
+/// The smaller of the two size limits. An ordinary publication fits within it.
 const SMALL: usize = 64;
 
-/// What a member's disk holds, and whether the member dies while it writes.
+/// The contents of a member's disk, and any crash that is scheduled during a write.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     image: Option<Durable>,
-    /// The member dies in the save after so many: before it is durable, or after.
+    /// The number of saves that succeed before the crash, and whether the interrupted save becomes durable.
     dies: Option<(u64, bool)>,
 }
 
@@ -65,15 +65,15 @@ struct Seat {
     member: Member,
     disk: Rc<RefCell<Disk>>,
     is_go: bool,
-    /// Messages and alarms of an earlier life are not for this one.
+    /// The incarnation number. Replies and timers of an earlier incarnation are discarded.
     life: u32,
-    /// What this life has for those who watch.
+    /// The history that this incarnation offers to watchers.
     history: Option<History>,
-    /// All that counted in this life.
+    /// The stamps of all configurations that were current in this incarnation.
     counted: Vec<Stamp>,
 }
 
-/// Somebody who wants to see each configuration, from one member.
+/// A client that wants to see every configuration of one member.
 struct Watcher {
     at: MemberId,
     life: u32,
@@ -98,21 +98,21 @@ enum Event {
     Reply { to: MemberId, life: u32, from: MemberId, call: Call, reply: Reply },
 }
 
-/// All of it.
+/// The complete state of a simulation.
 pub(super) struct World {
     pub(super) now: Duration,
     pub(super) random: Random,
     pub(super) checks: Checks,
-    /// Of a thousand messages so many are lost.
+    /// Probability of losing a message, in thousandths.
     pub(super) loss: u64,
     pub(super) delay_max: Duration,
-    /// Who can't reach whom.
+    /// The blocked links, as (sender, receiver).
     pub(super) cut: BTreeSet<(MemberId, MemberId)>,
-    /// Of a thousand answers to writers so many are lost with their connection.
+    /// Probability that a writer's connection breaks before the response, in thousandths.
     pub(super) unanswered: u64,
-    /// Whether each start has another limit for configurations.
+    /// Whether each startup chooses a random size limit for configurations.
     pub(super) varies_limits: bool,
-    /// What writers have read, and will publish something in the place of.
+    /// The configurations that writers have read and will replace with conditional publications.
     read: Vec<(Stamp, Option<PublishId>)>,
     watchers: Vec<Watcher>,
     seats: BTreeMap<MemberId, Seat>,
@@ -126,7 +126,7 @@ pub(super) fn id(number: usize) -> MemberId {
 }
 
 impl World {
-    /// Members 1 to `ours`, and after them members of the other make. All are down.
+    /// Creates Raftyard members 1 to `ours`, followed by `go` Go members. All members start stopped.
     pub(super) fn new(seed: u64, ours: usize, go: usize) -> World {
         let seat = |number| Seat {
             member: Member::Down,
@@ -166,7 +166,7 @@ impl World {
         !matches!(self.seats[at].member, Member::Down)
     }
 
-    /// One of our members that is up.
+    /// Returns the protocol of a running Raftyard member.
     pub(super) fn protocol(&self, at: &MemberId) -> Option<&Protocol> {
         match &self.seats[at].member {
             Member::Ours(member) => Some(member.protocol()),
@@ -215,19 +215,20 @@ impl World {
         seat.disk.borrow_mut().dies = None;
     }
 
-    /// The member dies while it saves something soon: before it is durable, or after and before anybody hears of it.
+    /// Makes the member crash in an upcoming save: either before the state is durable, or after that but before any output is
+    /// sent.
     pub(super) fn kill_in_save(&mut self, at: &MemberId, after: u64, is_durable: bool) {
         self.seats[at].disk.borrow_mut().dies = Some((after, is_durable));
     }
 
-    /// What it had on disk is lost.
+    /// Kills the member and erases its disk.
     pub(super) fn wipe(&mut self, at: &MemberId) {
         self.kill(at);
         self.seats[at].disk.borrow_mut().image = None;
         self.checks.wiped(at);
     }
 
-    /// Changes what a member that is down will find.
+    /// Modifies the durable state of a stopped member.
     pub(super) fn edit_disk(&mut self, at: &MemberId, edit: impl FnOnce(&mut Durable)) {
         assert!(!self.is_up(at), "a running member doesn't look at its disk");
         edit(self.seats[at].disk.borrow_mut().image.as_mut().expect("it ran before"));
@@ -238,14 +239,14 @@ impl World {
         self.turn(at, |protocol, now| protocol.handle_publish(now, id, None, bytes));
     }
 
-    /// More than some members would publish.
+    /// Publishes a configuration that exceeds the size limit of some members.
     pub(super) fn publish_large(&mut self, at: &MemberId) {
         let (id, bytes) = self.checks.next_publication();
         let bytes = [&bytes[..], &[b'#'; SMALL]].concat();
         self.turn(at, |protocol, now| protocol.handle_publish(now, id, None, bytes.into()));
     }
 
-    /// A writer reads what counts here.
+    /// A writer reads this member's current configuration.
     pub(super) fn read(&mut self, at: &MemberId) {
         let Some(protocol) = self.protocol(at) else { return };
         let Configuration { stamp, bytes } = &protocol.durable().configuration;
@@ -253,14 +254,14 @@ impl World {
         self.read.push(read);
     }
 
-    /// The writer that read last publishes in the place of that.
+    /// The writer that read most recently publishes conditionally on the stamp that it read.
     pub(super) fn replace(&mut self, at: &MemberId) {
         let Some((stamp, read)) = self.read.pop() else { return };
         let (id, bytes) = self.checks.next_replacement(read);
         self.turn(at, |protocol, now| protocol.handle_publish(now, id, Some(stamp), bytes));
     }
 
-    /// Somebody begins to watch, and all who do so ask for what comes next.
+    /// Adds a watcher, and lets every watcher request its next configuration.
     pub(super) fn watch(&mut self, at: &MemberId) {
         self.watchers.push(Watcher { at: at.clone(), life: 0, seen: Stamp::default() });
         for watcher in &mut self.watchers {
@@ -279,7 +280,7 @@ impl World {
         }
     }
 
-    /// Lets one of our members do something, and carries out what it wants.
+    /// Passes an input to a Raftyard member, and executes its outputs.
     pub(super) fn turn<T>(&mut self, at: &MemberId, handle: impl FnOnce(&mut Protocol, Duration) -> T) -> Option<T> {
         let now = self.now;
         let Member::Ours(member) = &mut self.seats.get_mut(at).expect("a member").member else { return None };
@@ -308,7 +309,7 @@ impl World {
         Some(answer)
     }
 
-    /// Runs until then.
+    /// Processes events until the time `end`.
     pub(super) fn run_until(&mut self, end: Duration) {
         while let Some(entry) = self.events.first_entry()
             && entry.key().0 <= end
@@ -377,7 +378,7 @@ impl World {
         if self.protocol(at).is_some_and(|protocol| protocol.next_deadline() <= now) {
             self.turn(at, Protocol::handle_time);
         }
-        // Looked at often rather than told when: what happens in between moves the deadline.
+        // Poll instead of scheduling the exact deadline, because other events can move the deadline.
         if self.is_up(at) {
             self.push(Duration::from_millis(10), Event::Wake { at: at.clone(), life });
         }
@@ -421,7 +422,7 @@ impl World {
     }
 }
 
-/// A publication by its number, as its bytes say it.
+/// Parses the publication id from the bytes of a configuration.
 pub(super) fn publication(bytes: &[u8]) -> Option<PublishId> {
     let text = std::str::from_utf8(bytes).expect("the simulation publishes text");
     Some(PublishId(text.strip_prefix("p: ")?.lines().next()?.parse().expect("a number")))

@@ -1,13 +1,14 @@
-//! The bytes of a state file, version 1. Numbers are little-endian.
+//! The format of a state file, version 1. Numbers are little-endian.
 //!
 //! | offset | bytes | |
 //! |---|---|---|
 //! | 0 | 8 | `rybeacon` |
 //! | 8 | 4 | the version of this format |
-//! | 12 | 4 | CRC-32C of everything behind it |
+//! | 12 | 4 | CRC-32C of all following bytes |
 //! | 16 | | the message `State` of `wire/state.proto` |
 //!
-//! A later version may add fields to the message under the same number: what reads them as absent must still be right.
+//! A later release may add fields to the message without changing the format version, provided that a reader which treats those
+//! fields as absent still behaves correctly.
 
 use crate::beacon::configuration::{Configuration, Stamp, Term};
 use crate::beacon::member::MemberId;
@@ -134,8 +135,8 @@ mod tests {
         (id("1"), durable)
     }
 
-    /// The bytes that version 1 wrote on its first day. If this fails, states on disks can't be read any more: make a new
-    /// version, and keep reading this one.
+    /// A state as the first release of format version 1 encoded it. If the test fails, existing state files may no longer be
+    /// readable. In that case, introduce a new format version and keep reading this one.
     const GOLDEN: &str = "7279626561636f6e\
         01000000\
         66a86fcb\
@@ -152,7 +153,7 @@ mod tests {
         520b636f6c6f723a207265640a";
 
     #[test]
-    fn a_state_has_the_bytes_that_it_always_had() {
+    fn encoding_matches_the_golden_bytes() {
         let (member, durable) = example();
         let bytes = encode(&member, &durable);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let (member, durable) = example();
         let bytes = encode(&member, &durable);
         for bit in 0..bytes.len() * 8 {
@@ -175,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_whole_and_impossible_is_refused() {
+    fn inconsistent_state_with_a_valid_checksum_is_rejected() {
         let (member, durable) = example();
         let ahead = Configuration { stamp: Stamp::new(8, 0).expect("a stamp"), ..durable.configuration.clone() };
         let impossible = Durable { configuration: ahead, ..durable };

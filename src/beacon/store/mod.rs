@@ -1,14 +1,14 @@
-//! What a beacon keeps in its data directory:
+//! The files in a beacon's data directory:
 //!
-//! | file | holds |
+//! | file | contents |
 //! |---|---|
-//! | `state` | the newest state, whole ([`format`]) |
-//! | `state.new` | the next one while it is written; ignored at a start |
-//! | `lock` | nothing; locked by the process that uses the directory |
-//! | `older/TERM-VERSION` | the bytes of the last [`OLDER_MAX`] configurations that were replaced, as they were published |
+//! | `state` | the complete current state ([`format`]) |
+//! | `state.new` | the next state while it is being written; ignored at startup |
+//! | `lock` | empty; locked by the process that uses the directory |
+//! | `older/TERM-VERSION` | the last [`OLDER_MAX`] replaced configurations, exactly as they were published |
 //!
-//! A state is written to a new file, which is synced, renamed, and its directory synced: a crash leaves the old state or the
-//! new one. A damaged state is never guessed at: it held a vote.
+//! To save a state, the store writes and fsyncs a new file, renames it, and fsyncs the directory. A crash therefore leaves
+//! either the old or the new state. A corrupt state is never repaired or recreated, because it contained a vote.
 
 mod format;
 
@@ -27,7 +27,7 @@ const STATE: &str = "state";
 const STATE_NEW: &str = "state.new";
 const OLDER: &str = "older";
 
-/// Configurations that are kept after they were replaced.
+/// Number of replaced configurations to retain.
 const OLDER_MAX: usize = 4;
 
 /// The reason why a beacon cannot use its data directory.
@@ -78,18 +78,18 @@ pub enum StoreError {
     },
 }
 
-/// A data directory, taken for this process.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub(crate) struct Disk {
     directory: PathBuf,
     member: MemberId,
-    /// What `state` holds, to notice when a configuration is replaced.
+    /// The configuration in `state`, used to detect when it is replaced.
     kept: Option<Configuration>,
     _lock: DataDirLock,
 }
 
 impl Disk {
-    /// Takes a directory, and reads what it holds. `store` names it if it is new.
+    /// Locks a directory and reads its state. A new directory gets the id `store`.
     pub(crate) fn open(directory: &Path, member: &MemberId, store: StoreId) -> Result<(Disk, Durable), StoreError> {
         let lock = preflight::take_directory(directory)?;
         let path = directory.join(STATE);
@@ -97,7 +97,8 @@ impl Disk {
         let bytes = match fs::read(&path) {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                // Before anybody hears of it: a name that a crash makes us forget would be remembered by the others.
+                // Persist the directory id before any other member sees it. Otherwise a crash could lose an id that they
+                // recorded.
                 let fresh = Durable::fresh(store);
                 disk.save(&fresh)?;
                 return Ok((disk, fresh));
@@ -126,12 +127,12 @@ impl Disk {
         write().map_err(|error| StoreError::File { path: path.clone(), error })
     }
 
-    /// Keeps a configuration that is about to be replaced, and removes the oldest.
+    /// Archives a configuration that is about to be replaced, and removes the oldest archived configurations.
     fn keep_older(&self, older: &Configuration) -> Result<(), StoreError> {
         let directory = self.directory.join(OLDER);
         let failed = |error| StoreError::File { path: directory.clone(), error };
         fs::create_dir_all(&directory).map_err(failed)?;
-        // In the order of their names they are in the order of their age.
+        // Zero-padding makes the file names sort by age.
         let name = format!("{:010}-{:010}", older.stamp.term, older.stamp.version);
         self.write(&Path::new(OLDER).join(name), &older.bytes)?;
         let mut kept: Vec<PathBuf> = fs::read_dir(&directory)
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_there_after_a_crash_in_the_next_save() {
+    fn saved_state_survives_a_crash_during_the_next_save() {
         let home = tempfile::tempdir().expect("a directory");
         let (mut disk, fresh) = Disk::open(home.path(), &member("1"), STORE).expect("a new directory");
         let term = Term::new(1).expect("a term");
@@ -203,7 +204,7 @@ mod tests {
         for version in 1..=9 {
             state.configuration = published(version);
             disk.save(&state).expect("saved");
-            // A new stamp of the same bytes pushes none out.
+            // Saving the same bytes again must not evict an archived configuration.
             disk.save(&state).expect("saved");
         }
         let mut older: Vec<_> = fs::read_dir(home.path().join(OLDER))
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_damaged_in_use_or_anothers_is_refused_with_what_to_do() {
+    fn corrupt_locked_or_foreign_directory_is_rejected_with_a_clear_error() {
         let home = tempfile::tempdir().expect("a directory");
         let open = |id| Disk::open(home.path(), &member(id), STORE).map(drop).map_err(|error| error.to_string());
         let used = Disk::open(home.path(), &member("1"), STORE).expect("a new directory");
