@@ -100,7 +100,7 @@ fn write(handles: &[Vec<GroupHandle>], writer: u64, stop: &AtomicBool) -> Writte
 fn sabotage(nodes: &[Node], armed: &Armed, group: GroupId) {
     let leads = |node: &&Node| node.group(group).status().wait().is_ok_and(|s| s.role == RoleName::Leader);
     let leader = std::iter::repeat_with(|| nodes.iter().find(leads)).flatten().next();
-    let node = leader.expect("it goes on until there is one");
+    let node = leader.expect("it retries until there is a leader");
     armed.lock().expect("no panic while it is held").insert((node.id(), group));
     let failed = || {
         // The state machine panics only when it applies a command.
@@ -109,7 +109,7 @@ fn sabotage(nodes: &[Node], armed: &Armed, group: GroupId) {
         }
         node.group(group).status().wait().expect("the group is here").failure
     };
-    let failure = std::iter::repeat_with(failed).flatten().next().expect("it goes on until it fails");
+    let failure = std::iter::repeat_with(failed).flatten().next().expect("it retries until the group fails");
     assert_eq!(failure.times, 1);
     node.group(group).restart().wait().expect("restarted");
 }
@@ -169,7 +169,7 @@ fn fail_groups_under_load() {
     for (group, acknowledged) in by_group {
         for node in &nodes {
             let kept = std::iter::repeat_with(|| node.group(group).read(ReadMode::Follower, "").wait().ok());
-            let kept = kept.flatten().next().expect("it goes on until there is an answer").response;
+            let kept = kept.flatten().next().expect("it retries until the read succeeds").response;
             let kept: BTreeSet<&[u8]> = kept.chunks(8).collect();
             let lost = acknowledged.iter().find(|command| !kept.contains(&command[..]));
             assert_eq!(lost, None, "group {group} on node {}", node.id());

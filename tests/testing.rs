@@ -60,7 +60,7 @@ fn write(nodes: &[Option<Node>], command: &Bytes) -> Bytes {
                 Err(ProposeError::NotProposed(_) | ProposeError::Unknown(_)) => {}
             }
         }
-        assert!(began.elapsed() < Duration::from_secs(30), "nobody takes it");
+        assert!(began.elapsed() < Duration::from_secs(30), "no node applied the command");
         std::thread::sleep(Duration::from_millis(5));
     }
 }
@@ -166,7 +166,7 @@ fn isolated_engine_serves_stale_reads() {
     let hour = Duration::from_secs(3600);
     let began = Instant::now();
     while group.read_stale(hour, "").wait().is_err() {
-        assert!(began.elapsed() < Duration::from_secs(30), "the leader tells nothing");
+        assert!(began.elapsed() < Duration::from_secs(30), "no stale read succeeded");
     }
     nodes.into_iter().for_each(|node| cluster.lose_power(node));
     while group.status().wait().expect("there").leader.is_some() {

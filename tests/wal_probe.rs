@@ -30,7 +30,7 @@ fn probe_measures_every_combination_and_recommends_settings() {
     let output = run(scratch.path(), &["--seconds", "2", "--json"]);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
-    assert!(!stderr.contains('\u{1b}'), "no progress bar where nobody watches: {stderr:?}");
+    assert!(!stderr.contains('\u{1b}'), "no progress bar without a terminal: {stderr:?}");
     let report: Value = serde_json::from_str(&stdout).expect("JSON");
     let cells = report.pointer("/cells").and_then(Value::as_array).expect("cells");
     // 3 sizes, 2 modes and 3 depths, each with and without registration, polling and load. Registration may be forbidden.
@@ -103,7 +103,7 @@ fn an_interrupted_run_leaves_nothing() {
             .any(|to| to.to_string_lossy().ends_with(" (deleted)"))
     };
     while !has_file() {
-        assert_eq!(child.try_wait().expect("a child"), None, "it ended by itself");
+        assert_eq!(child.try_wait().expect("a child"), None, "it exited unexpectedly");
         std::thread::sleep(Duration::from_millis(1));
     }
     let pid = rustix::process::Pid::from_child(&child);

@@ -133,7 +133,7 @@ impl<'a> Load<'a> {
     fn count(&mut self, group: usize, began: u64, answer: Result<Applied, ProposeError>) {
         match answer {
             Ok(applied) => {
-                let at = u64::from_le_bytes(applied.response[..].try_into().expect("the machine tells the time"));
+                let at = u64::from_le_bytes(applied.response[..].try_into().expect("the response is a timestamp"));
                 self.tally.applied += 1;
                 self.tally.latencies.saturating_record(at.saturating_sub(began).max(1));
             }

@@ -240,7 +240,7 @@ mod tests {
 
     fn callers(connections: usize) -> (Callers, Vec<Arc<Caller>>) {
         let mut callers = Callers { connected: Vec::new(), connections_max: || 4 };
-        let connected = (0..connections).map(|_| callers.admit().expect("there is room")).collect();
+        let connected = (0..connections).map(|_| callers.admit().expect("the limit is not reached")).collect();
         (callers, connected)
     }
 
@@ -259,10 +259,10 @@ mod tests {
         let seventh = callers.admit().expect("the other one who watches goes");
         assert!(must_go(&one[1]) && !must_go(&sixth));
         let (_sixth, _seventh) = (sixth.begin(Purpose::Other), seventh.begin(Purpose::Member));
-        assert!(callers.admit().is_none(), "everybody is needed");
+        assert!(callers.admit().is_none(), "no connection can be evicted");
         drop((asks, watches));
         fifth.leave();
-        callers.admit().expect("one has gone by itself");
+        callers.admit().expect("a connection was closed");
     }
 
     #[test]

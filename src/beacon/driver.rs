@@ -142,7 +142,7 @@ impl Driver {
     }
 
     fn answer_publisher(&mut self, id: PublishId, result: Result<Stamp, NotPublished>) {
-        let publisher = self.publishes.waiting.remove(&id).expect("answered once");
+        let publisher = self.publishes.waiting.remove(&id).expect("a publication has one result");
         let result = result.map_err(|why| self.publish_error(why));
         // Send errors are ignored, because the caller may have gone away.
         match publisher {

@@ -74,7 +74,7 @@ mod tests {
         for version in 101..=103 {
             history.add(configuration(version, 5 << 20));
         }
-        assert_eq!(next(100), Some(102), "two of them are too much beside the newest");
+        assert_eq!(next(100), Some(102), "two older configurations exceed the size limit");
         history.add(configuration(104, OLDER_BYTES_MAX + 1));
         assert_eq!(next(102), Some(103));
         history.add(configuration(105, 1));

@@ -31,7 +31,7 @@ fn every_member_knows_the_leader_and_receives_its_publications() {
     let follower = (leader + 1) % 3;
     let refused = cluster.beacon(follower).publish("x").wait().expect_err("it follows");
     assert_eq!(refused, PublishError::NotLeader { leader_url: Some(cluster.address(leader)) });
-    let late = cluster.beacon(follower).subscribe().wait().expect("what counts now");
+    let late = cluster.beacon(follower).subscribe().wait().expect("the current configuration");
     assert_eq!((late.stamp, &late.bytes[..]), (stamps[2], &b"number: 3\n"[..]));
 }
 
@@ -50,7 +50,7 @@ fn configuration_survives_shutdown_of_the_leader() {
     // The old leader restarts from its stored state and becomes a follower.
     cluster.beacons[old] =
         Some(Beacon::start(cluster.configs[old].clone()).expect("port and directory are free again"));
-    assert_eq!(cluster.leader(), new, "it deposes nobody");
+    assert_eq!(cluster.leader(), new, "the leader is not deposed");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn leader_without_a_majority_confirms_nothing_and_steps_down() {
     for place in (0..3).filter(|place| *place != leader) {
         drop(cluster.beacons[place].take());
     }
-    let unknown = cluster.beacon(leader).publish("lonely: yes\n").wait().expect_err("nobody else has it");
+    let unknown = cluster.beacon(leader).publish("lonely: yes\n").wait().expect_err("no majority has it");
     assert!(matches!(unknown, PublishError::Unknown { .. } | PublishError::NotLeader { .. }), "{unknown}");
     eventually("it stops leading", || cluster.beacon(leader).role() != Role::Leader);
     assert_eq!(cluster.beacon(leader).leader_url(), None);
@@ -72,9 +72,9 @@ fn member_with_a_wiped_directory_is_notified_and_excluded_from_the_quorum() {
     let leader = cluster.leader();
     let emptied = (leader + 1) % 3;
     drop(cluster.beacons[emptied].take());
-    std::fs::remove_dir_all(&cluster.configs[emptied].data_dir).expect("nobody uses it");
+    std::fs::remove_dir_all(&cluster.configs[emptied].data_dir).expect("the directory is unused");
     cluster.beacons[emptied] = Some(Beacon::start(cluster.configs[emptied].clone()).expect("it starts"));
-    eventually("it is told", || matches!(cluster.beacon(emptied).status().trouble, Some(Trouble::Forgetful { .. })));
+    eventually("a warning", || matches!(cluster.beacon(emptied).status().trouble, Some(Trouble::Forgetful { .. })));
     cluster.leader();
     drop(cluster.beacons[(leader + 2) % 3].take());
     eventually("the leader has no majority", || cluster.beacon(leader).role() != Role::Leader);
@@ -86,10 +86,10 @@ fn member_stops_and_reports_the_cause_when_a_write_fails() {
     cluster.leader();
     let beacon = cluster.beacon(0);
     std::fs::remove_dir_all(&cluster.configs[0].data_dir).expect("the system lets it go");
-    assert_eq!(beacon.publish("x: 1\n").wait(), Err(PublishError::Lost), "it answers nothing that it can't keep");
+    assert_eq!(beacon.publish("x: 1\n").wait(), Err(PublishError::Lost), "it confirms nothing that is not durable");
     eventually("it ends", || beacon.has_ended());
     assert_eq!(beacon.publish("x: 2\n").wait(), Err(PublishError::Ended));
-    assert_eq!(beacon.role(), Role::Follower, "it leads nobody any more");
+    assert_eq!(beacon.role(), Role::Follower, "it is no longer the leader");
     let Cluster { mut beacons, .. } = cluster;
     let lost = beacons[0].take().expect("there").shutdown().expect_err("its disk failed").to_string();
     assert!(lost.contains("state.new") && lost.contains("member 1"), "{lost}");
@@ -120,7 +120,7 @@ fn connection_flood_does_not_disrupt_the_members() {
     let flood: Vec<_> = (0..400).map(|_| std::net::TcpStream::connect(cluster.address(leader))).collect();
     cluster.beacon(leader).publish("x: 1\n").wait().expect("the members' connections are open");
     drop(flood);
-    eventually("there is room again", || {
+    eventually("connections are accepted again", || {
         Client::new(&cluster.address(leader), None).is_ok_and(|mut c| c.status().is_ok())
     });
 }
@@ -220,10 +220,11 @@ fn client_follows_redirects_and_names_an_unreachable_member() {
     let follower = cluster.address((leader + 1) % 3);
     let mut client = Client::new(&follower, None).expect("an address");
     let stamp = client.publish("a: 1\n").expect("published at the leader");
-    let status = client.status().expect("answered");
+    let status = client.status().expect("a response");
     assert_eq!((status.role, status.stamp, status.leader), ("leader", stamp, Some(id(leader).to_string())));
     let nobody = free_ports(1)[0].to_string();
-    let error = Client::new(&nobody, None).expect("an address").status().expect_err("nobody is there").to_string();
+    let error =
+        Client::new(&nobody, None).expect("an address").status().expect_err("nothing listens there").to_string();
     assert!(error.contains(&nobody) && error.contains("refused"), "{error}");
 }
 
@@ -242,6 +243,6 @@ fn announcing_a_node_address_never_reverts_a_publication() {
         std::thread::sleep(Duration::from_millis(number % 7));
         assert!(now().contains(&format!("number: {number}\n")), "{number} was confirmed, and now it says {}", now());
     }
-    eventually("the place is told", || now().contains("raftyard-1: \"127.0.0.1:7100 cores=2\"\n"));
+    eventually("the address is announced", || now().contains("raftyard-1: \"127.0.0.1:7100 cores=2\"\n"));
     drop(directory);
 }

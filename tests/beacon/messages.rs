@@ -93,18 +93,18 @@ fn member_interoperates_with_a_foreign_implementation_under_both_service_names()
     let beacon = Beacon::start(config).expect("it starts");
     let at = ports[0].to_string();
     let vote = |term| [number(1, term), text(2, b"2"), number(7, 1)].concat();
-    let answer = call(&at, VOTE, vote(3)).expect("answered");
-    assert_eq!(term_and_flag(&answer), (3, false), "a member that was never admitted votes for nobody");
+    let answer = call(&at, VOTE, vote(3)).expect("a response");
+    assert_eq!(term_and_flag(&answer), (3, false), "a member that was never admitted cannot vote");
     assert!(matches!(beacon.status().trouble, Some(Trouble::Waiting(_))));
     let beat =
         |term, version, config: &[u8]| [number(1, term), text(2, b"2"), number(4, version), text(5, config)].concat();
     for (path, term, version) in [(HEARTBEAT, 4, 0), ("/rafts.Raft/heartbeat", 4, 1), (HEARTBEAT, 7, 0)] {
         let config = format!("at: {term}.{version}\n");
-        let answer = call(&at, path, beat(term, version, config.as_bytes())).expect("answered");
+        let answer = call(&at, path, beat(term, version, config.as_bytes())).expect("a response");
         assert_eq!(term_and_flag(&answer), (term as u8, true));
         eventually("it is taken", || beacon.status().configuration.bytes == config);
     }
-    let late = call(&at, HEARTBEAT, beat(4, 9, b"late: 1\n")).expect("answered");
+    let late = call(&at, HEARTBEAT, beat(4, 9, b"late: 1\n")).expect("a response");
     assert_eq!(term_and_flag(&late), (7, false));
     assert_eq!(beacon.status().leader_url, Some(ports[1].to_string()));
 }

@@ -213,10 +213,10 @@ fn configuration_survives_a_killed_leader() {
     let new = processes.leader();
     println!("a new leader after {:?}, with the default time-outs", began.elapsed());
     let mut client = Client::new(&processes.addresses[new], None).expect("an address");
-    let configuration = client.watch(Stamp::default()).expect("answered").expect("it has one");
+    let configuration = client.watch(Stamp::default()).expect("a response").expect("it has one");
     assert_eq!((configuration.stamp.version, &configuration.bytes[..]), (stamp.version, &b"kept: yes\n"[..]));
     processes.spawn(old);
-    assert_eq!(processes.leader(), new, "the old one follows, and everybody names the new one");
+    assert_eq!(processes.leader(), new, "all members report the new leader");
     assert!(began.elapsed() < WITHIN);
 }
 

@@ -34,11 +34,11 @@ fn only_callers_with_a_trusted_certificate_are_accepted() {
     cluster.beacon(leader).publish("secret: 1\n").wait().expect("published");
     let status =
         |files: Option<&TlsFiles>| Client::new(&cluster.address(leader), files).expect("it can be asked").status();
-    assert_eq!(status(Some(&files)).expect("answered").role, "leader");
+    assert_eq!(status(Some(&files)).expect("a response").role, "leader");
     status(None).expect_err("plain text is not understood");
-    status(Some(&certificates(home.path(), "theirs"))).expect_err("another authority is not believed");
+    status(Some(&certificates(home.path(), "theirs"))).expect_err("another CA is not trusted");
     let stolen = TlsFiles { authority: files.authority.clone(), ..certificates(home.path(), "forged") };
-    status(Some(&stolen)).expect_err("a certificate of another authority is not believed");
+    status(Some(&stolen)).expect_err("a certificate from another CA is not trusted");
 }
 
 #[test]

@@ -88,7 +88,7 @@ fn publish_outcome_is_unknown_if_the_connection_breaks_before_the_response() {
     let member = cluster.address(0);
     // The relay forwards requests to the member, but forwards no responses.
     let relay = std::thread::spawn(move || {
-        let (mut client, _) = gate.accept().expect("somebody calls");
+        let (mut client, _) = gate.accept().expect("the client connects");
         let mut server = TcpStream::connect(member).expect("the member listens");
         client.set_read_timeout(Some(Duration::from_millis(300))).expect("a socket");
         let _ = io::copy(&mut client, &mut server);
@@ -120,15 +120,15 @@ fn watch_reports_every_update_or_the_number_missed_and_exits_when_its_reader_clo
     }
     drop(lines);
     // The tool must notice the closed pipe although nothing more is published.
-    assert!(watch.0.wait().expect("a child").success(), "that is no failure");
+    assert!(watch.0.wait().expect("a child").success(), "a closed pipe is not a failure");
 
     let mut client = Client::new(&url, None).expect("an address");
-    let first = client.watch_next(Stamp::default()).expect("answered").expect("there is one");
+    let first = client.watch_next(Stamp::default()).expect("a response").expect("there is one");
     assert_eq!((&first.configuration.bytes[..], first.missed), (&b"number: 20\n"[..], 0));
     for number in 21..=121 {
         publish(cluster.beacon(0), &format!("number: {number}\n"));
     }
-    let next = client.watch_next(first.configuration.stamp).expect("answered").expect("there are newer ones");
+    let next = client.watch_next(first.configuration.stamp).expect("a response").expect("there are newer ones");
     let number = next.configuration.stamp.version.get() - first.configuration.stamp.version.get();
     assert!(next.missed > 0 && next.missed + 1 == number as u64, "{next:?}");
 }

@@ -46,7 +46,7 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
     assert!(stdout.contains("operations/s") && stdout.contains("durability"), "{stdout}");
-    assert!(!stderr.contains('\u{1b}'), "no progress bar where nobody watches: {stderr:?}");
+    assert!(!stderr.contains('\u{1b}'), "no progress bar without a terminal: {stderr:?}");
 
     let report: Value = serde_json::from_slice(&std::fs::read(&json).expect("written")).expect("JSON");
     let number = |path: &str| number(&report, path);
@@ -85,7 +85,7 @@ fn run_with_several_cores_and_no_durability_is_verified() {
     let output = run(scratch.path(), &flags);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
-    assert!(stdout.contains("NONE"), "it says that nothing was durable: {stdout}");
+    assert!(stdout.contains("NONE"), "it reports that nothing was durable: {stdout}");
     assert_eq!(entries(scratch.path()), Vec::<PathBuf>::new());
 }
 
@@ -127,7 +127,7 @@ fn an_interrupted_run_cleans_up() {
         .expect("the program starts");
     // Interrupt as soon as the data directory exists. The run may be measuring the baseline, creating groups or applying load.
     while entries(scratch.path()).is_empty() {
-        assert_eq!(child.try_wait().expect("a child"), None, "it ended by itself");
+        assert_eq!(child.try_wait().expect("a child"), None, "it exited unexpectedly");
         std::thread::sleep(Duration::from_millis(1));
     }
     let pid = rustix::process::Pid::from_child(&child);

@@ -255,7 +255,7 @@ pub(crate) fn judge(groups: &[(GroupId, Vec<(NodeId, AppliedSequence)>)], record
         // Checking the first replica is enough, because the replicas are compared below.
         let (node, sequence) = &replicas[0];
         let expected = node::digest_of(sequence);
-        assert_eq!(sequence.digest, expected, "group {group}, node {node}: bytes that nobody proposed");
+        assert_eq!(sequence.digest, expected, "group {group}, node {node}: bytes that were never proposed");
     }
     let borrowed = groups.iter().map(|(group, replicas)| GroupReplicas {
         group: *group,

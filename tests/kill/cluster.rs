@@ -102,7 +102,7 @@ impl Cluster {
             let directory = self.directory(place);
             // The node may have been killed before it created the directory.
             if directory.exists() {
-                std::fs::remove_dir_all(directory).expect("nobody uses it");
+                std::fs::remove_dir_all(directory).expect("the directory is unused");
             }
         }
     }

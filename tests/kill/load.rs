@@ -42,7 +42,7 @@ impl Record {
 
     /// Returns all operations issued so far, indexed by id.
     pub(crate) fn operations(&self) -> Vec<Operation> {
-        self.operations.lock().expect("nobody panicked with it").clone()
+        self.operations.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Whether a group acknowledges an operation.
@@ -52,13 +52,13 @@ impl Record {
     }
 
     fn issue(&self, group: GroupId) -> OperationId {
-        let mut operations = self.operations.lock().expect("nobody panicked with it");
+        let mut operations = self.operations.lock().expect("the lock is not poisoned");
         operations.push(Operation { group, outcome: Outcome::Unanswered });
         OperationId(operations.len() as u64 - 1)
     }
 
     fn settle(&self, id: OperationId, outcome: Outcome) {
-        self.operations.lock().expect("nobody panicked with it")[id.0 as usize].outcome = outcome;
+        self.operations.lock().expect("the lock is not poisoned")[id.0 as usize].outcome = outcome;
         if matches!(outcome, Outcome::Acknowledged(_)) {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
         }

@@ -121,14 +121,14 @@ struct KeepingMachine(Arc<Mutex<AppliedSequence>>);
 
 impl StateMachine for KeepingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        let mut sequence = self.0.lock().expect("nobody panicked with it");
+        let mut sequence = self.0.lock().expect("the lock is not poisoned");
         for command in commands {
             sequence.push(command.index, command.data);
         }
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Picture(self.0.lock().expect("nobody panicked with it").encode().into())))
+        Some(Box::new(Picture(self.0.lock().expect("the lock is not poisoned").encode().into())))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
@@ -155,7 +155,7 @@ impl SnapshotSink for Staging {
 
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
         let sequence = AppliedSequence::decode(&self.1).ok_or(io::ErrorKind::InvalidData)?;
-        *self.0.lock().expect("nobody panicked with it") = sequence;
+        *self.0.lock().expect("the lock is not poisoned") = sequence;
         Ok(Box::new(KeepingMachine(self.0)))
     }
 }
@@ -173,7 +173,7 @@ pub(crate) fn run(settings: Settings) -> ! {
     let machines = Arc::clone(&sequences);
     let opened = Node::open(settings.config(), move |group| {
         let sequence = Arc::new(Mutex::new(AppliedSequence::default()));
-        machines.lock().expect("nobody panicked with it").insert(group, Arc::clone(&sequence));
+        machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
         KeepingMachine(sequence)
     });
     let node = opened.unwrap_or_else(|error| {
@@ -258,9 +258,9 @@ impl Served {
     }
 
     fn dump(&self, group: GroupId) -> String {
-        let sequence = self.sequences.lock().expect("nobody panicked with it").get(&group).cloned();
+        let sequence = self.sequences.lock().expect("the lock is not poisoned").get(&group).cloned();
         let sequence = sequence.unwrap_or_default();
-        let sequence = sequence.lock().expect("nobody panicked with it");
+        let sequence = sequence.lock().expect("the lock is not poisoned");
         dump_of(&sequence)
     }
 }

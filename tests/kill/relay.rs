@@ -51,7 +51,7 @@ impl Relays {
     /// Blocks the relays for which `which(from, to, core)` is true, and unblocks all others.
     pub(crate) fn block(&self, which: impl Fn(usize, usize, u16) -> bool) {
         for way in &self.0 {
-            *way.gate.blocked.lock().expect("nobody panicked with it") = which(way.from, way.to, way.core);
+            *way.gate.blocked.lock().expect("the lock is not poisoned") = which(way.from, way.to, way.core);
             way.gate.changed.notify_all();
         }
     }
@@ -59,8 +59,8 @@ impl Relays {
 
 impl Gate {
     fn wait(&self) {
-        let blocked = self.blocked.lock().expect("nobody panicked with it");
-        drop(self.changed.wait_while(blocked, |blocked| *blocked).expect("nobody panicked with it"));
+        let blocked = self.blocked.lock().expect("the lock is not poisoned");
+        drop(self.changed.wait_while(blocked, |blocked| *blocked).expect("the lock is not poisoned"));
     }
 }
 

@@ -68,7 +68,7 @@ fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
     assert_eq!(read(&nodes[3], NEW), [&text[..], b"!"].concat());
     let later = dir.path().join("later");
     nodes[0].group(NEW).export(&later).wait().expect("written");
-    let refused = nodes[0].import_group(config, &later).wait().expect_err("it went on from the first");
+    let refused = nodes[0].import_group(config, &later).wait().expect_err("the group has moved past the first import");
     assert!(matches!(refused, BackupError::Snapshot(SnapshotError::HasState)), "{refused}");
 }
 
@@ -149,7 +149,7 @@ fn corrupt_file_is_rejected_and_creates_no_group() {
         let refused = node.import_group(config.clone(), &path).wait().expect_err("it is damaged");
         assert!(matches!(refused, BackupError::Damaged { .. }), "{refused}");
     }
-    assert!(node.group(NEW).status().wait().is_err(), "nothing was begun");
+    assert!(node.group(NEW).status().wait().is_err(), "no group was created");
     let missing = node.import_group(config, dir.path().join("nowhere")).wait().expect_err("there is none");
     assert!(matches!(missing, BackupError::File { .. }), "{missing}");
 }
@@ -190,7 +190,7 @@ fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
     let import = |node: &Node, path| node.import_group_checked(cluster.group_of_all(NEW), path, checksum).wait();
     let refused = import(&nodes[1], &wrong).expect_err("the members would differ");
     assert!(refused.to_string().contains("the same file"), "{refused}");
-    assert!(nodes[1].group(NEW).status().wait().is_err(), "nothing was begun");
+    assert!(nodes[1].group(NEW).status().wait().is_err(), "no group was created");
     nodes.iter().for_each(|node| import(node, &right).expect("created"));
     assert!(nodes.iter().all(|node| read(node, NEW) == "right"));
 }

@@ -218,7 +218,7 @@ fn replica_removed_while_its_node_was_down_learns_of_its_removal() {
         let third = cluster.open(NodeId(3), disks[2].factory(witness == 3));
         let knows = soon(|| status(&third).configuration.node_of(ReplicaId(3)).is_none());
         assert!(knows, "{:?}", (learner, witness, fails, status(&third)));
-        third.remove_group(GROUP).wait().expect("it is no member");
+        third.remove_group(GROUP).wait().expect("it is not a member");
     }
 }
 

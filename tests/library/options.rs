@@ -89,7 +89,7 @@ fn wait_timeout_leaves_the_request_pending() {
     cluster.cut_off(follows.id(), true);
     let began = Instant::now();
     let answer = leads.group(SHORT).propose("x").wait_timeout(Duration::from_millis(50));
-    let answer = answer.expect_err("nobody else has it");
+    let answer = answer.expect_err("no majority has it");
     assert!(began.elapsed() >= Duration::from_millis(50));
     cluster.cut_off(follows.id(), false);
     answer.wait_timeout(Duration::MAX).expect("there is an end").expect("applied");
@@ -128,7 +128,7 @@ fn running_member_with_the_highest_priority_leads() {
         node.create_groups(groups().map(|group| cluster.group_of_all(group)).collect()).wait().expect("created");
     }
     groups().for_each(|group| write(&nodes, group, "x"));
-    eventually("node 2 that leads all, and for nobody else", || {
+    eventually("node 2 as the preferred leader of all groups", || {
         let core = nodes[1].load().wait().expect("it runs").remove(0);
         (core.leads == 20 && core.leads_for_others == 0).then_some(())
     });

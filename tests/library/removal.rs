@@ -53,7 +53,7 @@ fn a_removed_replica_reports_its_removal_in_status_health_and_events() {
         assert!(!status.configuration.is_voter(status.replica));
         let read = third.group(GROUP).read(ReadMode::Follower, "").wait();
         assert!(matches!(read, Err(ReadError::NotLeader { .. })), "{read:?}");
-        third.remove_group(GROUP).wait().expect("it is no member");
+        third.remove_group(GROUP).wait().expect("it is not a member");
         let events = events_of(third, events);
         assert_eq!(events.iter().filter(|event| matches!(event, Event::ReplicaRemoved { .. })).count(), 1);
         assert_eq!(events.iter().filter(|event| matches!(event, Event::GroupRemoved { .. })).count(), 1);

@@ -72,8 +72,7 @@ class Machine:
             return True
 
     def leads(self) -> bool:
-        """Readiness check for the first release, which has no probe. A node leads groups only after it has caught up.
-        """
+        """The first release has no readiness probe, but a node leads groups only after it has caught up."""
         with redis.Redis(self.host, PORT, protocol=2, socket_timeout=5) as client:
             info = client.info()
         return bool(info["groups_led"] and not info["groups_without_leader"])

@@ -94,7 +94,7 @@ fn open(directory: &Path, listen: SocketAddr, gate: &Gate) -> Node {
     let (files, gate) = (directory.to_owned(), Arc::clone(gate));
     let open = move |group: GroupId| Counter::open(files.join(group.to_string()), Arc::clone(&gate));
     let engines = ApplyThreads::on_cores(open);
-    Node::open(config, engines).expect("it can go on")
+    Node::open(config, engines).expect("the node starts")
 }
 
 fn create(node: &Node, group: GroupId) {

@@ -58,8 +58,11 @@ fn every_node_of_a_running_cluster_can_be_replaced() {
     for new in 4..=6 {
         let changes = |old| vec![MemberChange::AddVoter(member(new)), MemberChange::Remove(ReplicaId(old))];
         let leads = leader(&nodes);
-        let refused =
-            nodes[&leads].group(GROUP).change_membership(changes(new - 3), "").wait().expect_err("nobody finds it");
+        let refused = nodes[&leads]
+            .group(GROUP)
+            .change_membership(changes(new - 3), "")
+            .wait()
+            .expect_err("its address is unknown");
         assert!(refused.to_string().contains(&NotChanged::UnknownNode(NodeId(new)).to_string()), "{refused}");
 
         nodes.insert(new, open(new));

@@ -224,14 +224,14 @@ fn full_mailbox_rejects_immediately_and_resolves_all_accepted_requests() {
     let node = Node::open(config, machines).expect("the node starts");
     node.create_group(group_config(1, 1)).wait().expect("created");
     let group = node.group(GroupId(1));
-    group.wait_for_leader(Duration::from_secs(60)).expect("it is here").expect("it leads by itself");
+    group.wait_for_leader(Duration::from_secs(60)).expect("it is here").expect("a single voter leads");
     let mut waiting = vec![group.propose("stand")];
     gate.wait();
     let mut context = Context::from_waker(Waker::noop());
     let refused = loop {
         let mut answer = group.propose("x");
         match Pin::new(&mut answer).poll(&mut context) {
-            Poll::Ready(answer) => break answer.expect_err("nobody applies it"),
+            Poll::Ready(answer) => break answer.expect_err("the mailbox is full"),
             Poll::Pending => waiting.push(answer),
         }
     };
@@ -295,7 +295,7 @@ fn put_back(addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> (Vec<Nod
         std::thread::yield_now();
     }
     nodes.pop().expect("node 3").shutdown().expect("no core was lost");
-    std::fs::remove_dir_all(&own).expect("nobody uses it");
+    std::fs::remove_dir_all(&own).expect("the directory is unused");
     copy_directory(&copy, &own);
     (nodes, last)
 }
@@ -304,7 +304,7 @@ fn put_back(addresses: &BTreeMap<NodeId, SocketAddr>, dir: &TempDir) -> (Vec<Nod
 fn is_found_out(outdated: Node) {
     let began = Instant::now();
     while !outdated.has_ended() {
-        assert!(began.elapsed() < Duration::from_secs(20), "its peers believe it");
+        assert!(began.elapsed() < Duration::from_secs(20), "its peers did not detect the rollback");
         std::thread::yield_now();
     }
     let error = outdated.shutdown().expect_err("its peers know better");
@@ -329,7 +329,7 @@ fn node_with_a_rolled_back_directory_is_detected_and_repaired() {
         }
         std::thread::yield_now();
     };
-    assert!(status.replica > ReplicaId(3), "what replica 3 promised is not known any more");
+    assert!(status.replica > ReplicaId(3), "replica 3 lost its votes and must be replaced");
     propose(&nodes, 1, b"and on");
 }
 
@@ -340,7 +340,7 @@ fn rolled_back_directory_is_detected_after_a_failed_startup() {
     let dir = temp_dir();
     let addresses = free_addresses(3);
     let (_others, _) = put_back(&addresses, &dir);
-    let taken = TcpListener::bind(addresses[&NodeId(3)]).expect("nobody listens there");
+    let taken = TcpListener::bind(addresses[&NodeId(3)]).expect("the port is free");
     let error = Node::open(config(NodeId(3), &addresses, &dir), echo).expect_err("its port is in use");
     assert!(matches!(error, OpenError::Core(StartError::PortInUse { .. })), "{error}");
     drop(taken);

@@ -70,7 +70,7 @@ fn tasks_run_on_the_requested_core_and_can_use_groups() {
             file.close().await.expect("closed");
             thread::current().name().map(str::to_owned)
         });
-        task.wait().expect("it ended by itself").expect("a core's thread has a name")
+        task.wait().expect("the task completed").expect("a core's thread has a name")
     });
     assert!(names[0].ends_with("-0") && names[1].ends_with("-1"), "{names:?}");
     let total = |group| node.group(group).read(ReadMode::Index, "").wait().expect("it leads").response;
@@ -103,7 +103,7 @@ fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
     node.shutdown().expect("no core was lost");
     assert!(began.elapsed() < PATIENCE);
     assert_eq!((busy.wait(), endless.wait()), (Ok(()), Err(TaskLost)));
-    assert!(received.recv().expect("it ended by itself") > 0);
+    assert!(received.recv().expect("the task completed") > 0);
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn pending_tasks_are_dropped_on_shutdown_and_reported_as_lost() {
         node.spawn_on(CoreId(0), || sleep(Duration::from_secs(3600))),
         node.spawn_on(CoreId(0), move || async move { while events.next().await.is_some() {} }),
     ];
-    node.spawn_on(CoreId(0), || async {}).wait().expect("those before it have begun");
+    node.spawn_on(CoreId(0), || async {}).wait().expect("the earlier tasks have started");
     node.shutdown().expect("no core was lost");
     assert_eq!(tasks.map(|task| task.wait_timeout(Duration::ZERO).ok()), [Some(Err(TaskLost)); 2]);
 }

@@ -31,5 +31,5 @@ fn only_one_of_two_changes_based_on_the_same_configuration_succeeds() {
     assert!(left.members().contains(&member(others[1])));
     // The index that the first change returned is a valid condition for the next change.
     let back = vec![MemberChange::Demote(ReplicaId(others[1]))];
-    group.change_membership_if(changed.index, back, "").wait().expect("nobody changed them since");
+    group.change_membership_if(changed.index, back, "").wait().expect("the members are unchanged");
 }

@@ -41,7 +41,7 @@ fn reads_see_all_previously_acknowledged_writes() {
         assert_eq!(read(&cluster.group(follower), ReadMode::Follower), written, "on a follower");
     }
     for mode in [ReadMode::Index, ReadMode::Lease] {
-        let refused = cluster.group(follower).read(mode, "").wait().expect_err("only the leader can tell");
+        let refused = cluster.group(follower).read(mode, "").wait().expect_err("only the leader serves this read");
         assert_eq!(refused, ReadError::NotLeader { leader: Some(NodeId(leader)) });
     }
     let unknown = cluster.nodes[&NodeId(1)].group(GroupId(99)).read(ReadMode::Index, "").wait();
@@ -62,7 +62,7 @@ fn voters_honour_a_lease_across_a_restart() {
         cluster.open(node);
     }
     cluster.leader();
-    assert!(down.elapsed() >= Duration::from_millis(400), "somebody was elected while a promise bound the voters");
+    assert!(down.elapsed() >= Duration::from_millis(400), "a leader was elected while the lease was valid");
 }
 
 #[test]
@@ -87,7 +87,8 @@ fn leadership_transfers_to_the_requested_node() {
         );
         cluster.group(leader).transfer_leadership(NodeId(to)).wait().unwrap_or_else(|e| panic!("round {round}: {e}"));
         assert_eq!(cluster.leader(), to);
-        let error = cluster.group(leader).transfer_leadership(NodeId(to)).wait().expect_err("it leads no more");
+        let error =
+            cluster.group(leader).transfer_leadership(NodeId(to)).wait().expect_err("it is no longer the leader");
         assert_eq!(error, TransferError::NotLeader { leader: Some(NodeId(to)) });
     }
 }
@@ -121,17 +122,17 @@ fn group_keeps_serving_during_membership_changes() {
         std::thread::spawn(move || (0..200).filter(|_| group.propose("x").wait().is_ok()).count())
     };
     change(vec![MemberChange::Promote(ReplicaId(4)), MemberChange::Remove(ReplicaId(leaves))]).expect("a replacement");
-    assert_eq!(writer.join().expect("the writer ends"), 200, "a change disturbs nobody");
+    assert_eq!(writer.join().expect("the writer ends"), 200, "the change rejects no write");
     let members = group.status().wait().expect("it is here").configuration;
     assert!(!members.is_joint() && members.is_voter(ReplicaId(4)) && members.member_index(ReplicaId(leaves)).is_none());
     assert!(cluster.told.lock().expect("no panic").iter().any(|(_, learners, why)| (*learners, &**why) == (1, "why")));
 
     // The leader removes itself and steps down. The remaining members keep serving.
     change(vec![MemberChange::Remove(ReplicaId(leader))]).expect("it sees its own removal");
-    let refused = group.propose("x").wait().expect_err("it leads no more");
+    let refused = group.propose("x").wait().expect_err("it is no longer the leader");
     assert!(matches!(refused, ProposeError::NotProposed(NotProposed::NotLeader { .. })), "{refused}");
     let next = cluster.leader();
-    assert!(next != leader && next != leaves, "{next} is no member");
+    assert!(next != leader && next != leaves, "{next} is not a member");
     // The removed replicas must not disrupt the new leader.
     std::thread::sleep(Duration::from_millis(1_500));
     let status = cluster.group(next).status().wait().expect("it is here");

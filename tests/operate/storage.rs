@@ -153,7 +153,7 @@ impl Nodes {
 fn failure(node: &Node) -> String {
     let status = node.group(DAMAGED).status().wait().expect("the group is here");
     assert_eq!(status.role, RoleName::Failed);
-    status.failure.expect("it says why").reason
+    status.failure.expect("it reports the reason").reason
 }
 
 fn count(node: &Node, group: GroupId) -> Option<u64> {
@@ -172,10 +172,10 @@ fn lost_or_rolled_back_storage_fails_only_its_group_and_is_repaired() {
         });
         let reason = failure(&third);
         assert!(reason.contains("Restore a copy of the state machine's files that includes all entries"), "{reason}");
-        eventually("an answer of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
+        eventually("a read of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
         third.group(DAMAGED).restart().wait().expect("it is opened again");
         nodes.write(DAMAGED);
-        eventually("an answer of the refilled group", || count(&third, DAMAGED).filter(|count| *count == 51));
+        eventually("a read of the repaired group", || count(&third, DAMAGED).filter(|count| *count == 51));
     }
 }
 
@@ -184,7 +184,7 @@ fn state_machine_that_cannot_be_opened_fails_only_its_group() {
     let mut nodes = Nodes::new();
     let third = nodes.restart_third(true, |_| ());
     assert_eq!(failure(&third), "its file is damaged");
-    eventually("an answer of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
+    eventually("a read of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
     assert!(third.group(DAMAGED).restart().wait().is_err(), "it is still damaged");
     nodes.write(DAMAGED);
 }

@@ -51,7 +51,7 @@ impl Protocol {
         let (State::Probing { beyond, .. }, Some(term)) = (&mut self.state, Term::new(term)) else { return };
         beyond.insert(from.clone(), term);
         if beyond.len() >= self.settings.majority() {
-            let lowest = *beyond.values().min().expect("a majority is somebody");
+            let lowest = *beyond.values().min().expect("a majority is not empty");
             self.enter(now, lowest);
         }
     }

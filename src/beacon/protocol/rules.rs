@@ -90,7 +90,7 @@ fn vote_is_not_granted_if_it_cannot_be_persisted() {
         }
     }
     let mut member = Guarded::new(member(), Full);
-    member.turn(|protocol| protocol.handle_vote(SECOND, &vote("2", 6))).expect_err("no answer without the disk");
+    member.turn(|protocol| protocol.handle_vote(SECOND, &vote("2", 6))).expect_err("the vote was not persisted");
 }
 
 #[test]
@@ -115,12 +115,12 @@ fn election_starts_with_a_probe_and_needs_a_majority_of_all_members() {
     let answer = HBeatReturn { term: 8, ..HBeatReturn::default() };
     member.handle_probe_answer(LATE, &id("2"), &answer);
     member.handle_probe_answer(LATE, &id("3"), &HBeatReturn { hears_leader: true, ..answer });
-    assert!(member.take_outputs().is_empty(), "two of five would be no majority, and one hears a leader");
+    assert!(member.take_outputs().is_empty(), "only two of five consent, because member 3 has a leader");
     member.handle_probe_answer(LATE, &id("4"), &answer);
     let requests = member.take_outputs();
     assert_eq!(requests.len(), 4);
     let Output::Vote(_, request) = &requests[0] else { panic!("{requests:?}") };
-    assert_eq!((request.term, request.last_term, request.last_version), (9, 4, 7), "above every term it heard of");
+    assert_eq!((request.term, request.last_term, request.last_version), (9, 4, 7), "above every reported term");
     assert_eq!(request.timestamp, i64::MAX, "so that no member of the other make gives a second vote for it");
     let granted = ReqVoteReturn { term: 9, vote_granted: true, store: 0 };
     let asked = Term::new(9).expect("a term");
@@ -142,22 +142,22 @@ fn probe_returns_the_term_and_changes_nothing() {
     let mut member = member();
     let _ = member.take_unsaved();
     for question in [beat("2", -1, 0, b"x"), beat("", -1, 0, b""), beat("nobody", i32::MIN, -9, b"")] {
-        let answer = member.handle_heartbeat(LATE, &question).expect("answered");
+        let answer = member.handle_heartbeat(LATE, &question).expect("a response");
         assert_eq!((answer.success, answer.term, answer.hears_leader), (false, 5, false));
     }
     assert!(!member.take_unsaved() && member.leader().is_none());
     member.handle_heartbeat(LATE, &beat("2", 5, 0, b"x")).expect("its leader");
-    let answer = member.handle_heartbeat(LATE + SECOND, &beat("3", -1, 0, b"")).expect("answered");
+    let answer = member.handle_heartbeat(LATE + SECOND, &beat("3", -1, 0, b"")).expect("a response");
     assert!(answer.hears_leader, "an election would disturb");
 }
 
 #[test]
 fn heartbeat_rejection_never_carries_a_lower_term() {
     let mut member = member();
-    let answer = member.handle_heartbeat(SECOND, &beat("2", 4, 9, b"x")).expect("answered");
+    let answer = member.handle_heartbeat(SECOND, &beat("2", 4, 9, b"x")).expect("a response");
     assert_eq!((answer.success, answer.term), (false, 5), "its term is over");
-    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, b"x")).expect("answered").success);
-    let second = member.handle_heartbeat(SECOND, &beat("3", 6, 9, b"y")).expect("answered");
+    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, b"x")).expect("a response").success);
+    let second = member.handle_heartbeat(SECOND, &beat("3", 6, 9, b"y")).expect("a response");
     assert_eq!((second.success, second.term), (false, 6), "a second leader of a term has to take the next one");
     assert_eq!(member.leader(), Some(&id("2")));
     assert_eq!(member.durable().configuration.bytes, "x");
@@ -181,7 +181,7 @@ fn only_a_newer_non_empty_configuration_is_accepted() {
         (beat("2", 5, 1, b"late"), "\u{0}"),
         (beat("2", 5, 3, b"other"), "\u{0}"),
     ] {
-        assert!(member.handle_heartbeat(SECOND, &beat).expect("answered").success);
+        assert!(member.handle_heartbeat(SECOND, &beat).expect("a response").success);
         let expected = if bytes == "\u{0}" { &b"\xff: no YAML ["[..] } else { bytes.as_bytes() };
         assert_eq!(member.durable().configuration.bytes, expected, "after {beat:?}");
     }
@@ -190,7 +190,7 @@ fn only_a_newer_non_empty_configuration_is_accepted() {
 #[test]
 fn new_leader_restamps_its_configuration_before_its_first_heartbeat() {
     let mut leader = leader();
-    assert_eq!(leader.durable().configuration.stamp, stamp(6, 7), "the version goes on");
+    assert_eq!(leader.durable().configuration.stamp, stamp(6, 7), "the version is kept");
     assert!(leader.take_unsaved(), "it is kept before the outputs leave");
     let beats = heartbeats(leader.take_outputs());
     let first = beats.iter().find(|beat| beat.term >= 0).expect("a heartbeat");
@@ -282,7 +282,7 @@ fn leader_steps_down_for_a_higher_term_but_not_for_a_rejection() {
         leader.handle_heartbeat_answer(LATE, &id("2"), stamp(6, 7), &refused(term));
     }
     assert_eq!(leader.refusals()[&Refusal::HeartbeatRefused], 3, "counted");
-    let rival = leader.handle_heartbeat(LATE, &beat("2", 6, 99, b"x")).expect("answered");
+    let rival = leader.handle_heartbeat(LATE, &beat("2", 6, 99, b"x")).expect("a response");
     assert_eq!((rival.success, rival.term), (false, 6));
     assert_eq!((leader.role(), leader.durable().term.get()), (Role::Leader, 6));
     leader.handle_heartbeat_answer(LATE, &id("2"), stamp(6, 7), &refused(7));
@@ -320,8 +320,8 @@ fn member_that_lost_its_directory_is_notified_and_neither_votes_nor_leads() {
     // The other members neither grant its requests nor count its acknowledgements.
     let mut other = leader();
     let _ = other.take_outputs();
-    other.handle_heartbeat(LATE, &HBeat { store: 8, ..beat("3", -1, 0, b"") }).expect("answered");
-    let asked = other.handle_heartbeat(LATE, &HBeat { store: 9, ..beat("3", -1, 0, b"") }).expect("answered");
+    other.handle_heartbeat(LATE, &HBeat { store: 8, ..beat("3", -1, 0, b"") }).expect("a response");
+    let asked = other.handle_heartbeat(LATE, &HBeat { store: 9, ..beat("3", -1, 0, b"") }).expect("a response");
     assert_eq!(asked.remembered, 8);
     assert!(!other.handle_vote(LATE, &ReqVote { store: 9, last_term: 9, ..vote("3", 9) }).vote_granted);
     assert_eq!(other.durable().term.get(), 6);
@@ -362,7 +362,7 @@ fn conditional_publication_requires_the_current_stamp() {
 #[test]
 fn follower_accepts_a_configuration_above_its_own_publishing_limit() {
     let mut member = member();
-    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, &[b'x'; 101])).expect("answered").success);
+    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, &[b'x'; 101])).expect("a response").success);
     assert_eq!(member.durable().configuration.bytes.len(), 101, "its own limit is 100");
 }
 
@@ -370,7 +370,7 @@ fn follower_accepts_a_configuration_above_its_own_publishing_limit() {
 fn elections_and_publications_continue_after_the_maximum_term_and_version() {
     let last = Term::MAX.get();
     let mut next = member();
-    assert!(next.handle_heartbeat(SECOND, &beat("2", last, Version::MAX.get(), b"x")).expect("answered").success);
+    assert!(next.handle_heartbeat(SECOND, &beat("2", last, Version::MAX.get(), b"x")).expect("a response").success);
     next.handle_time(LATE);
     for other in ["2", "3"] {
         next.handle_probe_answer(LATE, &id(other), &HBeatReturn { term: last, ..HBeatReturn::default() });
@@ -383,16 +383,16 @@ fn elections_and_publications_continue_after_the_maximum_term_and_version() {
     // A member in the maximum term votes and follows. A member that is far behind accepts the next term only from a majority.
     let mut near = member();
     assert!(near.handle_vote(SECOND, &ReqVote { last_term: last, ..vote("2", last) }).vote_granted);
-    assert!(near.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect("answered").success);
+    assert!(near.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect("a response").success);
     let mut far = member();
-    far.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect_err("nobody is believed alone");
+    far.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect_err("a single member is not trusted");
     far.handle_time(LATE);
     let leads = HBeatReturn { term: last + 1, hears_leader: true, ..HBeatReturn::default() };
     far.handle_probe_answer(LATE, &id("2"), &leads);
     far.handle_probe_answer(LATE, &id("2"), &leads);
     assert_eq!(far.durable().term.get(), 5);
     far.handle_probe_answer(LATE, &id("3"), &leads);
-    assert!(far.handle_heartbeat(LATE, &beat("3", last + 1, 1, b"new")).expect("answered").success);
+    assert!(far.handle_heartbeat(LATE, &beat("3", last + 1, 1, b"new")).expect("a response").success);
 }
 
 #[test]
@@ -400,16 +400,16 @@ fn member_with_a_forged_version_recovers_by_forcing_a_new_term() {
     let mut member = member();
     let mut say = |millis, version| {
         let answer = member.handle_heartbeat(SECOND + Duration::from_millis(millis), &beat("2", 6, version, b"x"));
-        let answer = answer.expect("answered");
+        let answer = answer.expect("a response");
         (answer.success, answer.term)
     };
     assert_eq!(say(0, 8), (true, 6));
-    assert_eq!(say(1, 2_000_000_000), (true, 6), "somebody in the leader's name");
+    assert_eq!(say(1, 2_000_000_000), (true, 6), "a forged heartbeat");
     for millis in (150..1_650).step_by(150) {
-        assert_eq!(say(millis, 9), (true, 6), "it may have been overtaken on its way");
+        assert_eq!(say(millis, 9), (true, 6), "it may be a reordered heartbeat");
     }
     assert_eq!(say(1_650, 9), (false, 7), "the leader learns that its term is over");
-    assert!(member.handle_heartbeat(4 * SECOND, &beat("3", 7, 10, b"next")).expect("answered").success);
+    assert!(member.handle_heartbeat(4 * SECOND, &beat("3", 7, 10, b"next")).expect("a response").success);
     assert_eq!(member.durable().configuration.bytes, "next");
 }
 

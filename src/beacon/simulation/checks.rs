@@ -57,7 +57,7 @@ impl Checks {
             return;
         }
         self.replaced.insert(new, old);
-        assert!(!self.denied.contains(&new), "{new:?} was said not to be published");
+        assert!(!self.denied.contains(&new), "{new:?} was reported as not published");
         if let Some(read) = self.read.get(&new).filter(|_| !self.is_mixed) {
             assert_eq!(*read, old, "{new:?} undid what its writer had not read");
         }
@@ -146,7 +146,10 @@ impl Checks {
 
     pub(super) fn taken(&mut self, at: &MemberId, configuration: &Configuration) {
         let last = self.told.insert(at.clone(), configuration.stamp);
-        assert!(last.is_none_or(|last| last < configuration.stamp), "subscribers are told each one once, in order");
+        assert!(
+            last.is_none_or(|last| last < configuration.stamp),
+            "subscribers receive each configuration once, in order"
+        );
     }
 
     pub(super) fn published(&mut self, id: PublishId, result: Result<Stamp, NotPublished>) {
@@ -165,7 +168,7 @@ impl Checks {
     }
 
     fn denied(&mut self, id: PublishId) {
-        assert!(!self.replaced.contains_key(&id), "{id:?} was said not to be published, and was");
+        assert!(!self.replaced.contains_key(&id), "{id:?} was published, but reported as not published");
         self.denied.insert(id);
     }
 }

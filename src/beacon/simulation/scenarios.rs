@@ -20,7 +20,7 @@ fn settled(seed: u64, size: usize) -> (World, MemberId) {
         world.start(&id(number));
     }
     world.run_for(ELECTION);
-    let leader = leader(&world).expect("somebody leads");
+    let leader = leader(&world).expect("there is a leader");
     world.publish(&leader);
     world.run_for(HEARTBEAT);
     assert_eq!(world.checks.confirmed.len(), 1, "it is published");
@@ -79,7 +79,7 @@ fn partitioned_leader_steps_down_and_rejoins_without_disruption() {
         world.publish(&old);
         world.run_for(ELECTION_MAX);
         let role = world.protocol(&old).expect("it is up").role();
-        assert_ne!(role, Role::Leader, "seed {seed}: it leads nobody");
+        assert_ne!(role, Role::Leader, "seed {seed}: it must step down");
         assert_eq!(world.checks.confirmed.len(), 1, "seed {seed}: and published nothing");
         world.run_for(ELECTION);
         let new = leader(&world).expect("the others have a leader");
@@ -90,7 +90,7 @@ fn partitioned_leader_steps_down_and_rejoins_without_disruption() {
         world.cut.clear();
         world.run_for(ELECTION);
         assert_eq!(leader(&world), Some(new.clone()), "seed {seed}: a good leader was deposed");
-        assert_eq!(term(&world, &old), before, "seed {seed}: the term went on without need");
+        assert_eq!(term(&world, &old), before, "seed {seed}: the term increased needlessly");
         let configuration = |at| &world.protocol(at).expect("it is up").durable().configuration;
         assert_eq!(configuration(&old), configuration(&new), "seed {seed}");
     }

@@ -176,11 +176,11 @@ fn converge(world: &mut World) {
     let members = world.ids();
     let first = world.protocol(&members[0]).expect("it is up");
     let (leader, configuration) = (first.leader().cloned(), first.durable().configuration.clone());
-    assert!(leader.is_some(), "everybody knows who leads");
+    assert!(leader.is_some(), "the leader is known");
     for at in &members {
         let protocol = world.protocol(at).expect("it is up");
         assert_eq!(protocol.leader(), leader.as_ref(), "member {at} knows who leads");
-        assert_eq!(protocol.durable().configuration, configuration, "member {at} has what counts");
+        assert_eq!(protocol.durable().configuration, configuration, "member {at} has the current configuration");
     }
     let after_all = crate::beacon::Term::MAX;
     world.checks.check_kept(&members[0], after_all, publication(&configuration.bytes));

@@ -32,7 +32,7 @@ impl Ledger {
     /// Appends an entry as a single line.
     pub(crate) fn append(&self, entry: Entry) -> io::Result<()> {
         let line = format!("{} {} {}\n", entry.group, entry.number, entry.index);
-        self.0.lock().expect("nobody panicked with it").write_all(line.as_bytes())
+        self.0.lock().expect("the lock is not poisoned").write_all(line.as_bytes())
     }
 }
 

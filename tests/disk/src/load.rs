@@ -74,13 +74,13 @@ impl Load {
 
     /// Counts the errors whose name contains `name`.
     pub(crate) fn refused_as(&self, name: &str) -> u64 {
-        let refused = self.refused.lock().expect("nobody panicked with it");
+        let refused = self.refused.lock().expect("the lock is not poisoned");
         refused.iter().filter(|(answer, _)| answer.contains(name)).map(|(_, count)| count).sum()
     }
 
     /// Formats all errors with their counts.
     pub(crate) fn refusals(&self) -> String {
-        let refused = self.refused.lock().expect("nobody panicked with it");
+        let refused = self.refused.lock().expect("the lock is not poisoned");
         let told = refused.iter().map(|(answer, count)| format!("{answer}={count}")).collect::<Vec<_>>();
         if told.is_empty() { "none".to_owned() } else { told.join(" ") }
     }
@@ -163,7 +163,7 @@ impl Load {
         if place == 0 && format!("{why:?}").contains("WalFailed") {
             self.failed.store(true, Ordering::SeqCst);
         }
-        *self.refused.lock().expect("nobody panicked with it").entry(format!("{why:?}")).or_default() += 1;
+        *self.refused.lock().expect("the lock is not poisoned").entry(format!("{why:?}")).or_default() += 1;
     }
 }
 

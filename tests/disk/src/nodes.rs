@@ -49,12 +49,12 @@ struct KeepingMachine {
 
 impl StateMachine for KeepingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        let mut sequence = self.sequence.lock().expect("nobody panicked with it");
+        let mut sequence = self.sequence.lock().expect("the lock is not poisoned");
         sequence.extend(commands.map(|command| (command.index, value::number_of(self.group, command.data))));
     }
 
     fn read(&mut self, _query: &Bytes) -> Bytes {
-        let applied = self.sequence.lock().expect("nobody panicked with it").len() as u64;
+        let applied = self.sequence.lock().expect("the lock is not poisoned").len() as u64;
         Bytes::copy_from_slice(&applied.to_le_bytes())
     }
 }
@@ -68,7 +68,7 @@ impl Nodes {
             let machines = Arc::clone(&sequences);
             let node = Node::open(config(id, directory, &addresses, settings), move |group| {
                 let sequence = Arc::new(Mutex::new(Sequence::new()));
-                machines.lock().expect("nobody panicked with it").insert(group, Arc::clone(&sequence));
+                machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
                 KeepingMachine { group, sequence }
             })?;
             Ok(OpenNode { node, sequences })
@@ -114,8 +114,8 @@ impl Nodes {
 
     /// Returns the commands of a group that the node with index `place` has applied since startup, if it has a replica.
     pub(crate) fn sequence(&self, place: usize, group: GroupId) -> Option<Sequence> {
-        let sequences = self.0[place].sequences.lock().expect("nobody panicked with it");
-        sequences.get(&group).map(|sequence| sequence.lock().expect("nobody panicked with it").clone())
+        let sequences = self.0[place].sequences.lock().expect("the lock is not poisoned");
+        sequences.get(&group).map(|sequence| sequence.lock().expect("the lock is not poisoned").clone())
     }
 }
 

@@ -77,7 +77,7 @@ fn wiped_directory_reports_all_values_as_lost() {
     let workload = Workload::new(1);
     let (good, told) = workload.run("0", &["load", "--seconds", "0.5"]);
     assert!(good, "{told}");
-    std::fs::remove_dir_all(workload.directory.path().join("node-1")).expect("nobody uses it");
+    std::fs::remove_dir_all(workload.directory.path().join("node-1")).expect("the directory is unused");
     let (good, told) = workload.run("0", &["verify"]);
     assert!(!good && told.contains(&format!("lost={} ", workload.acknowledged())), "{told}");
 }

@@ -170,7 +170,7 @@ impl Churn {
     fn lose_disk(&mut self) {
         let place = self.random.below(PLACES as u32) as usize;
         self.kill(&[place]);
-        std::fs::remove_dir_all(self.directory(place)).expect("nobody uses it");
+        std::fs::remove_dir_all(self.directory(place)).expect("the directory is unused");
         self.nodes[place].0 += PLACES as u64;
         self.counts.disks_lost += 1;
         self.restart(&[place]);
