@@ -246,3 +246,20 @@ fn announcing_a_node_address_never_reverts_a_publication() {
     eventually("the address is announced", || now().contains("raftyard-1: \"127.0.0.1:7100 cores=2\"\n"));
     drop(directory);
 }
+
+#[test]
+fn frequent_publications_do_not_postpone_the_announcement_of_a_node() {
+    let mut cluster = Cluster::start(1);
+    cluster.leader();
+    let beacon = Arc::new(cluster.beacons[0].take().expect("it runs"));
+    let place = "127.0.0.1:7100 cores=2".parse().expect("a place");
+    // The node with the highest id waits longest before it announces itself.
+    let _directory = Directory::join(&beacon, None, NodeId(9), place, (1..=9).map(NodeId).collect()).expect("a thread");
+    let mut number = 0;
+    eventually("the address is announced", || {
+        number += 1;
+        beacon.publish(format!("number: {number}\n")).wait().expect("published");
+        std::thread::sleep(Duration::from_millis(50));
+        String::from_utf8_lossy(&beacon.status().configuration.bytes).contains("raftyard-9")
+    });
+}

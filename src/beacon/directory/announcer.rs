@@ -74,7 +74,8 @@ impl Announcer {
             let mut told = read(&String::from_utf8_lossy(&status.configuration.bytes));
             told.retain(|node, _| self.nodes.contains(node));
             let is_known = told.get(&self.node) == Some(&self.place);
-            self.due = (!is_known).then(|| Instant::now() + self.turn());
+            // Keep an earlier deadline, because frequent publications would otherwise postpone the announcement forever.
+            self.due = (!is_known).then(|| self.due.unwrap_or_else(|| Instant::now() + self.turn()));
             // Never override this node's own address with the announced copy.
             told.remove(&self.node);
             places = Some(told);
