@@ -89,6 +89,7 @@ pub(crate) struct Cluster {
     leases: bool,
     /// Number of entries that a log retains for lagging followers.
     retain_entries: u64,
+    cores: u16,
 }
 
 impl Cluster {
@@ -97,10 +98,19 @@ impl Cluster {
     }
 
     pub(crate) fn retaining(count: u64, leases: bool, retain_entries: u64) -> Cluster {
+        Cluster::start(count, leases, retain_entries, 1)
+    }
+
+    /// Starts nodes between whose cores a group can move.
+    pub(crate) fn with_two_cores(count: u64) -> Cluster {
+        Cluster::start(count, false, NodeConfig::default().retain_entries, 2)
+    }
+
+    fn start(count: u64, leases: bool, retain_entries: u64, cores: u16) -> Cluster {
         let addresses = addresses(count);
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
         let mut cluster =
-            Cluster { addresses, dir, nodes: BTreeMap::new(), told: Told::default(), leases, retain_entries };
+            Cluster { addresses, dir, nodes: BTreeMap::new(), told: Told::default(), leases, retain_entries, cores };
         for node in (1..=count).map(NodeId) {
             cluster.open(node);
         }
@@ -113,6 +123,7 @@ impl Cluster {
             data_dir: self.dir.path().join(format!("node-{node}")),
             listen: self.addresses[&node],
             peers: self.addresses.clone(),
+            cores: self.cores,
             pin: false,
             election_timeout_min: Duration::from_millis(400),
             election_timeout_max: Duration::from_millis(800),
@@ -152,7 +163,7 @@ impl Cluster {
 
 /// Returns free addresses for nodes 1 to `count`.
 pub(crate) fn addresses(count: u64) -> BTreeMap<NodeId, SocketAddr> {
-    (1..).map(NodeId).zip(crate::ports::free_runs(count as u16, 1).expect("free ports")).collect()
+    (1..).map(NodeId).zip(crate::ports::free_runs(count as u16, 2).expect("free ports")).collect()
 }
 
 pub(crate) fn member(id: u64) -> Member {

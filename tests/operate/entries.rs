@@ -48,7 +48,7 @@ fn log_is_identical_on_all_members_and_after_a_restart() {
 
 #[test]
 fn follow_yields_each_entry_once_while_the_group_moves() {
-    let cluster = Cluster::new(3, false);
+    let cluster = Cluster::with_two_cores(3);
     cluster.create(3);
     let leader = cluster.leader();
     let node = &cluster.nodes[&NodeId(leader % 3 + 1)];

@@ -5,7 +5,7 @@ use raftyard::{CoreId, GroupId, GroupLocation, MemberChange, NodeId, ReplicaId, 
 
 #[test]
 fn locate_names_the_remaining_nodes_of_a_removed_group() {
-    let mut cluster = Cluster::new(3, false);
+    let mut cluster = Cluster::with_two_cores(3);
     cluster.create(3);
     let node = &cluster.nodes[&NodeId(3)];
     let group = node.group(GROUP);
