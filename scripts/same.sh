@@ -22,6 +22,7 @@ done
 for build in old new; do
     # Skip the first line, which contains the elapsed time. Violations are compared like any other output.
     { "${!build}" sim --seeds "$seeds" --all 2>/dev/null || true; } | tail -n +2 >"$dir/$build"
+    [[ -s $dir/$build ]] || { echo "${!build} printed no counts for seeds $seeds"; exit 1; }
 done
 compare "the counts of seeds $seeds"
 echo "seeds $seeds: the same"
