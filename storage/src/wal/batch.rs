@@ -1,4 +1,4 @@
-//! The active batch, which takes the records until it is written. A record enters whole or not at all.
+//! The active batch, which collects records until it is written. A record is added either completely or not at all.
 
 use super::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
 use crate::aligned::AlignedBuf;
@@ -9,25 +9,26 @@ use crate::format::segment::ChecksumSeed;
 use crate::io::SegmentNumber;
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 
-/// The active batch, and what has to be done about its records when it is written.
+/// The active batch, and the bookkeeping that is needed when it is written.
 #[derive(Debug)]
 pub(super) struct ActiveBatch {
     sequence: BatchSeq,
-    /// Checksum of the batch before it.
+    /// The checksum of the previous batch.
     previous_checksum: u32,
     content: Content,
-    /// The groups that it touches, each once. The next batch begins with their echoes.
+    /// The groups that this batch touches, without duplicates. The next batch starts with their echoes.
     touched: Vec<(Slot, GroupId, ReplicaId)>,
-    /// The entries in it, by the first index of each record. The index gets their location when the batch is written.
+    /// The slot and first index of each record with entries. The index learns their locations when the batch is
+    /// written.
     entries: Vec<(Slot, LogIndex)>,
-    /// Groups with pieces of a snapshot in it; likewise.
+    /// The groups with snapshot chunks in this batch. These chunks also get their locations when the batch is written.
     chunks: Vec<Slot>,
-    /// Peers that only one batch has recorded so far, and which. A later one records them again.
+    /// Peers that are recorded in only one batch so far, each with that batch. A later batch records them again.
     peers: Vec<(NodeId, BatchSeq)>,
 }
 
 impl ActiveBatch {
-    /// The first batch after `last`, which has that checksum.
+    /// Creates the batch that follows the batch `last`, whose checksum is `checksum`.
     pub(super) fn after(last: BatchSeq, checksum: u32) -> ActiveBatch {
         ActiveBatch {
             sequence: last.next(),
@@ -44,12 +45,12 @@ impl ActiveBatch {
         self.sequence
     }
 
-    /// Bytes so far, without padding.
+    /// Returns the current size in bytes, without padding.
     pub(super) fn len(&self) -> usize {
         self.content.buffer.len()
     }
 
-    /// Whether it has no record.
+    /// Returns whether the batch has no records.
     pub(super) fn is_empty(&self) -> bool {
         self.content.record_count == 0
     }
@@ -58,34 +59,35 @@ impl ActiveBatch {
         self.content.record_count
     }
 
-    /// Bytes of the records.
+    /// Returns the total size of the records in bytes.
     pub(super) fn records_len(&self) -> usize {
         self.content.records_len()
     }
 
-    /// Whether it repeats something of an earlier batch, so that the loss of that one batch does no harm.
+    /// Returns whether the batch has echoes or peers to repeat. Repeating them makes the loss of the earlier batch
+    /// recoverable.
     pub(super) fn has_repetitions(&self) -> bool {
         self.content.echo_len > 0 || !self.peers.is_empty()
     }
 
-    /// Lets `encode` add a record; returns its location.
+    /// Calls `encode` to add a record, and returns the record's location.
     pub(super) fn record(&mut self, encode: impl FnOnce(&mut AlignedBuf)) -> Location {
         let (at, len) = self.content.record(encode);
         let short = |bytes: usize| u32::try_from(bytes).expect("a batch is smaller than 4 GiB");
         Location { segment: IN_ACTIVE_BATCH, offset: short(at), len: short(len) }
     }
 
-    /// A record of entries from `first` on was added.
+    /// Notes that a record with entries starting at `first` was added.
     pub(super) fn note_entries(&mut self, slot: Slot, first: LogIndex) {
         self.entries.push((slot, first));
     }
 
-    /// A piece of a snapshot was added.
+    /// Notes that a snapshot chunk was added.
     pub(super) fn note_chunk(&mut self, slot: Slot) {
         self.chunks.push(slot);
     }
 
-    /// The next batch will begin with an echo of this group.
+    /// Schedules an echo of this group in the next batch.
     pub(super) fn touch(&mut self, index: &mut Index, slot: Slot) {
         let tracked = index.at_mut(slot);
         if tracked.touched_in != self.sequence {
@@ -94,17 +96,17 @@ impl ActiveBatch {
         }
     }
 
-    /// The same for a group that this log no longer holds.
+    /// Schedules an echo of a group that this log no longer holds.
     pub(super) fn touch_absent(&mut self, group: GroupId, replica: ReplicaId) {
         self.touched.push((Slot::MAX, group, replica));
     }
 
-    /// A peer was recorded for the first time, or could not be recorded again.
+    /// Schedules a peer to be recorded again. Called when it is first recorded, and when the repetition did not fit.
     pub(super) fn note_peer(&mut self, node: NodeId) {
         self.peers.push((node, self.sequence));
     }
 
-    /// The peers that only an earlier batch has recorded. The caller records them again.
+    /// Takes the peers that are recorded only in an earlier batch. The caller must record them again.
     pub(super) fn take_peers(&mut self) -> Vec<NodeId> {
         let earlier = self.peers.extract_if(.., |(_, sequence)| *sequence < self.sequence);
         earlier.map(|(node, _)| node).collect()
@@ -128,8 +130,9 @@ impl ActiveBatch {
         }
     }
 
-    /// Ends the batch, which will stand at `offset` of `segment`: the index gets the locations of its records. Returns
-    /// its bytes. From now on the next batch is the active one; it begins with the echoes of this one, in `buffer`.
+    /// Finishes the batch, which will be written at `offset` of `segment`, and returns its bytes. The index learns the
+    /// locations of its records. The next batch becomes active. It uses `buffer` and starts with the echoes of the
+    /// finished batch.
     pub(super) fn finish(
         &mut self,
         header: BatchHeader,
@@ -151,13 +154,13 @@ impl ActiveBatch {
         finished
     }
 
-    /// Gives up its records: the log has failed.
+    /// Discards the records after the log has failed.
     pub(super) fn clear(&mut self) {
         self.content = Content::empty();
     }
 }
 
-/// A buffer with room for a batch header, the echoes of the batch before, and the records after them.
+/// A buffer that holds space for a batch header, then the echoes of the previous batch, then the records.
 #[derive(Debug)]
 struct Content {
     buffer: AlignedBuf,
@@ -181,8 +184,8 @@ impl Content {
         self.buffer.len() - BATCH_HEADER_BYTES - self.echo_len
     }
 
-    /// Lets `write` append one record; returns where it starts in the batch and its length, both in bytes. If `write`
-    /// unwinds, what it appended is cut off again: a panic can't leave half a record to be written with the others.
+    /// Calls `write` to append one record, and returns the record's byte offset in the batch and its length. If `write`
+    /// panics, its output is removed, so that a partial record is never written to disk.
     fn record(&mut self, write: impl FnOnce(&mut AlignedBuf)) -> (usize, usize) {
         let mark = self.buffer.len();
         let mut reservation = Reservation { mark, committed: false, content: self };
@@ -214,7 +217,7 @@ mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
     #[test]
-    fn a_panic_leaves_no_half_record() {
+    fn panic_while_encoding_leaves_no_partial_record() {
         let mut content = Content::empty();
         content.record(|out| out.extend_from_slice(b"whole"));
         let unwound = catch_unwind(AssertUnwindSafe(|| {

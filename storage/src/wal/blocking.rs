@@ -1,13 +1,15 @@
-//! Blocking use of a log, while no core runs on it: by a start, and by moves of groups before one.
+//! Blocking use of a log while no core is running on it: during startup, and while groups are moved before startup.
 
 use super::Wal;
 use super::error::{WalError, WalFailure};
 use crate::io::Disk;
 
 impl Wal {
-    /// Writes the active batch and waits until it is durable, and until no item of a checkpoint is cut: then there is
-    /// room again. Fails with ENOSPC where the batch needs another segment and the disk has no room for one: nothing
-    /// makes room while this waits.
+    /// Writes the active batch and waits until it is durable and no checkpoint part needs a batch to itself. The active
+    /// batch then accepts records again.
+    ///
+    /// Fails with ENOSPC if the batch needs a new segment and the disk is full, because nothing frees space while this
+    /// call waits.
     pub(super) fn flush(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         while !self.is_idle() || self.checkpoints.is_exclusive() {
             self.submit();
@@ -16,7 +18,7 @@ impl Wal {
         Ok(())
     }
 
-    /// The same, and waits until the next segment is ready: what is recorded next will find room.
+    /// Flushes, and then waits until the next segment is ready, so that there is space for subsequent records.
     pub(crate) fn flush_with_room(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         self.flush(disk)?;
         while self.pipeline.ready().is_none() {
@@ -30,7 +32,7 @@ impl Wal {
     /// Executes the next operation.
     fn execute_next(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         let Some((id, op)) = self.poll_io() else {
-            assert!(self.is_full(), "a log that is waited for has an operation, or no room");
+            assert!(self.is_full(), "a blocked log has a pending operation unless the disk is full");
             return Err(WalError::Failed(WalFailure::no_room(self.pipeline.next_path())));
         };
         let result = disk.execute(op);
@@ -38,12 +40,12 @@ impl Wal {
         self.failure.map_or(Ok(()), |failure| Err(WalError::Failed(failure)))
     }
 
-    /// Flushes if the next record has no room.
+    /// Flushes if the active batch cannot accept another record.
     pub(super) fn make_room(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         if self.has_room() { Ok(()) } else { self.flush(disk) }
     }
 
-    /// Stops the log cleanly.
+    /// Shuts the log down cleanly.
     pub(crate) fn stop(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         self.flush(disk)?;
         self.close();

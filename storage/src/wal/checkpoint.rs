@@ -1,10 +1,12 @@
-//! Making checkpoints: part by part, among the other records of the log, so that a start need not read the whole log
-//! and old segments can be freed.
+//! Writes checkpoints incrementally, in parts that are interleaved with other records. With checkpoints, startup does
+//! not need to read the whole log, and old segments can be freed.
 //!
-//! It must never name a checkpoint complete before its last part is durable, nor write that part while anything
-//! recorded before the first one may still be lost: a start that begins at the checkpoint does not read what stands
-//! before it. For the same reason none is made behind lost batches before their loss is durable elsewhere
-//! ([`Wal::note_loss`]).
+//! Recovery does not read the data before the checkpoint at which it starts. This leads to three rules:
+//!
+//! 1. A checkpoint counts as complete only when its last part is durable.
+//! 2. The last part is written only when all batches before the first part are durable.
+//! 3. After batches were lost, no checkpoint is written until the loss is durably recorded elsewhere
+//!    ([`Wal::note_loss`]).
 
 use super::Wal;
 use super::index::{Away, Index, Slot};
@@ -17,40 +19,41 @@ use crate::starts::PeerStart;
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 
-/// Bytes of the number before a part's items.
+/// The size of the checkpoint id that precedes a part's items.
 const PART_HEAD_BYTES: usize = 8;
-/// Bytes that a checkpoint adds to a batch that has other records, at least.
+/// The minimum number of bytes that a checkpoint aims to add to a batch that has other records.
 const STEP_BYTES_MIN: usize = 16 << 10;
-/// A checkpoint is made again when the log grew by this many times its size.
+/// A new checkpoint is worthwhile once the log has grown by this multiple of the last checkpoint's size.
 const GROWTH: u64 = 4;
 
 /// The checkpoints of a running log.
 #[derive(Debug)]
 pub(super) struct Checkpoints {
-    /// The last two that are durable, newest first.
+    /// The last two durable checkpoints, newest first.
     complete: [Option<BatchPlace>; 2],
     making: Option<Making>,
-    /// Bytes written since the last one began.
+    /// The number of bytes written since the last checkpoint started.
     written: u64,
-    /// Bytes of the last one.
+    /// The size of the last checkpoint in bytes.
     size: u64,
-    /// Whether the next one is to begin at once.
+    /// Whether the next checkpoint should start immediately.
     wanted: bool,
-    /// Whether none may be made: a start would no longer read the batches that are the only proof of a loss.
+    /// Whether checkpoints are suspended, because a checkpoint would hide the only evidence of lost batches from
+    /// recovery.
     held: bool,
 }
 
-/// A checkpoint that is being made.
+/// A checkpoint in progress.
 #[derive(Debug)]
 struct Making {
-    /// Sequence of the batch with its first part, once there is one.
+    /// The sequence number of the batch with the first part, once that part has been started.
     number: Option<BatchSeq>,
-    /// Where that batch stands; known when it is submitted.
+    /// The location of that batch, which is known once the batch is submitted.
     begin: Option<BatchPlace>,
     stage: Stage,
-    /// The rest of an item that was cut; the next part begins with it.
+    /// The remainder of a split item. The next part starts with these bytes.
     carry: Vec<u8>,
-    /// Whether the last batch had no room for the next part.
+    /// Whether the next part did not fit in the last batch.
     crowded_out: bool,
     bytes: u64,
 }
@@ -59,9 +62,9 @@ struct Making {
 enum Stage {
     /// The group in this slot is next.
     Groups(Slot),
-    /// The groups removed behind this one are next.
+    /// The removed groups with a higher id than this group are next.
     Removed(GroupId),
-    /// The groups that moved away behind this one are next.
+    /// The groups that moved away and have a higher id than this group are next.
     Moved(GroupId),
     /// The last part is next.
     Last,
@@ -74,7 +77,7 @@ impl Checkpoints {
         Checkpoints { complete, making: None, written, size: 0, wanted: false, held: false }
     }
 
-    /// The last two that are durable, newest first.
+    /// Returns the last two durable checkpoints, newest first.
     pub(super) fn complete(&self) -> [Option<BatchPlace>; 2] {
         self.complete
     }
@@ -83,40 +86,40 @@ impl Checkpoints {
         self.making.is_some()
     }
 
-    /// Whether one is being made, or is to begin at once.
+    /// Returns whether a checkpoint is in progress or about to start.
     pub(super) fn is_under_way(&self) -> bool {
         self.wanted || self.making.is_some()
     }
 
-    /// Whether the next part needs a batch for itself: because an item was cut, or because the last batch had no room
-    /// for it.
+    /// Returns whether the next part needs a batch to itself, because an item was split or the part did not fit in the
+    /// last batch.
     pub(super) fn is_exclusive(&self) -> bool {
         self.making.as_ref().is_some_and(|making| !making.carry.is_empty() || making.crowded_out)
     }
 
-    /// Makes the next one early, so that old segments can be freed.
+    /// Requests an early checkpoint, so that old segments can be freed.
     pub(super) fn want(&mut self) {
         self.wanted = !self.held;
     }
 
-    /// None is made until this is called again with `false`.
+    /// Suspends checkpoints if `held` is true, and resumes them otherwise.
     pub(super) fn hold(&mut self, held: bool) {
         self.held = held && !planted(Bug::LossForgotten);
     }
 
-    /// Drops the one that is being made: the disk has no room for its next part.
+    /// Abandons the checkpoint in progress, because the disk has no space for its next part.
     pub(super) fn abandon(&mut self) {
         self.wanted = false;
         self.making.take_if(|making| !matches!(making.stage, Stage::Written(_)));
     }
 
-    /// Whether none may be made now, because of lost batches.
+    /// Returns whether checkpoints are suspended because of lost batches.
     pub(super) fn are_held(&self) -> bool {
         self.held
     }
 
-    /// Whether at least so many bytes were written since the last one, and enough that another costs little beside
-    /// them.
+    /// Returns whether at least `bytes` bytes were written since the last checkpoint, and enough that another
+    /// checkpoint is cheap in comparison.
     pub(super) fn is_worth_it(&self, bytes: u64) -> bool {
         self.written >= bytes.max(GROWTH * self.size)
     }
@@ -142,7 +145,8 @@ impl Checkpoints {
 }
 
 impl Wal {
-    /// A clean stop makes a checkpoint, so that the next start has little to read, unless there is hardly anything new.
+    /// Requests a checkpoint during a clean shutdown, so that the next startup has little to read. Does nothing if
+    /// little was written since the last checkpoint.
     pub(super) fn begin_checkpoint_to_close(&mut self) {
         let little = self.checkpoints.written < self.config.segment_bytes / 64;
         if !self.checkpoints.is_making() && !little {
@@ -150,7 +154,7 @@ impl Wal {
         }
     }
 
-    /// Begins a checkpoint if one is due, and adds the next part to the active batch.
+    /// Starts a checkpoint if one is due, and adds the next part to the active batch.
     pub(super) fn advance_checkpoint(&mut self) {
         if self.checkpoints.making.is_none() && self.is_checkpoint_due() {
             self.checkpoints.wanted = false;
@@ -161,7 +165,7 @@ impl Wal {
                 Some(Making { number: None, begin: None, stage, carry, crowded_out: false, bytes: 0 });
         }
         let Some(mut making) = self.checkpoints.making.take() else { return };
-        // Beside other records, about as much as these take. Alone, as much as the batch has room for.
+        // If the batch has other records, the part is about as large as they are. Otherwise, it may fill the batch.
         let alone = self.is_closing() || self.is_full() || !making.carry.is_empty() || making.crowded_out;
         if alone || !self.batch.is_empty() {
             let room = self.part_room();
@@ -176,11 +180,11 @@ impl Wal {
         wanted || (!held && !self.is_closing() && self.checkpoints.is_worth_it(self.config.checkpoint_bytes))
     }
 
-    /// Bytes of items that a part in the active batch may have.
+    /// Returns the maximum size in bytes of the items of a part in the active batch.
     fn part_room(&self) -> usize {
         let beside = self.batch.len() + RECORD_OVERHEAD_BYTES_MAX + PART_HEAD_BYTES;
         let room = self.config.batch_bytes_hard_max().saturating_sub(beside);
-        // With a batch for itself a checkpoint makes progress in any case.
+        // In an otherwise empty batch, allow at least one byte, so that the checkpoint always makes progress.
         let least = usize::from(self.batch.is_empty());
         room.max(least).min(self.config.batch_bytes_max).min(self.bytes_left_for_checkpoints())
     }
@@ -199,7 +203,7 @@ impl Wal {
         let number = *making.number.get_or_insert(self.batch.sequence());
         let mut items = std::mem::take(&mut making.carry);
         let mut last = false;
-        // The last part begins with a whole item, and needs to know where the first one stands.
+        // The last part must not start with the remainder of a split item, and it needs the location of the first part.
         if items.is_empty() && making.stage == Stage::Last {
             let ends = |begin: &BatchPlace| {
                 begin.sequence <= self.writes.released().next() || planted(Bug::CheckpointEndsEarly)
@@ -245,7 +249,7 @@ impl Wal {
 }
 
 impl Making {
-    /// Adds the next items, until they take `wanted` bytes or only the last part is left.
+    /// Appends items until `items` has `wanted` bytes or only the last part remains.
     fn next_items(&mut self, index: &Index, wanted: usize, items: &mut Vec<u8>) {
         while items.len() < wanted {
             match self.stage {

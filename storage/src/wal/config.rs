@@ -168,14 +168,14 @@ impl WalConfig {
         Ok(())
     }
 
-    /// Bytes of the longest batch that a segment of this length has room for: header, echoes and records. What the log
-    /// adds by itself waits for the next batch where this one would get longer.
+    /// Returns the size of the largest batch that fits in a segment of the configured length, including the header and
+    /// the echoes. The log defers its internal records to the next batch if they would exceed this size.
     pub(crate) fn batch_bytes_hard_max(&self) -> usize {
         usize::try_from(self.segment_bytes - BATCHES_OFFSET).expect("a segment fits 32 bits")
     }
 
-    /// Bytes of the largest batch that a core can form if it asks for room: nearly full, and then one entry of the
-    /// largest size.
+    /// Returns the size of the largest batch that a core can build if it checks for space before each record. That is
+    /// an almost full batch plus one entry of the maximum size.
     pub(crate) fn batch_bytes_asked(&self) -> Option<usize> {
         // A snapshot's position goes into the same batch as the entries after it.
         let beside_entry = BATCH_HEADER_BYTES + 2 * RECORD_OVERHEAD_BYTES_MAX + ENTRY_OVERHEAD_BYTES;
@@ -191,14 +191,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_hold_for_every_segment_length() {
+    fn default_limits_are_valid_for_every_segment_length() {
         for segment_bytes in [256 << 10, 1 << 20, 64 << 20, 1 << 30] {
             WalConfig::new(WalId(0)).with_segment_bytes(segment_bytes).check().unwrap();
         }
     }
 
     #[test]
-    fn an_entry_that_fits_no_segment_is_a_config_error() {
+    fn entry_limit_larger_than_a_segment_is_rejected() {
         let config = WalConfig { segment_bytes: 1 << 20, ..WalConfig::new(WalId(0)) };
         let error = config.check().unwrap_err();
         assert!(matches!(error, WalConfigError::BatchExceedsSegment { .. }));

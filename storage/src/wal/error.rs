@@ -1,4 +1,4 @@
-//! Why a log can't be opened, and why a running one failed.
+//! Errors from opening a log, and failures of a running log.
 
 use super::config::WalConfigError;
 use crate::format::record::RecordFault;
@@ -156,13 +156,13 @@ pub struct WalFailure {
 const ENOSPC: i32 = 28;
 const EDQUOT: i32 = 122;
 
-/// Whether an operation found no room: the disk is full, or the user's quota on it.
+/// Returns whether an operation failed because the disk is full or the user's quota is exhausted.
 pub(crate) fn is_no_room(error: IoError) -> bool {
     matches!(error.errno, ENOSPC | EDQUOT)
 }
 
 impl WalFailure {
-    /// The failure of a blocking call whose batch needs that file.
+    /// Returns the ENOSPC failure of a blocking call whose batch needs `file`.
     pub(crate) fn no_room(file: FilePath) -> WalFailure {
         WalFailure { file, error: IoError { operation: "write", errno: ENOSPC } }
     }

@@ -1,4 +1,4 @@
-//! Reading all entries of a log at once, blocking: for tools, tests, and a start that wants them in memory.
+//! Blocking reads of all entries of a log, for tools, for tests, and for a startup that loads the entries into memory.
 
 use super::Wal;
 use super::error::WalError;
@@ -64,7 +64,7 @@ fn load_snapshot(index: &Index, disk: &mut dyn Disk, wal: WalId, group: GroupId)
     let Some(tracked) = index.slot(group).map(|slot| index.at(slot)) else { return Ok(bytes) };
     for (offset, location) in tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks) {
         let whose = (group, tracked.replica, *offset);
-        // The disk may have read from a wrong place: a piece that does not match is read once more.
+        // The read may have been misdirected, so a chunk that does not match is read a second time.
         if !load_chunk(disk, wal, *location, whose, &mut bytes)?
             && !load_chunk(disk, wal, *location, whose, &mut bytes)?
         {
@@ -75,7 +75,7 @@ fn load_snapshot(index: &Index, disk: &mut dyn Disk, wal: WalId, group: GroupId)
     Ok(bytes)
 }
 
-/// Adds a piece of a snapshot. Returns false if the record is not that piece.
+/// Appends a snapshot chunk to `bytes`. Returns false if the record is not the expected chunk.
 fn load_chunk(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -102,14 +102,14 @@ fn load(index: &Index, disk: &mut dyn Disk, wal: WalId) -> Result<Loaded, WalErr
     Ok(loaded)
 }
 
-/// Reads the entries of these runs and adds them to those of their groups.
+/// Reads the entries of the given runs, and adds them to their groups in `loaded`.
 pub(super) fn load_runs(
     disk: &mut dyn Disk,
     wal: WalId,
     mut runs: Vec<(Run, GroupId)>,
     loaded: &mut Loaded,
 ) -> Result<(), WalError> {
-    // In the order of the disk, so that each segment is read once.
+    // Read in disk order, so that each segment is read only once.
     runs.sort_unstable_by_key(|(run, _)| (run.location.segment, run.location.offset));
     let mut reader: Option<(u32, SegmentReader)> = None;
     for (run, group) in runs {
@@ -161,7 +161,7 @@ fn record(
     Err(lost)
 }
 
-/// The bytes of the record at a location; fewer if the file ends there.
+/// Returns the bytes of the record at `location`. The result is shorter if the file ends within the record.
 pub(super) fn read_record<'a>(
     reader: &'a mut SegmentReader,
     disk: &mut dyn Disk,

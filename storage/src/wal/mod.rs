@@ -71,7 +71,7 @@ use writes::Writes;
 #[derive(Debug)]
 pub struct Wal {
     config: WalConfig,
-    /// What the log holds of each group, with what is recorded and not yet durable.
+    /// The state of each group, including records that are not durable yet.
     index: Index,
     batch: ActiveBatch,
     writes: Writes,
@@ -84,10 +84,10 @@ pub struct Wal {
     io: Operations,
     failure: Option<WalFailure>,
     closing: Closing,
-    /// For how long after a start replicas keep promises; durable.
+    /// How long replicas honor lease promises after a restart. The value is durable.
     promised: Duration,
-    /// How many logs the node has, once that is known. There may have been more: a group that moved to one of those is
-    /// not there any more.
+    /// The number of logs that the node has, once it is known. The node may have had more logs in the past. A group
+    /// that moved to one of the removed logs is no longer there.
     logs: u16,
 }
 
@@ -129,9 +129,9 @@ impl Wal {
                  contained"
             );
         }
-        // The limits that an explained loss leads to are not durable yet either.
+        // Suspend checkpoints even for an explained loss, because the resulting restrictions are not durable yet.
         wal.checkpoints.hold(!recovered.damage.is_empty());
-        // A lost segment file limits replicas, too, without a lost batch.
+        // A lost segment file can restrict replicas even if no lost batch was detected.
         if limited || !recovered.damage.is_empty() {
             wal.record_limits(disk, &recovered)?;
         }
@@ -162,21 +162,22 @@ impl Wal {
         self.promised
     }
 
-    /// Makes every limit durable that recovery found. No replica that lost something may answer a message before.
+    /// Makes all restrictions that recovery found durable. Until then, a replica that lost data must not respond to any
+    /// message.
     fn record_limits(&mut self, disk: &mut dyn Disk, recovered: &Recovered) -> Result<(), WalError> {
         for group in recovered.groups.iter().filter(|group| group.limit != DiskLoss::None) {
             if !self.has_room_for(0) {
                 self.flush(disk)?;
             }
-            // A group's log that recovery gave up must stay so when this log is read again.
+            // If recovery dropped a group's entries, the next recovery must not bring them back.
             let change = StateChange { reset: group.last == group.base, ..StateChange::default() };
             self.record_state(group.group, group.replica, change);
         }
         self.flush(disk)
     }
 
-    /// Makes the promise durable before any peer counts on it. It is the longest that was ever given: a leader may
-    /// still count on that.
+    /// Makes the promise durable before any peer relies on it. The longest promise ever given is kept, because a leader
+    /// may still rely on it.
     fn raise_promise(&mut self, disk: &mut dyn Disk, recorded: Duration) -> Result<(), WalError> {
         self.promised = self.config.promise.max(recorded);
         if self.promised <= recorded {
@@ -209,7 +210,7 @@ impl Wal {
         match (self.io.complete(id), result) {
             (Purpose::Batch { sequence, .. }, Ok(IoOutput::NoRoom(buffer))) => self.handle_unwritten(sequence, buffer),
             (Purpose::Batch { sequence, .. }, Ok(IoOutput::Buffer(buffer))) => self.handle_written(sequence, buffer),
-            (Purpose::Batch { .. }, Ok(_)) => panic!("the device answers a write with the buffer"),
+            (Purpose::Batch { .. }, Ok(_)) => panic!("a write must return its buffer"),
             (Purpose::Batch { sequence, segment }, Err(error)) => {
                 self.writes.drop_batch(sequence);
                 self.fail(WalFailure { file: FilePath::segment(self.config.wal, segment), error });
@@ -225,7 +226,7 @@ impl Wal {
         }
     }
 
-    /// A segment was opened to read from it, or could not be.
+    /// Handles the result of opening a segment for reading.
     fn handle_opened(&mut self, segment: u32, result: IoResult) {
         let failed = self.files.handle_opened(segment, result, self.unreleased_from().0, &mut self.io);
         if let Some((error, reads)) = failed {
@@ -236,7 +237,7 @@ impl Wal {
     fn handle_read(&mut self, read: u64, result: IoResult) {
         let result = result.map(|output| match output {
             IoOutput::Buffer(buffer) => buffer,
-            _ => panic!("the device answers a read with the buffer"),
+            _ => panic!("a read must return its buffer"),
         });
         let purpose = self.files.handle_read(read);
         let (fetches, mut source) = self.fetches();
@@ -249,17 +250,17 @@ impl Wal {
         self.free_segments();
     }
 
-    /// Where the first batch that is not released starts, or will start: its segment, and the offset there in bytes.
+    /// Returns the segment and byte offset at which the first unreleased batch starts or will start.
     fn unreleased_from(&self) -> (u32, u32) {
         self.writes.first_start().unwrap_or_else(|| self.segment.end())
     }
 
-    /// A step in making a file ended.
+    /// Handles the result of a step in preparing a file.
     fn handle_prepared(&mut self, purpose: Purpose, result: IoResult) {
         if let Err(error) = &result
             && self.pipeline.lacks_descriptor(purpose, error)
         {
-            // Nothing happened, so that it is no failure of the log.
+            // The operation had no effect, so the log does not fail.
             if !self.files.close_idle(self.unreleased_from().0, &mut self.io) {
                 self.pipeline.wait(purpose, *error);
             }
@@ -271,14 +272,14 @@ impl Wal {
         }
     }
 
-    /// Latches the failure: what is not released now never will be, and nothing more is written. A failed sync may have
-    /// dropped pages that a second one would not report, so nothing is tried again.
+    /// Latches a failure: no further batch is released or written. Nothing is retried, because a failed fsync may have
+    /// dropped dirty pages, and a second fsync would not report that.
     fn fail(&mut self, failure: WalFailure) {
         if self.failure.is_none() {
             self.failure = Some(failure);
             self.batch.clear();
         }
-        // Reads go on; writes that the device does not have yet are cancelled.
+        // Reads continue. Writes that have not been passed to the device are cancelled.
         self.io.cancel_writes(|sequence| self.writes.drop_batch(sequence));
         self.writes.handle_failure();
     }

@@ -1,15 +1,15 @@
-//! Opening a log: what recovery decided is made durable before any replica answers a message. Blocking; runs before the
-//! core does.
+//! Opens a log, and makes the decisions of recovery durable before any replica responds to a message. This code blocks,
+//! and runs before the core starts.
 //!
-//! Every step leaves a log that can be opened again. What was read may have come from a cache that a power failure
-//! would lose, so it is synced before it is used. Then a new segment begins, whose header names where the log was cut, so that
-//! nothing behind the cut comes back.
+//! After a crash at any step, the log can be opened again. Recovered data may have come from a cache that a power
+//! failure would lose, so it is fsynced before it is used. A new segment is then created. Its header records where the
+//! log was truncated, so the data after that point never comes back.
 //!
-//! A start writes only to files that it made itself, and so does the log that it opens. A write that an earlier process
-//! had in flight when it was killed may be finished by the kernel at any later time, whatever the file holds by then.
-//! But such a write keeps its file alive, even if that is removed, so that its blocks do not become another file's
-//! before it has ended. That a stop was clean changes nothing: a later start may have been killed with its first write
-//! in flight, and have left no trace.
+//! A process writes only to files that it created, both at startup and later. If an earlier process was killed with a
+//! write in flight, the kernel may complete that write at any later time, regardless of the file's contents by then.
+//! Removing the file is safe: the write keeps the file alive, so its blocks are not reused before the write completes.
+//! The rule also applies after a clean shutdown, because a later process may have been killed with its first write in
+//! flight and left no trace.
 
 use super::batch::ActiveBatch;
 use super::checkpoint::Checkpoints;
@@ -31,11 +31,11 @@ use crate::io::{
 use crate::seed::salt;
 
 const ENOENT: i32 = 2;
-/// Nothing else runs while a log opens, so that its first segment is zero-filled in large pieces.
+/// Nothing else runs while a log is being opened, so its first segment is zero-filled in large chunks.
 const OPENING_ZERO_CHUNK_BYTES: u64 = 1 << 20;
-/// Length of the segment that a start begins, where there is room and other segments are longer.
+/// The length of the segment that startup creates, unless space is scarce or the configured length is smaller.
 const OPENING_BYTES_MAX: u64 = 4 << 20;
-/// Room behind the opening batch, at least: for votes and promises of replicas before room is made on the disk.
+/// The minimum space after the opening batch. It holds the votes and promises of replicas until disk space is freed.
 const OPENING_ROOM_BYTES: u64 = 32 << 10;
 
 /// A freshly opened log.
@@ -49,9 +49,9 @@ pub(crate) struct Opened {
     pub(super) files: Files,
     pub(super) checkpoints: Checkpoints,
     pub(super) recovered: Recovered,
-    /// Whether recovery limited a replica that it found less limited.
+    /// Whether recovery added or tightened the restriction of any replica.
     pub(super) limited: bool,
-    /// Whether the segment is short for want of room.
+    /// Whether the segment was shortened for lack of disk space.
     pub(super) short: bool,
 }
 
@@ -83,7 +83,8 @@ pub(crate) fn open(disk: &mut dyn Disk, config: &WalConfig, seed: u64) -> Result
     })
 }
 
-/// The echoes of the last kept batch; none if later ones are lost, because then they would be taken for theirs.
+/// Returns the echoes of the last kept batch. Returns none if later batches are lost, because the next recovery would
+/// mistake them for echoes of a lost batch.
 fn echoes(reading: &Reading) -> Vec<Echo> {
     if reading.end.is_none_or(|end| end.lost) {
         return Vec::new();
@@ -94,8 +95,8 @@ fn echoes(reading: &Reading) -> Vec<Echo> {
     touched.iter().map(|(group, replica)| reading.index.echo(*group, *replica)).collect()
 }
 
-/// Makes the directory of a log that no manifest names yet, and its entry durable: an earlier start may have been
-/// killed between the two.
+/// Creates the directory of a log that no manifest lists yet, and fsyncs its parent. The fsync is needed even if the
+/// directory exists, because an earlier startup may have been killed between the two steps.
 fn ensure_directory(disk: &mut dyn Disk, config: &WalConfig) -> Result<(), WalError> {
     let directory = Directory::Wal(config.wal);
     if config.initialised {
@@ -109,8 +110,8 @@ fn ensure_directory(disk: &mut dyn Disk, config: &WalConfig) -> Result<(), WalEr
     execute(disk, Place::Directory(Directory::Root), IoOp::SyncDirectory(Directory::Root)).map(drop)
 }
 
-/// Before the manifest names a log nothing is recorded in it, and after that it always has a segment and in it the
-/// first opening batch, which was durable before the manifest was written.
+/// Checks the log against the manifest. A log that the manifest does not list must have no records. A listed log must
+/// have a batch, because its first opening batch was durable before the manifest was written.
 fn check_presence(config: &WalConfig, reading: &Reading) -> Result<(), WalError> {
     if config.initialised && reading.end.is_none() {
         let segment = reading.files.iter().find_map(|(name, _)| name.segment());
@@ -134,13 +135,13 @@ fn sync_segment(disk: &mut dyn Disk, path: FilePath) -> Result<(), WalError> {
 fn open_file(disk: &mut dyn Disk, path: FilePath) -> Result<(FileId, u64), WalError> {
     match execute(disk, Place::File(path), IoOp::Open(path))? {
         IoOutput::File { file, len } => Ok((file, len)),
-        _ => panic!("the device answers an open with a file"),
+        _ => panic!("an open must return a file"),
     }
 }
 
-/// Begins a new segment that continues the log at its end, in a new file. It is short, so that a start need not wait
-/// for many zeroes: the next one is made while the log runs. On a full disk it is as short as possible, and files that
-/// can be spared make room for it.
+/// Creates a segment in a new file that continues the log from its end. The segment is short, so that startup does not
+/// wait long for zero-filling. The next segment is prepared while the log runs. On a full disk, the segment is as short
+/// as possible, and expendable files are removed to free space for it.
 fn begin(
     disk: &mut dyn Disk,
     config: &WalConfig,
@@ -157,15 +158,15 @@ fn begin(
     let mut no_room = None;
     for stage in [Removable::Always, Removable::Reserve, Removable::BehindTheEnd] {
         stage.remove(disk, config, reading)?;
-        // A start leaves room for the next one: on a disk that has hardly any, and of the reserve, half of which is
-        // enough to rewrite a little and to free segments.
+        // Leave space for the next startup, both on an almost full disk and when using the reserve. Half of the reserve
+        // is enough to rewrite a few records and free segments.
         let scarce = disk.free_bytes().is_some_and(|free| free < OPENING_BYTES_MAX + opening_reserve_bytes(config));
         let wanted = match stage {
             Removable::Always if scarce => least,
             Removable::Always => OPENING_BYTES_MAX,
             Removable::Reserve | Removable::BehindTheEnd => reserve / 2,
         };
-        // The last kept batch may have touched more groups than the present settings allow.
+        // The last kept batch may have touched more groups than the current settings allow.
         let usual = config.segment_bytes.max(least);
         let mut segment_bytes = usual.min(wanted.max(least.next_power_of_two()));
         while segment_bytes >= least {
@@ -180,8 +181,8 @@ fn begin(
     Err(WalError::Io { place, error: no_room.expect("a segment is longer than a batch, so one was tried") })
 }
 
-/// The header of the new segment. Its number is above those of all files, also of segments that are not part of the
-/// log.
+/// Returns the header of the new segment. Its number is higher than that of every segment file, including files that
+/// are not part of the log.
 fn opening_header(config: &WalConfig, reading: &Reading, seed: u64) -> Result<SegmentHeader, WalError> {
     let highest = reading.files.iter().filter_map(|(name, _)| name.segment()).max();
     let exhausted = WalError::Exhausted { wal: config.wal };
@@ -194,7 +195,7 @@ fn opening_header(config: &WalConfig, reading: &Reading, seed: u64) -> Result<Se
         segment_bytes: config.segment_bytes,
         salt: salt(seed, number),
         previous: reading.end.map(|end| PreviousSegment { number: end.segment, end: end.offset }),
-        // Everything kept was synced above.
+        // All kept batches have already been fsynced.
         durable_upto: reading.end.map_or(BatchSeq(0), |end| end.sequence),
         first: if reading.end.is_some() { reading.first.max(SegmentNumber(1)) } else { SegmentNumber(number) },
         checkpoints: reading.checkpoints(),
@@ -202,15 +203,16 @@ fn opening_header(config: &WalConfig, reading: &Reading, seed: u64) -> Result<Se
     })
 }
 
-/// Files that a start removes before its own segment exists, to make room for it.
+/// The files that startup may remove to free space for its new segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Removable {
     /// Files that are not part of the log: spare files, and segments before the log's first one.
     Always,
-    /// The file that is kept for a start on a full disk.
+    /// The file that holds space for a startup on a full disk.
     Reserve,
-    /// Segments behind the log's end, which have no batch of the log. Their headers may be the only proof of what was
-    /// durable. So they stay if batches were lost at the end, and otherwise as long as there is other room.
+    /// Segments after the end of the log, which contain none of its batches. Their headers may be the only evidence of
+    /// which batches were durable. They are therefore removed only as a last resort, and never if batches were lost at
+    /// the end of the log.
     BehindTheEnd,
 }
 
@@ -235,7 +237,8 @@ impl Removable {
     }
 }
 
-/// Makes the segment of that header. If the disk has no room for it, returns that error and leaves nothing behind.
+/// Creates the segment with the given header. If the disk is full, removes the partial file and returns the inner
+/// error.
 fn make_segment(
     disk: &mut dyn Disk,
     header: SegmentHeader,
@@ -252,11 +255,11 @@ fn make_segment(
     }
     match (preparation.ready(), no_room) {
         (Some((_, file)), _) => Ok(Ok((header, file))),
-        (None, error) => Ok(Err(error.expect("a preparation ends ready or without room"))),
+        (None, error) => Ok(Err(error.expect("a preparation either succeeds or runs out of space"))),
     }
 }
 
-/// What the first batch of a start is made of.
+/// The inputs for the opening batch.
 struct Opening {
     header: SegmentHeader,
     file: FileId,
@@ -267,7 +270,7 @@ struct Opening {
 }
 
 impl Opening {
-    /// Whether there was no room for the usual length.
+    /// Returns whether the segment was shortened for lack of disk space.
     fn is_short(&self, config: &WalConfig) -> bool {
         self.header.segment_bytes < config.segment_bytes.min(OPENING_BYTES_MAX)
     }
@@ -277,8 +280,8 @@ impl Opening {
     }
 }
 
-/// Writes the first batch of this start: without records, and durable before any message leaves the core. Returns the
-/// offset of the next batch, and the checksum of this one.
+/// Durably writes the opening batch, which has no records. No message may leave the core before this. Returns the
+/// offset of the next batch and the checksum of the opening batch.
 fn write_opening(disk: &mut dyn Disk, opening: &Opening) -> Result<(u64, u32), WalError> {
     let mut buffer = AlignedBuf::zeroed(BATCH_HEADER_BYTES);
     opening.echoes.iter().for_each(|echo| buffer.extend_from_slice(&echo.encode()));
@@ -306,7 +309,7 @@ fn write_opening(disk: &mut dyn Disk, opening: &Opening) -> Result<(u64, u32), W
     Ok((BATCHES_OFFSET + bytes, checksum))
 }
 
-/// Finds the segments of the log among its files, and removes the rest, now that the opening batch is durable.
+/// Collects the segments of the log and removes the other files. Called once the opening batch is durable.
 fn sort_files(
     disk: &mut dyn Disk,
     config: &WalConfig,
@@ -323,8 +326,8 @@ fn sort_files(
             FileName::Segment(number) if number >= opening.first && Some(number) <= newest_kept => {
                 files.add(number, Handle::Closed, bytes);
             }
-            // It is never written again, only removed, so an earlier process's will do. On a full disk a short one will
-            // do, too.
+            // The opening reserve is never written again, only removed, so a file from an earlier process is safe to
+            // keep. On a full disk, a short file is kept too.
             FileName::Spare(OPENING_RESERVE)
                 if bytes > 0 && (bytes == opening_reserve_bytes(config) || opening.is_short(config)) =>
             {

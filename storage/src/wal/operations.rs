@@ -1,18 +1,18 @@
-//! The operations that a running log has issued, and what each is for.
+//! Tracks the operations that a running log has issued, and their purposes.
 
 use crate::format::BatchSeq;
 use crate::io::{IoId, IoOp, SegmentNumber};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
-/// What an operation is for.
+/// The purpose of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// The write of a batch.
     Batch { sequence: BatchSeq, segment: SegmentNumber },
-    /// A step in making the next segment.
+    /// A step in preparing the next segment.
     Next,
-    /// A step in making a reserve file.
+    /// A step in preparing a reserve file.
     Reserve,
     /// Opening a segment's file to read from it.
     Open { segment: u32 },
@@ -22,12 +22,12 @@ pub(crate) enum Purpose {
     Discard,
 }
 
-/// The operations that have no outcome yet.
+/// The operations that have not completed yet.
 #[derive(Debug)]
 pub(crate) struct Operations {
-    /// Those that the caller has not taken yet.
+    /// The operations that the caller has not taken yet.
     outbox: VecDeque<(IoId, IoOp)>,
-    /// The purpose of each one, in the outbox or not.
+    /// The purpose of each operation, whether or not it is still in the outbox.
     purposes: FxHashMap<IoId, Purpose>,
     next: IoId,
 }
@@ -53,12 +53,12 @@ impl Operations {
         self.outbox.pop_front()
     }
 
-    /// Takes note that an operation has ended. Returns its purpose.
+    /// Notes that an operation has completed, and returns its purpose.
     ///
     /// # Panics
-    /// If no operation of that id is in flight.
+    /// Panics if no operation with that id is in flight.
     pub(crate) fn complete(&mut self, id: IoId) -> Purpose {
-        self.purposes.remove(&id).expect("the device completes what was submitted, once")
+        self.purposes.remove(&id).expect("the device completes each operation exactly once")
     }
 
     pub(crate) fn is_in_flight(&self, purpose: Purpose) -> bool {
@@ -73,8 +73,8 @@ impl Operations {
         self.purposes.values().any(|purpose| matches!(purpose, Purpose::Batch { .. }))
     }
 
-    /// Cancels what the caller has not taken yet, except for reads. `cancelled` gets the sequence of each batch whose
-    /// write is cancelled.
+    /// Cancels the operations that the caller has not taken yet, except for reads and the opens that they need. Calls
+    /// `cancelled` with the sequence number of each batch whose write is cancelled.
     pub(crate) fn cancel_writes(&mut self, mut cancelled: impl FnMut(BatchSeq)) {
         let purposes = &mut self.purposes;
         self.outbox.retain(|(id, _)| match purposes[id] {

@@ -1,26 +1,29 @@
-//! Batches that a segment of the usual length has no room for.
+//! Handles batches that do not fit in a segment of the configured length.
 //!
-//! The records of a core fit, whatever the log adds to the batch, as long as the core asks for room
-//! ([`WalConfig::check`]). What the log adds by itself is bounded by [`Wal::room_for`]. But the configured limits
-//! change between starts: an entry that was allowed once has to be recorded again when its segment is rewritten, or its
-//! group moves to another log. Then the next segment is made as long as its batch needs. The log must never wait for
-//! such a segment where the disk may have no room for it, unless a core brought the record.
+//! A core's records always fit if the core checks for space before each record ([`WalConfig::check`]). The log's
+//! internal records are bounded by [`Wal::room_for`]. However, the configured limits can change across restarts. An
+//! entry that was once allowed must still be rewritten when its segment is collected or its group moves to another log.
+//! The next segment is then made as long as that batch requires.
+//!
+//! The disk may have no space for such a segment, so a batch must never wait for it unless a core added the oversized
+//! record.
 
 use super::config::WalConfig;
 use super::{Wal, segments::padded};
 use crate::format::segment::BATCHES_OFFSET;
 
-/// No batch is longer, so that offsets in its segment fit 32 bits.
+/// The maximum size of a batch. It keeps offsets in the batch's segment within 32 bits.
 pub(super) const BATCH_BYTES_MAX: usize = 2 * WalConfig::SEGMENT_BYTES_MAX as usize;
 
 impl Wal {
-    /// Whether the active batch still fits a segment of the usual length with so many bytes more.
+    /// Returns whether the active batch would still fit in a segment of the configured length with `bytes` more bytes.
     pub(super) fn room_for(&self, bytes: usize) -> bool {
         self.batch.len() + bytes <= self.config.batch_bytes_hard_max()
     }
 
-    /// Whether a live record of so many bytes may be recorded again in the active batch. On a full disk that leaves
-    /// room for votes. If neither the active nor the next segment has room for it, the one after them will.
+    /// Returns whether a live record of `bytes` bytes may be rewritten into the active batch. On a full disk, space is
+    /// left for votes. If the record fits in neither the active nor the next segment, the segment after them is made
+    /// long enough.
     pub(super) fn may_rewrite(&mut self, bytes: usize) -> bool {
         if bytes > self.bytes_left_for_checkpoints() {
             return false;
@@ -36,7 +39,8 @@ impl Wal {
         false
     }
 
-    /// How long the next segment has to be: for the batch that waits for it, and for a record that is to be rewritten.
+    /// Returns the length that the next segment needs for a waiting batch and for an oversized record that must be
+    /// rewritten.
     pub(super) fn next_segment_bytes(&self) -> u64 {
         let waiting = if self.pipeline.is_awaited() { BATCHES_OFFSET + padded(self.batch.len()) } else { 0 };
         self.config.segment_bytes.max(waiting) + self.gc.longer()

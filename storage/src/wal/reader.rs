@@ -1,6 +1,7 @@
-//! Reads one segment through a window, so that recovery holds a bounded part of it in memory. Blocks that the disk
-//! can't read become zeroes, so that their batches are lost like those with a wrong checksum. But a disk that is away
-//! for a moment is no damage: it is read again after a pause.
+//! Reads one segment through a window, so that recovery needs a bounded amount of memory.
+//!
+//! Unreadable blocks are treated as zeroes, so their batches are lost just like batches with a wrong checksum. A
+//! briefly unavailable disk must not be treated as corrupt, so failed reads are first retried after a pause.
 
 use super::error::{Place, WalError};
 use crate::aligned::AlignedBuf;
@@ -8,24 +9,24 @@ use crate::io::{BLOCK_BYTES, Disk, FileId, FilePath, IoError, IoOp, IoOutput};
 use std::time::Duration;
 
 const EIO: i32 = 5;
-/// The errors for what a disk can't read, or has lost: no such file, input/output error, no such device, critical
-/// medium error, corrupted, checksum, target, structure.
+/// The errors that indicate unreadable or lost data: ENOENT, EIO, ENXIO, ENODATA (medium error), EBADMSG and EILSEQ
+/// (checksum errors), EUCLEAN (corrupt filesystem structure) and EREMOTEIO (target error).
 const OF_MEDIUM: [i32; 8] = [2, EIO, 6, 61, 74, 84, 117, 121];
-/// Blocks of one window that may be unreadable.
+/// The maximum number of unreadable blocks in one window.
 const UNREADABLE_BLOCKS_MAX: usize = 16;
-/// How often an unreadable block is read again, and the pause before.
+/// The number of retries for an unreadable block. `PAUSE` is the delay before each retry.
 const AGAIN_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
-/// Pauses for one segment, at most: a fault of many blocks does not pass in a moment.
+/// The maximum number of pauses per segment. A fault that affects many blocks is unlikely to be brief.
 const PAUSES_MAX: u32 = 2 * AGAIN_MAX;
 
-/// Whether an error tells something about the data on the disk. Others only tell that there was no memory, or no
-/// descriptor.
+/// Returns whether an error concerns the data on disk. Other errors indicate, for example, a lack of memory or
+/// descriptors.
 pub(super) fn tells_of_medium(error: &IoError) -> bool {
     OF_MEDIUM.contains(&error.errno)
 }
 
-/// A segment that is open to be read.
+/// A segment that is open for reading.
 pub(crate) struct SegmentReader {
     path: FilePath,
     file: FileId,
@@ -43,11 +44,11 @@ impl SegmentReader {
                 let (window, pauses_left) = (AlignedBuf::new(), PAUSES_MAX);
                 Ok(SegmentReader { path, file, len, window_bytes, window_offset: 0, window, pauses_left })
             }
-            _ => panic!("the device answers an open with a file"),
+            _ => panic!("an open must return a file"),
         }
     }
 
-    /// Which file.
+    /// Returns the file's path.
     pub(crate) fn path(&self) -> FilePath {
         self.path
     }
@@ -57,14 +58,15 @@ impl SegmentReader {
         self.len
     }
 
-    /// The bytes at `offset`; fewer where the file ends. The caller has bounded `len` by a segment's length.
+    /// Returns `len` bytes at `offset`, or fewer at the end of the file. The caller must limit `len` to the length of a
+    /// segment.
     pub(crate) fn bytes(&mut self, disk: &mut dyn Disk, offset: u64, len: u64) -> Result<&[u8], WalError> {
         let block = BLOCK_BYTES as u64;
         assert!(offset.is_multiple_of(block), "reads start at blocks");
         let have = self.window_offset..self.window_offset + self.window.len() as u64;
         let wanted_end = (offset + len).min(self.len);
         if !have.contains(&offset) || wanted_end > have.end {
-            // A damaged record may claim bytes behind the end: they must take no memory.
+            // A corrupt record may claim bytes past the end of the file. Do not allocate memory for them.
             let rest = self.len.saturating_sub(offset);
             self.fill(disk, offset, len.max(self.window_bytes).min(rest).next_multiple_of(block))?;
         }
@@ -73,7 +75,7 @@ impl SegmentReader {
         Ok(&self.window[start.min(end)..end])
     }
 
-    /// Drops the window, because what it holds is not what was written: the next call reads again.
+    /// Discards the window after it was found to hold wrong data, so that the next call reads from disk again.
     pub(crate) fn forget(&mut self) {
         self.window.clear();
     }
@@ -97,7 +99,7 @@ impl SegmentReader {
         WalError::Io { place: Place::File(self.path), error }
     }
 
-    /// Pauses, unless this segment had all of its pauses. Returns whether it did.
+    /// Pauses unless this segment has used up its pauses. Returns whether it paused.
     fn pause(&mut self, disk: &mut dyn Disk) -> bool {
         let pauses = self.pauses_left > 0;
         if pauses {
@@ -112,15 +114,15 @@ impl SegmentReader {
         loop {
             match disk.execute(IoOp::Read { file: self.file, offset, buffer }) {
                 Ok(IoOutput::Buffer(buffer)) => return Ok(buffer),
-                Ok(_) => panic!("the device answers a read with the buffer"),
+                Ok(_) => panic!("a read must return its buffer"),
                 Err(error) if tells_of_medium(&error) || !self.pause(disk) => return Err(error),
                 Err(_) => buffer = AlignedBuf::zeroed(len),
             }
         }
     }
 
-    /// Reads block by block what can't be read at once. If many blocks are unreadable the whole disk is bad, or away
-    /// for longer: then recovery fails, because to go on would give up data that may be intact.
+    /// Reads a range block by block after reading it at once has failed. If many blocks are unreadable, the whole disk
+    /// is faulty or unavailable. Recovery then fails, because continuing would discard data that may be intact.
     fn salvage(&mut self, disk: &mut dyn Disk, offset: u64, len: u64, error: IoError) -> Result<AlignedBuf, WalError> {
         let mut salvaged = AlignedBuf::new();
         let mut unreadable = Vec::new();

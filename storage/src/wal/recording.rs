@@ -1,5 +1,5 @@
-//! The records that a core can add. Each call adds one to the active batch and applies it to the index. So the index
-//! runs ahead of the disk; [`Wal::released`] tells which batches are durable.
+//! The records that a core can add. Each call adds a record to the active batch and applies it to the index, so the
+//! index is ahead of the disk. [`Wal::released`] returns which batches are durable.
 
 use super::Wal;
 use super::index::{Location, Slot};
@@ -76,7 +76,7 @@ impl Wal {
         assert!(self.may_create(group, replica), "a replica id is never used twice");
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_creation(out, group, replica, configuration));
         let slot = self.index.create(group, replica, Arc::new(configuration.clone()));
-        self.touch(slot.expect("asked before"));
+        self.touch(slot.expect("`may_create` was checked above"));
         self.batch.sequence()
     }
 
@@ -91,7 +91,7 @@ impl Wal {
     #[must_use]
     pub fn may_create(&self, group: GroupId, replica: ReplicaId) -> bool {
         let used = self.index.removed.get(&group).is_some_and(|gone| replica <= *gone);
-        // If the group moved away, the log that it moved to knows which ids were used.
+        // If the group moved away, only the log that it moved to knows which ids were used.
         !used && self.index.slot(group).is_none() && !self.index.away.contains_key(&group)
     }
 
@@ -224,10 +224,10 @@ impl Wal {
     ) -> BatchSeq {
         let slot = self.slot(group, replica);
         let known = self.index.at(slot).snapshot();
-        assert!(known.is_none_or(|known| known.position != snapshot), "that snapshot is here already");
+        assert!(known.is_none_or(|known| known.position != snapshot), "the group already has this snapshot");
         if offset == 0 {
-            // A rewritten piece at offset 0 looks like the first piece of a new snapshot. So a piece without bytes
-            // marks that.
+            // A rewritten chunk at offset 0 looks like the first chunk of a new snapshot, so an empty chunk marks the
+            // real start.
             let begin = Chunk { group, replica, snapshot, offset, data: &[] };
             if let Some(location) = self.record(CHUNK_OVERHEAD_BYTES, |out| encode_chunk(out, &begin)) {
                 self.index.chunk(slot, snapshot, offset, 0, location);
@@ -266,8 +266,8 @@ impl Wal {
         }
     }
 
-    /// Peers have no echo: instead, a later batch records them again, so that the loss of one batch can't make them
-    /// unknown. Called before the active batch is written.
+    /// Records peers a second time in a later batch. Peer records have no echo, so the loss of one batch would
+    /// otherwise lose them. Called before the active batch is written.
     pub(super) fn repeat_peers(&mut self) {
         for node in self.batch.take_peers() {
             if self.room_for(RECORD_OVERHEAD_BYTES_MAX) {
@@ -288,15 +288,15 @@ impl Wal {
     /// Adds a record. Returns its location, or `None` if the log has failed.
     pub(super) fn record(&mut self, bytes_max: usize, encode: impl FnOnce(&mut AlignedBuf)) -> Option<Location> {
         assert!(self.batch.len() + bytes_max <= BATCH_BYTES_MAX, "a record fits a segment");
-        // Nothing recorded after a failure is ever written, so it need not take memory.
+        // Records are never written after a failure, so do not spend memory on them.
         if self.failure.is_none() { Some(self.batch.record(encode)) } else { None }
     }
 
     pub(super) fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
-        self.index.replica(group, replica).expect("a replica is recorded before anything of it is")
+        self.index.replica(group, replica).expect("the replica must be in this log")
     }
 
-    /// The next batch will begin with an echo of this group.
+    /// Schedules an echo of this group in the next batch.
     pub(super) fn touch(&mut self, slot: Slot) {
         self.batch.touch(&mut self.index, slot);
     }

@@ -1,14 +1,15 @@
-//! Room for records: in the active batch, and on a full disk.
+//! Determines whether there is space for a record, in the active batch and on a full disk.
 //!
-//! While the disk has no room for another segment, the active batch takes no more than the active segment has room for.
-//! So the batch can always be written, votes and terms can be recorded for long, and the log can be stopped.
+//! While the disk has no space for another segment, the active batch accepts only records that fit in the active
+//! segment. The batch can therefore always be written, votes and terms can still be recorded for a long time, and the
+//! log can be shut down.
 
 use super::Wal;
 use super::write::Closing;
 use crate::format::record::{ENTRY_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES_MAX};
 use crate::io::BLOCK_BYTES;
 
-/// What checkpoints and rewritten records leave of the last segment.
+/// The space in the last segment that checkpoints and rewritten records leave free for votes.
 const VOTES_BYTES: usize = 32 << 10;
 
 impl Wal {
@@ -59,8 +60,8 @@ impl Wal {
         self.pipeline.found_no_room(&self.config, &self.files) || self.is_cramped()
     }
 
-    /// Bytes that the active batch may still get if it must fit the active segment. The last block is kept for the
-    /// batch that marks a clean stop.
+    /// Returns how many more bytes the active batch may take if it must fit in the active segment. The last block is
+    /// reserved for the batch that marks a clean shutdown.
     pub(super) fn bytes_left(&self) -> usize {
         if !self.is_cramped() {
             return usize::MAX;
@@ -69,7 +70,7 @@ impl Wal {
         left.saturating_sub(self.batch.len() + BLOCK_BYTES)
     }
 
-    /// The same for checkpoints and rewritten records, which leave room for votes.
+    /// Like `bytes_left`, but for checkpoints and rewritten records, which must leave space for votes.
     pub(super) fn bytes_left_for_checkpoints(&self) -> usize {
         self.bytes_left().saturating_sub(VOTES_BYTES)
     }
@@ -80,8 +81,8 @@ impl Wal {
         self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.is_cramped())
     }
 
-    /// A clean stop does not wait for room. The next start finds the log as after a crash: what is missing was not
-    /// acknowledged.
+    /// Finishes a shutdown that would otherwise wait for disk space. The next startup then recovers as after a crash.
+    /// This is safe because the unwritten records were never acknowledged.
     pub(super) fn close_without_room(&mut self) {
         if self.is_closing() && self.awaits_room() {
             self.closing = Closing::Mark(self.writes.released());

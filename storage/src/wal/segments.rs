@@ -1,5 +1,5 @@
-//! From one segment to the next: the active one takes the batches, the next one is made meanwhile, and a segment that
-//! is garbage becomes a free file.
+//! The life cycle of segments. Batches are written to the active segment while the next segment is prepared. A segment
+//! that has become garbage is recycled or removed.
 
 use super::Wal;
 use super::files::{Handle, Preparation, path, short};
@@ -9,10 +9,11 @@ use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
 use crate::io::{BLOCK_BYTES, FileId, IoOp, SegmentNumber};
 use raftyard_raft::planted::{Bug, planted};
 
-/// A new segment is at most so many times longer than the active one: the first segment of a start is short.
+/// A new segment is normally at most this many times as long as the active segment. The first segment after startup is
+/// short.
 const GROWTH_MAX: u64 = 4;
 
-/// The segment that takes the batches.
+/// The segment that batches are written to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ActiveSegment {
     number: SegmentNumber,
@@ -24,7 +25,7 @@ pub(super) struct ActiveSegment {
 }
 
 impl ActiveSegment {
-    /// The segment with that header, whose next batch goes to `offset`.
+    /// Creates the active segment from its header. The next batch will be written at `offset`.
     pub(super) fn new(header: &SegmentHeader, file: FileId, offset: u64) -> ActiveSegment {
         ActiveSegment {
             number: header.number,
@@ -43,7 +44,7 @@ impl ActiveSegment {
         self.segment_bytes - self.offset
     }
 
-    /// Where the next batch goes: the number of the segment, and the offset there in bytes.
+    /// Returns the segment number and byte offset of the next batch.
     pub(super) fn end(&self) -> (u32, u32) {
         (short(self.number), u32::try_from(self.offset).expect("a segment fits 32 bits"))
     }
@@ -56,12 +57,12 @@ impl ActiveSegment {
         self.checksum_seed
     }
 
-    /// The place of the next batch.
+    /// Returns the address of the next batch.
     pub(super) fn place(&self, sequence: BatchSeq) -> BatchPlace {
         BatchPlace { segment: self.number, offset: self.offset, sequence }
     }
 
-    /// Makes room for a batch of so many bytes at the end.
+    /// Allocates `bytes` bytes for the next batch.
     pub(super) fn extend(&mut self, bytes: u64) {
         assert!(self.offset + bytes <= self.segment_bytes, "a batch ends within its segment");
         self.offset += bytes;
@@ -69,13 +70,12 @@ impl ActiveSegment {
 }
 
 impl Wal {
-    /// Makes the next segment the active one. Returns false if it is not ready, or too short for a batch of so many
-    /// bytes.
+    /// Makes the next segment active. Returns false if it is not ready or is too short for a batch of `bytes` bytes.
     pub(super) fn roll_over(&mut self, bytes: u64) -> bool {
         let Some((header, file)) = self.pipeline.ready() else { return false };
         let (number, segment_bytes) = (short(header.number), header.segment_bytes);
         if BATCHES_OFFSET + bytes > segment_bytes && !planted(Bug::SegmentTooShort) {
-            // It holds no batch, and no other segment names it.
+            // The segment can be removed, because it has no batch and no other segment refers to it.
             self.io.issue(Purpose::Discard, IoOp::Close(file));
             self.io.issue(Purpose::Discard, IoOp::Remove(path(self.config.wal, number)));
             self.pipeline.set_awaited(true);
@@ -90,9 +90,9 @@ impl Wal {
         true
     }
 
-    /// Begins to make the segment that follows the active one: out of a free file, if there is one.
+    /// Starts preparing the segment that follows the active segment. Recycles a free file if possible.
     pub(super) fn begin_next(&mut self) {
-        // A next segment that found no room was never named, so that its number is free.
+        // A next segment that ran out of space was never renamed, so its number can be used again.
         self.begin_segment((self.segment.number.0 + 1).max(self.pipeline.next_segment().0));
     }
 
@@ -110,8 +110,8 @@ impl Wal {
             number: SegmentNumber(number),
             segment_bytes: if usual && free.is_none() { self.grown_bytes() } else { wanted },
             salt: self.pipeline.salt(number),
-            // Where the active one will end is not known yet, so its whole length counts: the chain of sequences and
-            // checksums tells a whole end from a torn one.
+            // The real end of the active segment is not known yet, so its full length is recorded. Recovery uses the
+            // chain of sequence numbers and checksums to distinguish an intact end from a torn write.
             previous: Some(PreviousSegment { number: self.segment.number, end: self.segment.segment_bytes }),
             durable_upto: self.writes.durable_upto(),
             first: self.files.first(),
@@ -124,8 +124,9 @@ impl Wal {
         });
     }
 
-    /// Length of the next segment if it is a new file and no record needs a longer one: short enough to be zero-filled
-    /// before the active one is full, and long enough for the largest batch that a core may form.
+    /// Returns the length of the next segment if it is a new file and no record is oversized. The segment is short
+    /// enough to be zero-filled before the active segment is full, and long enough for the largest batch that a core
+    /// may build.
     fn grown_bytes(&self) -> u64 {
         let asked = self.config.batch_bytes_asked().map_or(u64::MAX, padded).max(padded(self.batch.len()));
         (GROWTH_MAX * self.segment.segment_bytes)
@@ -133,13 +134,14 @@ impl Wal {
             .min(self.config.segment_bytes)
     }
 
-    /// Goes on with the next segment and the reserve.
+    /// Continues preparing the next segment and the reserve.
     pub(super) fn advance_preparations(&mut self) {
-        // Batches that found no room come first.
+        // Batches that ran out of space have priority.
         if self.failure.is_some() || self.writes.are_short_of_room() {
             return;
         }
-        // There was no room for the next segment: a free file, or the usual length in place of a greater one, may do.
+        // If the next segment ran out of space, a free file may work now, or the configured length instead of a larger
+        // length.
         let usual = self.config.segment_bytes;
         let another = self.files.free_count() > 0 || self.pipeline.next_segment().1 > usual;
         if self.pipeline.is_over() && another && self.next_segment_bytes() == usual {
@@ -149,7 +151,7 @@ impl Wal {
         self.pipeline.advance(&self.config, &self.files, self.segment.segment_bytes, closing, &mut self.io);
     }
 
-    /// A segment is garbage: its file becomes free, or is removed.
+    /// Frees a segment that has become garbage. Its file is either kept for recycling or removed.
     pub(super) fn free_segment(&mut self, segment: u32) {
         let Some(file) = self.files.remove(segment) else { return };
         self.index.forget_segment(segment);
@@ -158,7 +160,8 @@ impl Wal {
             self.io.issue(Purpose::Discard, IoOp::Close(file));
         }
         let path = path(self.config.wal, segment);
-        // Several become free at once, after each checkpoint, and the log needs them all again before the next.
+        // Several segments become free at once after each checkpoint, and the log needs all of them again before the
+        // next checkpoint.
         let room = self.segment_bytes_wanted() + self.config.segment_bytes;
         let taken = self.files.bytes() + self.files.free_count() as u64 * self.config.segment_bytes;
         let wanted = self.files.free_count() < self.config.reserve_segments + 2 || taken < room;

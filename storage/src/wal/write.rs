@@ -1,4 +1,4 @@
-//! Submitting batches and releasing them, and a clean stop.
+//! Submits and releases batches, and shuts the log down cleanly.
 
 use super::Wal;
 use super::operations::Purpose;
@@ -8,13 +8,13 @@ use crate::format::BatchSeq;
 use crate::io::{IoOp, WriteMode};
 use raftyard_raft::planted::{Bug, planted};
 
-/// The progress of a clean stop.
+/// The progress of a clean shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
     No,
-    /// A checkpoint is being made.
+    /// The final checkpoint is being written.
     Checkpoint,
-    /// The batch that marks the clean stop is written.
+    /// The shutdown is complete once this batch is released. It is normally the batch that marks the clean shutdown.
     Mark(BatchSeq),
 }
 
@@ -23,7 +23,7 @@ impl Wal {
     /// and a segment has space for it. [`Wal::poll_io`] then returns the write. Otherwise, the batch stays open for
     /// more records, and the caller should try again after the next completion.
     pub fn submit(&mut self) {
-        // While the batch waits for a segment, the log adds nothing of its own to it.
+        // While the batch is waiting for a segment, the log adds no internal records to it.
         let waits = self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.pipeline.ready().is_none());
         if self.failure.is_some() || self.writes.count() >= self.config.depth || waits {
             return self.close_without_room();
@@ -84,7 +84,7 @@ impl Wal {
         }
     }
 
-    /// Issues the write of the active batch. Returns false if no segment has room for it yet.
+    /// Issues the write of the active batch. Returns false if no segment has space for it yet.
     fn write(&mut self, clean: bool) -> bool {
         if !clean {
             self.repeat_peers();
@@ -110,10 +110,10 @@ impl Wal {
         true
     }
 
-    /// The write of a batch succeeded. It is released when all batches before it are.
+    /// Handles a successful write. The batch is released once all earlier batches are released.
     pub(super) fn handle_written(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         self.writes.complete(sequence, buffer);
-        // After a failure nothing is released, not even what became durable: an earlier batch may be missing.
+        // After a failure, not even a durable batch is released, because an earlier batch may be missing.
         if self.failure.is_some() {
             return self.writes.handle_failure();
         }
@@ -124,7 +124,7 @@ impl Wal {
         fetches.handle_released(&mut source);
     }
 
-    /// The disk had no room for the write of a batch.
+    /// Handles a write of a batch that ran out of disk space.
     pub(super) fn handle_unwritten(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         if !self.writes.are_short_of_room() {
             let file = self.segment();
@@ -134,7 +134,7 @@ impl Wal {
         if self.failure.is_some() {
             return self.writes.handle_failure();
         }
-        // The reserve is for this: one of its files makes room.
+        // Remove a reserve file to free space for the batch.
         if let Some(free) = self.files.take_newest_free() {
             self.io.issue(Purpose::Discard, IoOp::Remove(free));
         }

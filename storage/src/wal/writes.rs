@@ -1,16 +1,19 @@
-//! The writes of batches, until the batches are released: in order, each when it and all before it are durable.
+//! Tracks the writes of batches until they are released. A batch is released when it and all earlier batches are
+//! durable.
 //!
-//! Some filesystems need room even to overwrite blocks that a file has: those that copy on write, or whose data goes
-//! through a journal. There the write of a batch can find no room. That is no failure of the log. The write may have
-//! left a part of the batch behind; but the batch was not acknowledged, and nothing else is written to its place: the
-//! same bytes go there again when there is room.
+//! Some filesystems need free space even to overwrite existing blocks, because they copy on write or journal data. On
+//! these filesystems, the write of a batch can run out of space. This does not fail the log. The write may have left
+//! part of the batch on disk, but the batch was not acknowledged and nothing else is written at its offset. The same
+//! bytes are written there again when space is available.
 //!
-//! A failed sync is another matter. The kernel may have dropped data that it had taken before, and reports that only
-//! once: the next sync would succeed without it. So an operation that is a sync and nothing else latches the log,
-//! whatever its error. Of a write with RWF_DSYNC the kernel does not say which part of it failed. So every batch that
-//! it may have dropped is written again: all that are not released, also those whose own write succeeded, because of
-//! two syncs at the same time only the first one gets the error. Batches before these were synced with success. The new
-//! writes have a separate sync, whose failure can be told from that of a write.
+//! A failed fsync is different. The kernel may have dropped data that it accepted earlier, and it reports this only
+//! once, so the next fsync would succeed without that data. Any error from a pure fsync operation therefore fails the
+//! log permanently.
+//!
+//! For a write with `RWF_DSYNC`, the kernel does not report whether the write or the sync failed. Every batch that the
+//! kernel may have dropped is therefore written again. That means all unreleased batches, even if their own write
+//! succeeded, because only the first of two concurrent syncs gets the error. Released batches were synced successfully.
+//! The repeated writes use a separate fsync, so that its failure can be distinguished from a failed write.
 
 use super::config::WalConfig;
 use super::operations::{Operations, Purpose};
@@ -24,31 +27,31 @@ use std::collections::VecDeque;
 struct Submitted {
     sequence: BatchSeq,
     file: FileId,
-    /// Its segment, and where it starts there, in bytes.
+    /// The batch's segment and byte offset.
     starts: (u32, u32),
     complete: bool,
     /// Whether it must be written again.
     again: bool,
-    /// Its bytes, while no write of it is in flight.
+    /// The batch's bytes. `None` while a write of the batch is in flight.
     buffer: Option<AlignedBuf>,
 }
 
-/// The batches that are not released yet, and the last one that is.
+/// The unreleased batches, and the sequence number of the last released batch.
 #[derive(Debug)]
 pub(super) struct Writes {
-    /// By sequence. Invariant: at most `WalConfig::depth`.
+    /// Ordered by sequence number. Invariant: there are at most `WalConfig::depth` batches.
     submitted: VecDeque<Submitted>,
     released: BatchSeq,
-    /// What the next batch may claim as durable. Follows `released` unless durability is off.
+    /// The `durable_upto` value for the next batch. It equals `released` unless fsync is disabled.
     durable_upto: BatchSeq,
-    /// Whether one of them found no room on the disk.
+    /// Whether the write of an unreleased batch ran out of disk space.
     short_of_room: bool,
-    /// Empty ones, for the next batches.
+    /// Buffers that the next batches can reuse.
     buffers: Vec<AlignedBuf>,
 }
 
 impl Writes {
-    /// All batches up to `released` are durable.
+    /// Creates the tracker for a log whose batches up to `released` are durable.
     pub(super) fn new(released: BatchSeq, depth: usize) -> Writes {
         Writes {
             submitted: VecDeque::with_capacity(depth),
@@ -72,12 +75,12 @@ impl Writes {
         self.submitted.len()
     }
 
-    /// Where the first batch that is not released starts: its segment, and the offset there in bytes.
+    /// Returns the segment and byte offset of the first unreleased batch.
     pub(super) fn first_start(&self) -> Option<(u32, u32)> {
         self.submitted.front().map(|batch| batch.starts)
     }
 
-    /// Whether a batch found no room when it was written, and has to be written again.
+    /// Returns whether a batch ran out of disk space and has to be written again.
     pub(super) fn are_short_of_room(&self) -> bool {
         self.short_of_room
     }
@@ -87,21 +90,21 @@ impl Writes {
         self.buffers.pop().unwrap_or_default()
     }
 
-    /// The write of the next batch was issued.
+    /// Notes that the write of the next batch was issued.
     pub(super) fn submit(&mut self, sequence: BatchSeq, file: FileId, starts: (u32, u32)) {
         self.submitted.push_back(Submitted { sequence, file, starts, complete: false, again: false, buffer: None });
     }
 
-    /// The write of a batch succeeded.
+    /// Notes that the write of a batch succeeded.
     pub(super) fn complete(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         let batch = self.submitted.iter_mut().find(|batch| batch.sequence == sequence);
         let batch = batch.expect("a batch in flight is submitted");
         (batch.complete, batch.buffer) = (!batch.again, Some(buffer));
     }
 
-    /// Releases the batches that are durable together with all before them.
+    /// Releases each durable batch whose predecessors are all durable too.
     pub(super) fn release(&mut self, config: &WalConfig) {
-        // In order: a batch counts only when all before it are durable, because recovery cuts at the first gap.
+        // Batches must be released in order, because recovery truncates the log at the first gap.
         while let Some(first) = self.submitted.pop_front_if(|first| first.complete) {
             assert_eq!(first.sequence, self.released.next(), "batches are released in the order of their sequence");
             self.released = first.sequence;
@@ -123,8 +126,8 @@ impl Writes {
         }
     }
 
-    /// The write of a batch found no room. It is written again, and so is every other batch that is not released,
-    /// whether or not its own write succeeds.
+    /// Handles a write that ran out of disk space. Marks all unreleased batches to be written again, even if their own
+    /// write succeeds.
     pub(super) fn handle_no_room(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         self.short_of_room = true;
         for batch in &mut self.submitted {
@@ -134,7 +137,7 @@ impl Writes {
         batch.expect("a batch in flight is submitted").buffer = Some(buffer);
     }
 
-    /// Writes batches again after one found no room, once no write of a batch is in flight.
+    /// Writes the marked batches again, once no write of a batch is in flight.
     pub(super) fn write_again(&mut self, config: &WalConfig, io: &mut Operations) {
         if !self.short_of_room || io.is_writing_batches() {
             return;
@@ -149,12 +152,12 @@ impl Writes {
         }
     }
 
-    /// The write of a batch failed, or was cancelled.
+    /// Forgets a batch whose write failed or was cancelled.
     pub(super) fn drop_batch(&mut self, sequence: BatchSeq) {
         self.submitted.retain(|batch| batch.sequence != sequence);
     }
 
-    /// The log has failed: nothing is released or written any more, so that only writes in flight are waited for.
+    /// Forgets all batches without a write in flight. The log has failed, so nothing more will be released or written.
     pub(super) fn handle_failure(&mut self) {
         self.submitted.retain(|batch| batch.buffer.is_none());
         self.short_of_room = false;

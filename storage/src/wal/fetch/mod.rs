@@ -1,8 +1,8 @@
-//! Fetches: reading entries and snapshots back while the log runs.
+//! Fetches read entries and snapshots back while the log is running.
 //!
-//! It must never read what is not released yet, and never trust what it read: every record is checked by its checksum
-//! and compared with what the index expects. Nor must it report an entry as lost because the disk was away for a
-//! moment: the core would drop the group's log from there on.
+//! A fetch must never read a batch that has not been released. It must not trust the bytes that it reads: every record
+//! is verified against its checksum and compared with the index. It also must not report an entry as lost after a
+//! transient disk error, because the core would then truncate the group's log at that entry.
 
 mod records;
 mod refusals;
@@ -23,7 +23,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
 use windows::{Request, Windows};
 
-/// Fetches under way at a time. After a start a core fetches for all its groups at once.
+/// The maximum number of fetches in flight. After startup, a core fetches for all of its groups at once.
 const FETCHES_MAX: usize = 256;
 
 /// Identifies one fetch.
@@ -70,36 +70,37 @@ pub enum FetchError {
 /// The fetches of a log.
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    /// Number of the last fetch or window.
+    /// The last number that was assigned to a fetch or a window.
     last_number: u64,
     /// Fetches of records that are not released yet.
     deferred: Vec<Wanted>,
-    /// Fetches that wait until fewer are under way, by the location of their first record: after a start a core fetches
-    /// for all its groups, and in this order it reads its log once, whatever order they come in.
+    /// Fetches that wait until fewer fetches are in flight, ordered by the location of their first record. After
+    /// startup, a core fetches for all of its groups. This order lets it read the log in one pass, regardless of the
+    /// order of the requests.
     waiting: BTreeMap<Turn, Wanted>,
-    /// The last one that was begun out of `waiting`.
+    /// The key of the fetch that was last started from `waiting`.
     last_turn: Turn,
-    /// Fetches under way, by their numbers.
+    /// The fetches in flight, by number.
     under_way: FxHashMap<u64, Fetch>,
     windows: Windows,
     refusals: Refusals,
     done: VecDeque<Fetched>,
 }
 
-/// Segment, offset there in bytes, and number of the fetch.
+/// A segment, a byte offset in that segment, and the number of a fetch.
 type Turn = (u32, u32, u64);
 
-/// What fetches read from.
+/// The parts of the log that fetches borrow.
 pub(super) struct Source<'a> {
     index: &'a Index,
     files: &'a mut Files,
     io: &'a mut Operations,
-    /// Where the first batch that is not released starts, or will start: its segment, and the offset there in bytes.
+    /// The segment and byte offset at which the first unreleased batch starts or will start.
     unreleased_from: (u32, u32),
 }
 
 impl Source<'_> {
-    /// Whether the batch with that record is released.
+    /// Returns whether the batch that contains the record has been released.
     fn is_released(&self, location: Location) -> bool {
         location.segment != IN_ACTIVE_BATCH && (location.segment, location.offset) < self.unreleased_from
     }
@@ -139,7 +140,7 @@ impl Wal {
         fetches.poll(&mut source)
     }
 
-    /// The fetches, and what they read from.
+    /// Borrows the fetches together with the parts of the log that they read from.
     pub(super) fn fetches(&mut self) -> (&mut Fetches, Source<'_>) {
         let unreleased_from = self.unreleased_from();
         let Wal { index, files, io, fetches, .. } = self;
@@ -205,19 +206,19 @@ impl Fetches {
         }
     }
 
-    /// More batches are released.
+    /// Retries the deferred fetches after more batches were released.
     pub(super) fn handle_released(&mut self, source: &mut Source<'_>) {
         for wanted in std::mem::take(&mut self.deferred) {
             self.begin(wanted, source);
         }
     }
 
-    /// A segment is freed.
+    /// Forgets the read errors of a segment that was freed.
     pub(super) fn forget_segment(&mut self, segment: u32) {
         self.refusals.forget_segment(segment);
     }
 
-    /// One of the reads of a fetch has ended.
+    /// Handles the completion of one read of a fetch.
     pub(super) fn handle_read(
         &mut self,
         number: u64,
@@ -241,7 +242,7 @@ impl Fetches {
             return self.begin(Wanted { again: true, ..wanted }, source);
         }
         let result = self.count_refusals(&wanted, location, result);
-        // If the record was recorded again in the meantime, it is read there.
+        // If the record was relocated in the meantime, read it from its new location.
         let moved = matches!(result, Err(FetchError::Gone))
             && wanted.find(source.index).is_some_and(|(_, runs)| runs.first().map(|run| run.location) != location);
         if moved {
@@ -250,7 +251,7 @@ impl Fetches {
         self.done.push_back(Fetched { id: wanted.id, group: wanted.group, result });
     }
 
-    /// A location that the disk has refused to read too often is lost.
+    /// Counts read errors, and reports a location as lost once it has failed too often.
     fn count_refusals(
         &mut self,
         wanted: &Wanted,

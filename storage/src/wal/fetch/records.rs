@@ -1,5 +1,4 @@
-//! The records of one fetch: their locations, the reads for them, and the entries or the piece of a snapshot that they
-//! hold.
+//! One fetch: locates its records, plans the reads, and decodes the entries or the snapshot chunk.
 
 use super::{FetchError, FetchId, FetchedData};
 use crate::aligned::AlignedBuf;
@@ -9,23 +8,23 @@ use crate::wal::files::Span;
 use crate::wal::index::{Index, Location, Run};
 use raftyard_raft::{Entry, GroupId, LogIndex, ReplicaId};
 
-/// Reads of one fetch, at most; the rest is fetched by the next.
+/// The maximum number of reads per fetch. The remaining entries need another fetch.
 const READS_MAX: usize = 16;
-/// Records of one fetch, at most.
+/// The maximum number of records per fetch.
 const RECORDS_MAX: usize = 1024;
-/// Records that lie no further apart are read together.
+/// Records that are at most this far apart share one read.
 const GAP_BYTES_MAX: u64 = 16 << 10;
-/// A read is not made longer than this by what lies close.
+/// Nearby records are merged into a read only up to this length.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// What a caller asked for.
+/// A caller's request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wanted {
     pub(super) id: FetchId,
     pub(super) group: GroupId,
     pub(super) what: What,
-    /// Whether this is the second attempt, for the first record alone: the first attempt failed, or did not read what
-    /// was written. The disk may have failed at a record close by, or read from a wrong place.
+    /// Whether this is the second attempt, which reads only the first record. The first attempt failed or returned
+    /// wrong data, possibly because of a bad sector in a nearby record or a misdirected read.
     pub(super) again: bool,
 }
 
@@ -36,7 +35,7 @@ pub(super) enum What {
 }
 
 impl Wanted {
-    /// The replica, and the runs to read; `None` if the log does not have what is wanted.
+    /// Returns the replica and the runs to read, or `None` if the log does not have the requested data.
     pub(super) fn find(&self, index: &Index) -> Option<(ReplicaId, Vec<Run>)> {
         let tracked = index.at(index.slot(self.group)?);
         let runs: Vec<Run> = match self.what {
@@ -65,7 +64,7 @@ impl Wanted {
     }
 }
 
-/// One fetch under way.
+/// A fetch in flight.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) wanted: Wanted,
@@ -82,7 +81,7 @@ struct Read {
 }
 
 impl Fetch {
-    /// Fetches the records of these runs, as many as `READS_MAX` reads bring.
+    /// Plans the reads for as many of the runs as `READS_MAX` reads can cover.
     pub(super) fn new(wanted: Wanted, replica: ReplicaId, mut runs: Vec<Run>) -> Fetch {
         let mut reads: Vec<Read> = Vec::new();
         let mut kept = 0;
@@ -103,7 +102,7 @@ impl Fetch {
         Fetch { wanted, replica, runs, reads, failed: None }
     }
 
-    /// What has to be read.
+    /// Returns the byte ranges to read.
     pub(super) fn spans(&self) -> Vec<Span> {
         self.reads.iter().map(|read| read.span).collect()
     }
@@ -113,7 +112,7 @@ impl Fetch {
         self.runs.first().map(|run| run.location)
     }
 
-    /// One of its reads has ended. Says whether all have.
+    /// Handles the completion of one read. Returns whether all reads have completed.
     pub(super) fn handle_read(&mut self, read: usize, result: Result<AlignedBuf, IoError>) -> bool {
         self.reads[read].bytes = Some(result.unwrap_or_else(|error| {
             self.failed = Some(error);
@@ -122,7 +121,8 @@ impl Fetch {
         self.reads.iter().all(|read| read.bytes.is_some())
     }
 
-    /// The result, once all reads have ended: as much as could be read and the log still has.
+    /// Returns the result once all reads have completed. It has the entries that were readable and that are still in
+    /// the log.
     pub(super) fn outcome(&self, index: &Index) -> Result<FetchedData, FetchError> {
         let slot = index.slot(self.wanted.group).ok_or(FetchError::Gone)?;
         let tracked = index.at(slot);
@@ -140,7 +140,7 @@ impl Fetch {
                 if !entries.is_empty() {
                     break;
                 }
-                // The entries may have been recorded again, or dropped, since the read began.
+                // The entries may have been relocated or dropped since the read started.
                 if !tracked.runs.between(first, first).any(|now| now.location == run.location) {
                     return Err(FetchError::Gone);
                 }
@@ -151,7 +151,7 @@ impl Fetch {
                 if entry.index != expected || entry.index > last || entry.index > run.last() {
                     continue;
                 }
-                // Other entries may have replaced them.
+                // The entries may have been replaced in the meantime.
                 if tracked.term(entry.index) != Some(entry.term) {
                     return if entries.is_empty() { Err(FetchError::Gone) } else { Ok(FetchedData::Entries(entries)) };
                 }
@@ -177,7 +177,7 @@ impl Fetch {
         read.bytes.as_ref()?.get(at..at.checked_add(len)?)
     }
 
-    /// The record of a run, if it is what the index expects.
+    /// Decodes the record of a run. Returns `None` unless the record matches the index.
     fn entries_of(&self, run: &Run) -> Option<GroupRecord<'_>> {
         match decode_any(self.bytes(run.location)?).ok()? {
             Record::Group(record) | Record::Relocated(record) => {
@@ -191,13 +191,14 @@ impl Fetch {
         }
     }
 
-    /// Why entries from `first` on could not be read: the disk refused, or lost them.
+    /// Returns the error for unreadable entries starting at `first`: an I/O error if a read failed, and otherwise a
+    /// loss.
     fn unread(&self, first: LogIndex) -> FetchError {
         self.failed.map_or(FetchError::Lost { first }, FetchError::Io)
     }
 
     fn chunk(&self, offset: u64) -> Result<FetchedData, FetchError> {
-        let location = self.runs.first().expect("a chunk stands in one location").location;
+        let location = self.runs.first().expect("a chunk has one location").location;
         match self.bytes(location).map(decode_any) {
             Some(Ok(Record::Chunk(Chunk { group, replica, offset: at, data, .. })))
                 if (group, replica, at) == (self.wanted.group, self.replica, offset) =>
@@ -209,7 +210,7 @@ impl Fetch {
     }
 }
 
-/// Whether blocks of its segment can be read with a span.
+/// Returns whether `span` can be extended to cover the given blocks of its segment.
 fn takes(span: &Span, offset: u64, len: u64) -> bool {
     let end = span.offset + span.len;
     offset >= span.offset && offset <= end + GAP_BYTES_MAX && offset + len - span.offset <= READ_BYTES_MAX

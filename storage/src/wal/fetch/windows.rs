@@ -1,7 +1,9 @@
-//! Windows: one read for the small reads of several fetches that lie close together. After a start a core reads a
-//! little of every group, and a batch has records of thousands of groups: without windows, each would cost a read.
+//! A window is one large read that serves small, nearby reads of several fetches. After startup, a core reads a little
+//! data for every group, and one batch can hold records of thousands of groups. Without windows, each group would cost
+//! a separate read.
 //!
-//! A window must never answer for batches that were not released when it was read: they may have been written since.
+//! A window must never serve batches that were unreleased when it was read, because they may have been written since
+//! then.
 
 use super::{Fetches, Source};
 use crate::aligned::AlignedBuf;
@@ -10,9 +12,9 @@ use crate::wal::files::{ReadFor, Span};
 
 /// Windows start at multiples of this, in bytes.
 const WINDOW_BYTES: u64 = 128 << 10;
-/// Windows that are kept while any fetch is under way.
+/// The maximum number of windows that are cached while any fetch is in flight.
 const WINDOWS_MAX: usize = 16;
-/// While fewer fetches are under way, each reads only what it needs.
+/// With fewer fetches in flight than this, each fetch reads only the blocks that it needs.
 const FETCHES_MIN: usize = 4;
 
 /// One read of a fetch.
@@ -27,9 +29,9 @@ pub(super) struct Request {
 #[derive(Debug)]
 struct Window {
     number: u64,
-    /// Only released batches.
+    /// Covers only released batches.
     span: Span,
-    /// Reads that wait for it.
+    /// The reads that are waiting for this window.
     waiting: Vec<Request>,
     content: Option<AlignedBuf>,
 }
@@ -40,7 +42,7 @@ impl Window {
         segment == span.segment && offset <= span.offset && span.offset + span.len <= offset + len
     }
 
-    /// A copy of what a read needs, if it is there.
+    /// Returns a copy of the bytes in `span`, if the window has them.
     fn copy(&self, span: &Span) -> Option<AlignedBuf> {
         let start = usize::try_from(span.offset - self.span.offset).ok()?;
         let bytes = self.content.as_ref()?.get(start..start + usize::try_from(span.len).ok()?)?;
@@ -50,14 +52,14 @@ impl Window {
     }
 }
 
-/// The windows of a log, the oldest one first.
+/// The windows of a log, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Windows {
     windows: Vec<Window>,
 }
 
 impl Windows {
-    /// No fetch is under way any more: frees the memory of the windows.
+    /// Frees the cached windows. Called when no fetch is in flight.
     pub(super) fn clear(&mut self) {
         self.windows.retain(|window| window.content.is_none());
     }
@@ -72,7 +74,7 @@ impl Windows {
 }
 
 impl Fetches {
-    /// Reads for a fetch: from a window, if there are enough fetches for one.
+    /// Performs one read of a fetch. The read uses a window if enough fetches are in flight.
     pub(super) fn read(&mut self, request: Request, source: &mut Source<'_>) {
         let Request { fetch, read, span } = request;
         if let Some(window) = self.windows.windows.iter_mut().find(|window| window.holds(&span)) {
@@ -103,7 +105,7 @@ impl Fetches {
         }
     }
 
-    /// A window was read, or could not be.
+    /// Handles the completion of a window's read.
     pub(in crate::wal) fn handle_window(
         &mut self,
         number: u64,
@@ -115,7 +117,7 @@ impl Fetches {
         let waiting = std::mem::take(&mut windows[at].waiting);
         match result {
             Ok(buffer) => windows[at].content = Some(buffer),
-            // One bad sector may be the cause, which most of the fetches do not need.
+            // The cause may be one bad sector that most of the fetches do not need, so they retry separately.
             Err(_) => drop(windows.remove(at)),
         }
         for request in waiting {

@@ -1,6 +1,6 @@
-//! The files of a log: its segments, which of them are open or being read, and the files that are free.
+//! The files of a log: its segments, their open handles and reads in flight, and the free files.
 //!
-//! It must never free a file that is being read or that a batch may still name.
+//! A file must never be freed while it is being read or while a batch may still refer to it.
 
 mod pipeline;
 mod preparation;
@@ -29,23 +29,23 @@ pub(crate) struct SegmentFile {
     pub(crate) handle: Handle,
     /// Its length in bytes.
     pub(crate) bytes: u64,
-    /// Reads that are in flight or wait for it to be open.
+    /// The number of reads that are in flight or are waiting for the file to be opened.
     pub(crate) reads: u32,
 }
 
-/// Files of the reserve are numbered from here on, above all segments.
+/// Reserve files are numbered from this value upwards, above all segment numbers.
 pub(crate) const RESERVE_NUMBERS: u64 = 1_000_000_000_000_000;
-/// The file that is kept for a start on a full disk. It is never written again, only removed.
+/// The opening reserve: the file that holds space for a startup on a full disk. It is never reused, only removed.
 pub(crate) const OPENING_RESERVE: SegmentNumber = SegmentNumber(RESERVE_NUMBERS);
-/// Its length; a start that needs it makes do with as little as it can.
+/// The range of lengths of the opening reserve. A startup that needs the reserve uses as little space as possible.
 const OPENING_RESERVE_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=1 << 20;
 
-/// Length of that file where the disk has room; 0 if no reserve is kept.
+/// Returns the length of the opening reserve if the disk has enough space, or 0 if no reserve is kept.
 pub(crate) fn opening_reserve_bytes(config: &WalConfig) -> u64 {
     if config.reserve_segments == 0 { 0 } else { config.segment_bytes.min(*OPENING_RESERVE_BYTES.end()) }
 }
 
-/// The length to try next where the disk had no room for `bytes`.
+/// Returns the length to try next after the disk had no space for `bytes` bytes.
 pub(crate) fn less_opening_reserve(bytes: u64) -> u64 {
     (bytes / 2).next_multiple_of(BLOCK_BYTES as u64).max(*OPENING_RESERVE_BYTES.start())
 }
@@ -57,26 +57,27 @@ pub(crate) struct Files {
     segments: BTreeMap<u32, SegmentFile>,
     /// The first segment of the log; older ones wait to be freed.
     first: SegmentNumber,
-    /// The first segment that this process made. Invariant: the file of an older one is never written again.
+    /// The first segment that this process created. Invariant: the files of older segments are never written again.
     own_from: SegmentNumber,
-    /// Bytes of all segments, kept because every batch needs the sum.
+    /// The total size of all segments. It is cached because every batch needs it.
     bytes: u64,
     /// Segments whose files are open or being opened, the most recently used last.
     open: Vec<u32>,
     /// Reads whose segment is being opened.
     opening: Vec<Awaiting>,
-    /// Reads without an outcome by their numbers: what each is for, and its segment.
+    /// The purpose and the segment of each incomplete read, keyed by the read's number.
     in_flight: FxHashMap<u64, (ReadFor, u32)>,
     last_read: u64,
-    /// Files that were segments, to become segments again: the first one next. They have the usual length, and all of
-    /// their blocks are written and durable. Invariant: this process made them.
+    /// Files that can be recycled as segments, in the order of use. They have the configured length, and all of their
+    /// blocks are written and durable. Invariant: this process created them.
     free: VecDeque<FilePath>,
-    /// Whether there is a file kept for a start on a full disk.
+    /// Whether the opening reserve exists.
     opening_reserve: bool,
 }
 
 impl Files {
-    /// A log that begins with segment `first`, none added yet. This process made those from `own_from` on.
+    /// Creates an empty set for a log whose first segment is `first`. This process creates the segments from `own_from`
+    /// on.
     pub(crate) fn new(wal: WalId, first: SegmentNumber, own_from: SegmentNumber) -> Files {
         Files {
             wal,
@@ -98,12 +99,12 @@ impl Files {
         self.first
     }
 
-    /// The log begins with this segment from now on.
+    /// Makes `segment` the first segment of the log.
     pub(crate) fn set_first(&mut self, segment: u32) {
         self.first = SegmentNumber(u64::from(segment));
     }
 
-    /// Whether this process made the segment.
+    /// Returns whether this process created the segment.
     pub(crate) fn is_own(&self, segment: u32) -> bool {
         SegmentNumber(u64::from(segment)) >= self.own_from
     }
@@ -113,12 +114,12 @@ impl Files {
         self.free.len()
     }
 
-    /// The file that becomes a segment next.
+    /// Takes the free file that is next in line to become a segment.
     pub(crate) fn take_free(&mut self) -> Option<FilePath> {
         self.free.pop_front()
     }
 
-    /// The file that would become a segment last, to be removed.
+    /// Takes the free file that is last in line, so that the caller can remove it.
     pub(crate) fn take_newest_free(&mut self) -> Option<FilePath> {
         self.free.pop_back()
     }
@@ -127,7 +128,7 @@ impl Files {
         self.free.push_back(file);
     }
 
-    /// Whether there is a file kept for a start on a full disk.
+    /// Returns whether the opening reserve exists.
     pub(crate) fn has_opening_reserve(&self) -> bool {
         self.opening_reserve
     }
@@ -160,7 +161,7 @@ impl Files {
         self.segments.keys().next().copied()
     }
 
-    /// The segment after that one.
+    /// Returns the segment that follows `segment`.
     pub(crate) fn after(&self, segment: u32) -> Option<u32> {
         self.segments.range(segment + 1..).next().map(|(number, _)| *number)
     }
@@ -172,20 +173,21 @@ impl Files {
         Some(removed)
     }
 
-    /// Bytes of all segments.
+    /// Returns the total size of all segments.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Bytes of that segment and all after it.
+    /// Returns the total size of `segment` and all later segments.
     pub(crate) fn bytes_from(&self, segment: u32) -> u64 {
         self.bytes - self.segments.range(..segment).map(|(_, file)| file.bytes).sum::<u64>()
     }
 }
 
-/// Segments are numbered from one, and no log reaches 2^32 of them: at 64 MiB each that is 256 exabytes. Opening checks it.
+/// Converts a segment number to 32 bits. No log reaches 2^32 segments, which at 64 MiB each would be 256 PiB. The
+/// number is checked when the log is opened.
 pub(crate) fn short(number: SegmentNumber) -> u32 {
-    u32::try_from(number.0).expect("checked when the log was opened, and it makes no 2^31 segments while it runs")
+    u32::try_from(number.0).expect("the number was below 2^31 when the log was opened")
 }
 
 pub(crate) fn path(wal: WalId, segment: u32) -> FilePath {

@@ -1,7 +1,7 @@
-//! The next segment and the files of the reserve, which are made ahead while the log runs.
+//! Prepares the next segment and the reserve files ahead of time while the log is running.
 //!
-//! Zero-filling is paced by the bytes of the batches, without a clock. A disk without room, or a process without
-//! descriptors, is no failure of the log: the file is removed, or waits.
+//! Zero-filling is paced by the number of bytes written in batches, not by a clock. Running out of disk space or file
+//! descriptors does not fail the log. Without space, the partial file is removed. Without a descriptor, the step waits.
 
 use super::preparation::Preparation;
 use super::{Files, OPENING_RESERVE, RESERVE_NUMBERS, lacks_descriptors, less_opening_reserve, opening_reserve_bytes};
@@ -12,37 +12,37 @@ use crate::wal::config::WalConfig;
 use crate::wal::error::{WalFailure, is_no_room};
 use crate::wal::operations::{Operations, Purpose};
 
-/// Most zeroes that one operation writes while the log runs.
+/// The maximum number of bytes that one operation zero-fills while the log is running.
 const ZERO_PIECE_BYTES_MAX: u64 = 4 << 20;
 
-/// The files that are made ahead.
+/// The files that are being prepared ahead of time.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
-    /// The salts of segments come from it.
+    /// The seed from which segment salts are derived.
     seed: u64,
-    /// The next segment, in the making or ready.
+    /// The next segment, which is being prepared or is ready.
     next: Preparation,
-    /// A file for the reserve in the making.
+    /// The reserve file that is being prepared.
     reserve: Option<Preparation>,
-    /// Whether a batch waits for the next segment: then it is made as fast as it can be.
+    /// Whether a batch is waiting for the next segment. If so, the segment is prepared as fast as possible.
     awaited: bool,
-    /// Whether there was no room for the next segment when it was last tried, or for more of the active one when the
-    /// log was opened. The log stays within the active segment until the next one is there.
+    /// Whether the last attempt to create the next segment ran out of space, or startup had to shorten the active
+    /// segment for lack of space. The log then stays within the active segment until the next segment is ready.
     refused: bool,
-    /// Whether an attempt to refill the reserve has found no room since the reserve was last complete.
+    /// Whether an attempt to replenish the reserve has run out of space since the reserve was last complete.
     reserve_refused: bool,
-    /// Whether the warning was logged that the disk is full: once, however often it is tried again.
+    /// Whether the disk-full warning has been logged. Retries do not repeat the warning.
     warned: bool,
-    /// Bytes of zeroes that may be written now.
+    /// The number of bytes that may currently be zero-filled.
     zero_budget: u64,
-    /// Length of the file that is kept for a start on a full disk, if it has to be made; 0: none is kept.
+    /// The length with which to create the opening reserve if it is missing, or 0 if no reserve is kept.
     opening_reserve_bytes: u64,
-    /// How many files for the reserve were ever numbered.
+    /// The number of reserve file numbers that have been assigned.
     spares: u64,
 }
 
 impl Pipeline {
-    /// Nothing is made yet. `refused`: the disk had no room for more of the active segment.
+    /// Creates an idle pipeline. `refused` means that the active segment was shortened for lack of space.
     pub(crate) fn new(config: &WalConfig, seed: u64, refused: bool) -> Pipeline {
         Pipeline {
             seed,
@@ -63,7 +63,7 @@ impl Pipeline {
         self.next.ready()
     }
 
-    /// Number and length of the next segment; the number is 0 before the first one is begun.
+    /// Returns the number and length of the next segment. The number is 0 until the first preparation starts.
     pub(crate) fn next_segment(&self) -> (u64, u64) {
         self.next.segment()
     }
@@ -77,24 +77,24 @@ impl Pipeline {
         salt(self.seed, number)
     }
 
-    /// Whether the next segment found no room, and its file is removed.
+    /// Returns whether the next segment ran out of space and its file has been removed.
     pub(crate) fn is_over(&self) -> bool {
         self.next.is_over()
     }
 
-    /// Begins the next segment.
+    /// Starts preparing the next segment.
     pub(crate) fn begin(&mut self, next: Preparation) {
         self.next = next;
     }
 
-    /// The next segment needs a new file. If the reserve found no room, this file probably finds none either, so the log
-    /// stays within the active segment until the file exists. Otherwise it could fill that segment before it learns of
-    /// the failure, and have no room left for the records that free space.
+    /// Notes that the next segment needs a new file. If the reserve ran out of space, this file probably will too, so
+    /// the log stays within the active segment until the file exists. Otherwise, the log could fill the active segment
+    /// before it learns of the failure, and have no space left for the records that free space.
     pub(crate) fn handle_reserve_empty(&mut self) {
         self.refused |= self.reserve_refused;
     }
 
-    /// The next segment has become the active one.
+    /// Notes that the next segment has become the active segment.
     pub(crate) fn handle_taken(&mut self) {
         (self.awaited, self.refused) = (false, false);
     }
@@ -108,12 +108,12 @@ impl Pipeline {
         self.awaited = awaited;
     }
 
-    /// Whether there is no next segment, because the disk has no room for one.
+    /// Returns whether the next segment is unavailable for lack of disk space.
     pub(crate) fn is_refused(&self) -> bool {
         self.refused && self.next.ready().is_none()
     }
 
-    /// Whether the next segment or a file of the reserve found no room on the disk.
+    /// Returns whether the next segment or a reserve file ran out of disk space.
     pub(crate) fn found_no_room(&self, config: &WalConfig, files: &Files) -> bool {
         let no_reserve = self.lacks_reserve(config, files) && self.found_no_room_for_reserve();
         no_reserve || self.next.found_no_room()
@@ -123,19 +123,21 @@ impl Pipeline {
         self.reserve.as_ref().is_some_and(Preparation::found_no_room)
     }
 
-    /// Tries again to make what found no room. A next segment that [is over](Self::is_over) has to be begun anew.
+    /// Retries the files that ran out of space. If the next segment [is over](Self::is_over), the caller must start it
+    /// again.
     pub(crate) fn retry(&mut self) {
         self.reserve.take_if(|reserve| reserve.is_over());
         self.reserve.iter_mut().for_each(|reserve| reserve.wait(false));
         self.next.wait(false);
     }
 
-    /// A batch of so many bytes was written, so twice as many bytes of zeroes may be.
+    /// Notes that a batch of `bytes` bytes was written, which allows twice as many bytes to be zero-filled.
     pub(crate) fn handle_written(&mut self, bytes: u64) {
         self.zero_budget = (self.zero_budget + 2 * bytes).min(2 * ZERO_PIECE_BYTES_MAX);
     }
 
-    /// Goes on with everything that no operation is in flight for. `segment_bytes`: length of the active segment.
+    /// Issues the next step for each file that has no operation in flight. `segment_bytes` is the length of the active
+    /// segment.
     pub(crate) fn advance(
         &mut self,
         config: &WalConfig,
@@ -146,19 +148,21 @@ impl Pipeline {
     ) {
         let piece = self.zero_piece(config);
         self.reserve_refused &= self.lacks_reserve(config, files);
-        // The last room on the disk is for the file that is kept for a start: without that, no start would find any.
+        // The opening reserve has priority for the last free space, because without it the next startup would find no
+        // space.
         let yields = self.lacks_opening_reserve(files) && self.found_no_room_for_reserve() && self.next.is_opening();
         self.refused |= yields;
         if !io.is_in_flight(Purpose::Next) && !yields {
             let op = self.next.next_op(match piece {
                 _ if self.awaited || self.refused => Some(ZERO_PIECE_BYTES_MAX),
-                // The first segment of a start is short: at the usual pace the next one would not be ready in time.
+                // The first segment after startup is short, so at the normal pace the next segment would not be ready
+                // in time.
                 None if self.next.is_longer_than(segment_bytes) => Some(config.zero_chunk_bytes),
                 piece => piece,
             });
             self.issue(Purpose::Next, op, io);
         }
-        // The file that is kept for a start is small, and is made before anything else takes the room.
+        // The opening reserve is small, and is created before other files use up the space.
         let small = self.lacks_opening_reserve(files);
         let wanted = self.lacks_reserve(config, files) && !closing;
         if wanted && (small || self.next.ready().is_some()) && self.reserve.is_none() {
@@ -176,11 +180,11 @@ impl Pipeline {
     }
 
     fn lacks_reserve(&self, config: &WalConfig, files: &Files) -> bool {
-        // Free segments are a reserve, too.
+        // Free segments also count towards the reserve.
         self.lacks_opening_reserve(files) || files.free_count() < config.reserve_segments
     }
 
-    /// Begins the next file of the reserve; first the one that is kept for a start.
+    /// Starts preparing the next reserve file. The opening reserve comes first.
     fn begin_reserve(&mut self, config: &WalConfig, files: &Files) {
         let WalConfig { wal, segment_bytes, zero_chunk_bytes, .. } = *config;
         let (number, bytes) = if self.lacks_opening_reserve(files) {
@@ -192,8 +196,9 @@ impl Pipeline {
         self.reserve = Some(Preparation::reserve(wal, number, bytes, zero_chunk_bytes));
     }
 
-    /// How many bytes of zeroes may be written now; `None` if none. Where a turn writes much, one small piece a turn
-    /// would fall behind, and then every batch would wait for the rest of the segment.
+    /// Returns how many bytes may be zero-filled now, or `None` if zero-filling has to wait. The amount grows with the
+    /// write rate. One small chunk per turn would fall behind under heavy writes, and batches would then have to wait
+    /// for the rest of the segment.
     fn zero_piece(&self, config: &WalConfig) -> Option<u64> {
         let chunk = config.zero_chunk_bytes;
         let chunks = (self.zero_budget / chunk).min((ZERO_PIECE_BYTES_MAX / chunk).max(1));
@@ -215,13 +220,13 @@ impl Pipeline {
         }
     }
 
-    /// Whether a step failed only because the process may open no more files. It is tried again, after
-    /// [`wait`](Self::wait) if no other file can be closed for it.
+    /// Returns whether a step failed only because the process is out of file descriptors. Such a step is retried. If no
+    /// other file can be closed to free a descriptor, the caller first calls [`wait`](Self::wait).
     pub(crate) fn lacks_descriptor(&mut self, purpose: Purpose, error: &IoError) -> bool {
         lacks_descriptors(error) && self.made_for(purpose).is_opening()
     }
 
-    /// Takes the outcome of a step. Returns an error that the log can't go on after.
+    /// Handles the result of a step. A returned error is fatal for the log.
     pub(crate) fn handle(
         &mut self,
         purpose: Purpose,
@@ -262,7 +267,7 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Adds the file that is made for the reserve, once it is ready.
+    /// Adds the prepared file to the reserve once it is ready.
     fn keep_reserve(&mut self, config: &WalConfig, files: &mut Files, io: &mut Operations) {
         let Some((spare, file)) = self.reserve.as_ref().and_then(Preparation::filled) else { return };
         if spare == FilePath::in_wal(config.wal, FileName::Spare(OPENING_RESERVE)) {
@@ -274,13 +279,13 @@ impl Pipeline {
         io.issue(Purpose::Discard, IoOp::Close(file));
     }
 
-    /// The present step waits for [`retry`](Self::retry): no descriptor was left for its file, and no other file could
-    /// be closed.
+    /// Suspends the current step until [`retry`](Self::retry), because no descriptor is available and no other file
+    /// could be closed.
     pub(crate) fn wait(&mut self, purpose: Purpose, error: IoError) {
         let made = self.made_for(purpose);
         tracing::warn!(file = %made.path(), %error, "no file descriptor is available for another segment; raise the open file limit (ulimit -n)");
         made.wait(true);
-        // Until then the log does as on a full disk.
+        // Until then, the log behaves as if the disk were full.
         self.refused |= purpose != Purpose::Reserve;
     }
 }

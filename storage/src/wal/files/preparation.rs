@@ -1,29 +1,36 @@
-//! Making a segment, step by step: each step is one operation, and the next one is issued only when it succeeded.
+//! Creates a segment step by step. Each step is one operation, and is issued only after the previous step has
+//! succeeded.
 //!
-//! The order is a durability rule. Zeroes and length are durable before the header is written, and the header before
-//! the file gets a segment's name; the name is durable before a batch is written. So a segment of the log always had a
-//! valid header and its full length, and anything else under such a name is damage. A file that was a segment is
-//! recycled without zero-filling: its blocks are written already, and its old batches do not match the new salt. Only
-//! files that this process made are recycled: writes of an earlier process may still be on their way to others.
+//! Durability depends on the order of the steps:
+//!
+//! 1. The zeroes and the file's length are durable before the header is written.
+//! 2. The header is durable before the file is renamed to a segment's name.
+//! 3. The name is durable before the first batch is written.
+//!
+//! A file with a segment's name therefore always has a valid header and its full length, unless it is corrupt.
+//!
+//! A former segment is recycled without zero-filling, because its blocks are already written and its old batches do not
+//! match the new salt. Only files that this process created are recycled, because writes of an earlier process may
+//! still be in flight to other files.
 
 use crate::aligned::AlignedBuf;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
 use crate::io::{Directory, FileId, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId, WriteMode};
 use raftyard_raft::planted::{Bug, planted};
 
-/// A file that is being made.
+/// A file that is being prepared.
 #[derive(Debug)]
 pub(crate) struct Preparation {
     wal: WalId,
     segment_bytes: u64,
-    /// Bytes of zeroes that the next operation writes.
+    /// The number of bytes that the next operation zero-fills.
     piece_bytes: u64,
     /// The file's name until it is a segment.
     spare: FilePath,
-    /// Header of the segment that it becomes; `None` if it is kept for a full disk.
+    /// The header of the future segment, or `None` for a reserve file.
     header: Option<SegmentHeader>,
     step: PreparationStep,
-    /// Whether the present step waits, because no descriptor was left for it.
+    /// Whether the current step is suspended because no file descriptor was available.
     waits: bool,
 }
 
@@ -50,7 +57,7 @@ enum PreparationStep {
     Ready {
         file: FileId,
     },
-    /// There was no room: the file is closed and removed.
+    /// The disk is full, so the file is closed and then removed.
     Close {
         file: FileId,
     },
@@ -59,7 +66,7 @@ enum PreparationStep {
 }
 
 impl Preparation {
-    /// A new segment.
+    /// Prepares a segment in a new file.
     pub(crate) fn fresh(header: SegmentHeader, piece_bytes: u64) -> Preparation {
         Preparation {
             wal: header.wal,
@@ -72,7 +79,7 @@ impl Preparation {
         }
     }
 
-    /// A segment out of a free file of its length, whose blocks are all written.
+    /// Prepares a segment in a free file that has the right length and whose blocks are all written.
     pub(crate) fn recycled(header: SegmentHeader, free: FilePath, piece_bytes: u64) -> Preparation {
         Preparation {
             wal: header.wal,
@@ -85,7 +92,7 @@ impl Preparation {
         }
     }
 
-    /// A file of zeroes that is kept for a full disk.
+    /// Prepares a zero-filled file that holds space in reserve for a full disk.
     pub(crate) fn reserve(wal: WalId, number: SegmentNumber, segment_bytes: u64, piece_bytes: u64) -> Preparation {
         let spare = spare(wal, number);
         Preparation {
@@ -99,8 +106,8 @@ impl Preparation {
         }
     }
 
-    /// As [`Preparation::op`]; writes `piece_bytes` of zeroes at most. `None` if the step has to wait. Called only
-    /// while no operation of this file is in flight.
+    /// Like [`Preparation::op`], but zero-fills at most `piece_bytes` bytes. Returns `None` if the step has to wait.
+    /// Must not be called while an operation on this file is in flight.
     pub(crate) fn next_op(&mut self, piece_bytes: Option<u64>) -> Option<IoOp> {
         if self.waits {
             return None;
@@ -111,7 +118,7 @@ impl Preparation {
         self.op()
     }
 
-    /// The operation of the present step; `None` when there is none.
+    /// Returns the operation of the current step, or `None` if the preparation has finished.
     pub(crate) fn op(&self) -> Option<IoOp> {
         Some(match self.step {
             PreparationStep::Create => IoOp::Create(self.spare),
@@ -123,7 +130,7 @@ impl Preparation {
             PreparationStep::Sync { file } => IoOp::Sync(file),
             PreparationStep::WriteHeader { file } => {
                 let mut buffer = AlignedBuf::zeroed(BATCHES_OFFSET as usize);
-                self.header.expect("only what becomes a segment gets a header").encode(&mut buffer);
+                self.header.expect("only a future segment gets a header").encode(&mut buffer);
                 IoOp::Write { file, offset: 0, buffer, mode: WriteMode::Dsync }
             }
             PreparationStep::Rename { .. } => IoOp::Rename { from: self.spare, to: self.path() },
@@ -134,12 +141,12 @@ impl Preparation {
         })
     }
 
-    /// Takes the success of the present step's operation.
+    /// Advances to the next step after the current operation succeeded.
     pub(crate) fn handle(&mut self, output: &IoOutput) {
         self.step = match (self.step, output) {
             (PreparationStep::Create, IoOutput::File { file, .. }) => PreparationStep::Zero { file: *file, done: 0 },
             (PreparationStep::Open, IoOutput::File { file, .. }) => PreparationStep::Sync { file: *file },
-            (PreparationStep::Create | PreparationStep::Open, _) => panic!("the device answers a create with a file"),
+            (PreparationStep::Create | PreparationStep::Open, _) => panic!("a create or open must return a file"),
             (PreparationStep::Zero { file, done }, _) => {
                 let done = done + self.piece_bytes.min(self.segment_bytes - done);
                 if done < self.segment_bytes {
@@ -160,9 +167,10 @@ impl Preparation {
         };
     }
 
-    /// The present step's operation found no room on the disk. Returns whether the file can be removed. Until it has
-    /// its name nothing depends on it, whatever a failed write or sync has left in it. But a failed sync of the
-    /// directory may have dropped other names, too.
+    /// Handles a current operation that ran out of disk space. Returns whether the file can simply be discarded.
+    ///
+    /// Nothing depends on the file before it is renamed, so it does not matter what a failed write or fsync left in it.
+    /// A failed fsync of the directory is fatal, because it may have dropped other directory entries too.
     pub(crate) fn handle_no_room(&mut self) -> bool {
         self.step = match self.step {
             PreparationStep::Create | PreparationStep::Open => PreparationStep::NoRoom,
@@ -178,33 +186,33 @@ impl Preparation {
         true
     }
 
-    /// Whether the present step opens a file.
+    /// Returns whether the current step opens a file.
     pub(crate) fn is_opening(&self) -> bool {
         matches!(self.step, PreparationStep::Create | PreparationStep::Open)
     }
 
-    /// Makes the present step wait, or go on.
+    /// Suspends or resumes the current step.
     pub(crate) fn wait(&mut self, waits: bool) {
         self.waits = waits;
     }
 
-    /// Whether it becomes a segment of more bytes than that.
+    /// Returns whether the file will become a segment that is longer than `bytes`.
     pub(crate) fn is_longer_than(&self, bytes: u64) -> bool {
         self.segment_bytes > bytes && self.header.is_some()
     }
 
-    /// Whether it found no room, or waits for a descriptor.
+    /// Returns whether the file ran out of disk space or is waiting for a descriptor.
     pub(crate) fn found_no_room(&self) -> bool {
         self.waits
             || matches!(self.step, PreparationStep::Close { .. } | PreparationStep::Remove | PreparationStep::NoRoom)
     }
 
-    /// Whether it found no room, and the file is removed.
+    /// Returns whether the file ran out of disk space and has been removed.
     pub(crate) fn is_over(&self) -> bool {
         self.step == PreparationStep::NoRoom
     }
 
-    /// The number of the segment that it becomes, and its length in bytes.
+    /// Returns the number of the future segment and its length in bytes.
     pub(crate) fn segment(&self) -> (u64, u64) {
         (self.header.map_or(0, |header| header.number.0), self.segment_bytes)
     }
@@ -217,7 +225,7 @@ impl Preparation {
         }
     }
 
-    /// The file that is kept for a full disk, once it is ready.
+    /// Returns the reserve file once it is ready.
     pub(crate) fn filled(&self) -> Option<(FilePath, FileId)> {
         match self.step {
             PreparationStep::Ready { file } if self.header.is_none() => Some((self.spare, file)),

@@ -1,15 +1,16 @@
-//! Reads from segments. A segment's file is opened to be read, and closed again when another one has to be opened: a
-//! log may have thousands of segments, and a process has few descriptors, which its connections need, too.
+//! Reads from segments. A segment's file is opened on demand, and closed when another file needs the descriptor. A log
+//! may have thousands of segments, and it shares the process's limited descriptors with the network connections.
 //!
-//! It must never close a file that is being read or written, nor take a lack of descriptors for a fault of the disk.
+//! A file must never be closed while it is being read or written. A lack of descriptors must never be treated as a disk
+//! fault.
 
 use super::{Files, Handle, path};
 use crate::aligned::AlignedBuf;
 use crate::io::{FileId, IoError, IoOp, IoOutput, IoResult};
 use crate::wal::operations::{Operations, Purpose};
 
-/// Segments whose files are open at a time, unless more are being written. The rest of `DESCRIPTORS_PER_CORE` in
-/// src/preflight.rs is for connections. In a log with more segments, a read of a random entry costs an open.
+/// The maximum number of open segment files, unless more are being written. The rest of `DESCRIPTORS_PER_CORE` in
+/// src/preflight.rs is for connections. If a log has more segments, reading a random entry may require opening a file.
 const OPEN_MAX: usize = 128;
 
 const EIO: i32 = 5;
@@ -17,7 +18,7 @@ const ENOENT: i32 = 2;
 const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 
-/// What a read is for.
+/// The purpose of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadFor {
     /// One of the reads of a fetch.
@@ -43,15 +44,16 @@ pub(super) struct Awaiting {
     span: Span,
 }
 
-/// Whether the process, or the machine, can open no more files at the moment.
+/// Returns whether the process or the host is currently out of file descriptors.
 pub(crate) fn lacks_descriptors(error: &IoError) -> bool {
     matches!(error.errno, EMFILE | ENFILE)
 }
 
-/// `written` is the first segment that writes may be in flight to: its file and those after it stay open.
+/// In these methods, `written` is the first segment that may have writes in flight. That segment and all later segments
+/// stay open.
 impl Files {
-    /// Reads from a segment, which is opened first if need be. Fails at once where the segment has no such bytes;
-    /// otherwise the outcome is that of a [`Purpose::Read`].
+    /// Reads from a segment, opening it first if necessary. Fails immediately if the segment does not contain the
+    /// range. Otherwise, the result arrives as the completion of a [`Purpose::Read`].
     pub(crate) fn read(
         &mut self,
         purpose: ReadFor,
@@ -61,7 +63,7 @@ impl Files {
     ) -> Result<(), IoError> {
         let failed = |errno| Err(IoError { operation: "read", errno });
         let Some(file) = self.segments.get_mut(&segment) else { return failed(ENOENT) };
-        // A damaged checkpoint may name bytes behind the end: they must take no memory.
+        // A corrupt checkpoint may refer to bytes past the end of the file. Do not allocate memory for them.
         let len = len.min(file.bytes.saturating_sub(offset));
         if len == 0 {
             return failed(EIO);
@@ -82,7 +84,7 @@ impl Files {
         Ok(())
     }
 
-    /// A read has ended. Returns what it was for.
+    /// Notes that a read has completed, and returns its purpose.
     pub(crate) fn handle_read(&mut self, number: u64) -> ReadFor {
         let (purpose, segment) = self.in_flight.remove(&number).expect("each read ends once");
         if let Some(file) = self.segments.get_mut(&segment) {
@@ -104,7 +106,7 @@ impl Files {
         }
     }
 
-    /// A segment was opened, or could not be. Returns the reads that fail with that error.
+    /// Handles the result of opening a segment. On failure, returns the error and the reads that fail with it.
     pub(crate) fn handle_opened(
         &mut self,
         segment: u32,
@@ -114,7 +116,7 @@ impl Files {
     ) -> Option<(IoError, Vec<u64>)> {
         let opened = match result {
             Ok(IoOutput::File { file, .. }) => Ok(file),
-            Ok(_) => panic!("the device answers an open with a file"),
+            Ok(_) => panic!("an open must return a file"),
             Err(error) => Err(error),
         };
         self.set_handle(segment, opened.map_or(Handle::Closed, Handle::Open));
@@ -122,7 +124,7 @@ impl Files {
             && lacks_descriptors(error)
             && (self.close_idle(written, io) || io.is_reading())
         {
-            // It is tried again when that file is closed, or a read has ended.
+            // The open is retried when the idle file has been closed or a read completes.
             return None;
         }
         let waiting = self.opening.extract_if(.., |read| read.span.segment == segment);
@@ -152,7 +154,7 @@ impl Files {
         true
     }
 
-    /// An open file becomes the most recently used one.
+    /// Marks an open file as the most recently used.
     fn use_open(&mut self, segment: u32) {
         if let Some(at) = self.open.iter().rposition(|open| *open == segment) {
             self.open[at..].rotate_left(1);

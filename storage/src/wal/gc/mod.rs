@@ -1,11 +1,13 @@
-//! Garbage collection. The oldest segment is rewritten: its live records are recorded again, at a rate bound to that of
-//! writing. Then its file is free. The next segment is begun while those before it still wait for the batches that free
-//! them: a log of large batches has only a few in each segment.
+//! Garbage collection. The oldest segment is rewritten: its live records are appended to the log again, at a rate that
+//! is proportional to the write rate. Its file can then be freed. Work on the next segment starts while earlier
+//! segments are still waiting for the batches that free them, because a segment may hold only a few large batches.
 //!
-//! The order is a durability rule. A segment is freed only when everything that was recorded again is durable, and
-//! everything that made the rest of it garbage; when two complete checkpoints begin behind it, so that no start needs
-//! to read it; and when two durable batches name a later segment as the first one of the log, so that one damaged batch
-//! can't make it look lost.
+//! For durability, a segment is freed only when all of these conditions hold:
+//!
+//! 1. Its rewritten records are durable, and so are the records that made the rest of it obsolete.
+//! 2. Two complete checkpoints start after it, so that recovery never needs to read it.
+//! 3. Two durable batches name a later segment as the first segment of the log, so that one corrupt batch cannot make
+//!    the freed segment look lost.
 
 mod rewrite;
 
@@ -19,42 +21,46 @@ use raftyard_raft::{GroupId, LogIndex};
 use rewrite::Rewrite;
 use std::collections::VecDeque;
 
-/// For each byte that groups had written, this many bytes of an old segment are read.
+/// For each byte that groups write, this many bytes of an old segment may be read.
 const PACE: u64 = 3;
-/// What may be read at once if nothing was for a while. It takes the core's time, and the next batch waits for it.
+/// The maximum budget that accumulates while nothing is rewritten. Rewriting uses the core's time and delays the next
+/// batch.
 const BURST_BYTES: u64 = 256 << 10;
 
 /// The state of garbage collection.
 #[derive(Debug, Default)]
 pub(super) struct GarbageCollection {
-    /// The segment that is rewritten at present.
+    /// The segment that is currently being rewritten.
     rewrite: Option<Rewrite>,
-    /// Rewritten segments, oldest first. Each is garbage when the batch named is released.
+    /// Rewritten segments, oldest first. Each segment becomes garbage when the batch that is paired with it is
+    /// released.
     rewritten: VecDeque<(u32, BatchSeq)>,
-    /// Older segments, which are no longer part of the log, and the first batch that names a later one as its first.
+    /// Older segments that are no longer part of the log. Each is paired with the first batch that names a later first
+    /// segment.
     outside: VecDeque<(u32, BatchSeq)>,
-    /// Bytes that may be read now.
+    /// The number of bytes that may currently be read.
     budget: u64,
-    /// Bytes of what the log itself recorded in the active batch: live records, and checkpoints. They don't count for
-    /// the pace, or a log that nobody writes to would go on rewriting itself for ever.
+    /// The size of the log's internal records in the active batch: rewritten records and checkpoints. They do not add
+    /// to the budget, because an idle log would otherwise keep rewriting itself forever.
     own: u64,
-    /// On a full disk: the last segment of the present round, and how much garbage there was when it began.
+    /// While the disk is full, the last segment of the current round and the amount of garbage when the round started.
     round: Option<(u32, u64)>,
-    /// How much garbage the last round left: what is between the records, and free in the active segment.
+    /// The garbage that the last round could not reclaim: overhead between records, and unused space in the active
+    /// segment.
     left: u64,
-    /// By so many bytes the next segment has to be longer than usual, for a record that is to be rewritten.
+    /// The extra length in bytes that the next segment needs for an oversized record that must be rewritten.
     longer: u64,
-    /// Live records that could not be read: the group, and the first entry lost. Taken by [`Wal::poll_lost`].
+    /// For each group with unreadable live records, the first lost entry. [`Wal::poll_lost`] drains this list.
     lost: Vec<(GroupId, LogIndex)>,
 }
 
 impl GarbageCollection {
-    /// The log recorded so many bytes in the active batch by itself.
+    /// Notes that the log added `bytes` bytes of internal records to the active batch.
     pub(super) fn add_own(&mut self, bytes: u32) {
         self.own += u64::from(bytes);
     }
 
-    /// A batch of so many bytes is written, with so many of records.
+    /// Adds to the budget for a written batch of `bytes` bytes, of which `records` bytes are records.
     pub(super) fn handle_written(&mut self, bytes: u64, records: u64) {
         let own = std::mem::take(&mut self.own);
         let others = if own < records { bytes - own } else { 0 };
@@ -67,7 +73,7 @@ impl GarbageCollection {
         !self.outside.is_empty()
     }
 
-    /// By how many bytes the next segment has to be longer than usual.
+    /// Returns the extra length in bytes that the next segment needs.
     pub(super) fn longer(&self) -> u64 {
         self.longer
     }
@@ -76,12 +82,12 @@ impl GarbageCollection {
         self.longer = bytes;
     }
 
-    /// What could not be read is tried again at once.
+    /// Allows a failed read to be retried immediately.
     pub(super) fn retry(&mut self) {
         self.rewrite.iter_mut().for_each(Rewrite::retry);
     }
 
-    /// The newest segment that is rewritten.
+    /// Returns the newest segment that has been completely rewritten.
     fn newest_rewritten(&self) -> Option<u32> {
         self.rewritten.back().or(self.outside.back()).map(|(segment, _)| *segment)
     }
@@ -94,12 +100,12 @@ impl Wal {
         self.gc.lost.pop()
     }
 
-    /// Goes on with the oldest segments, if it is time for that.
+    /// Continues rewriting the oldest segments, if that is due.
     pub(super) fn advance_gc(&mut self) {
         while !self.is_closing() && self.failure.is_none() && self.rewrite_oldest() {}
     }
 
-    /// Says whether it has finished a segment.
+    /// Continues rewriting the oldest segment. Returns whether a pass over the segment was completed.
     fn rewrite_oldest(&mut self) -> bool {
         if self.gc.rewrite.is_none() {
             self.gc.rewrite = self.choose_segment();
@@ -121,7 +127,7 @@ impl Wal {
             return false;
         }
         if !rewrite.is_second() && self.index.live_bytes(segment) > 0 {
-            // A disk may have read elsewhere: nothing is lost before it was looked for twice.
+            // A read may have been misdirected, so scan the segment a second time before reporting records as lost.
             self.gc.rewrite = Some(rewrite.second());
             return true;
         }
@@ -131,14 +137,14 @@ impl Wal {
         true
     }
 
-    /// How many bytes all segments may take before old ones are rewritten.
+    /// Returns the total size of the segments above which old segments are rewritten.
     pub(super) fn segment_bytes_wanted(&self) -> u64 {
         let live = self.index.live_bytes_total();
-        // What is between the records takes room, too, and can't be had by rewriting them.
+        // Allow for the overhead between records, which rewriting cannot reclaim.
         live + live / 5 * 2 + self.config.segment_bytes * self.config.spare_segments as u64
     }
 
-    /// The oldest segment that is left, if rewriting it is worth it and allowed.
+    /// Chooses the oldest segment that has not been rewritten, if rewriting it is worthwhile and allowed.
     fn choose_segment(&mut self) -> Option<Rewrite> {
         let newest = self.gc.newest_rewritten();
         let oldest = newest.map_or(self.files.oldest(), |newest| self.files.after(newest))?;
@@ -146,7 +152,7 @@ impl Wal {
         let (all, live) = (self.files.bytes_from(oldest), self.index.live_bytes(oldest));
         let too_long = all > self.segment_bytes_wanted();
         let in_round = self.is_in_round(oldest, all);
-        // Without another segment, rewriting a part of it would only take the room that is left.
+        // If there is no next segment, a partial rewrite would only use up the remaining space.
         let fits = live < self.bytes_left_for_checkpoints() as u64;
         if !fits || (live > 0 && !too_long && !in_round) {
             return None;
@@ -154,7 +160,7 @@ impl Wal {
         let behind =
             |place: Option<BatchPlace>| place.is_some_and(|place| place.segment > SegmentNumber(u64::from(oldest)));
         if !(self.checkpoints.complete().into_iter().all(behind) || planted(Bug::CheckpointNotAwaited)) {
-            // Another checkpoint, or two, and it can go.
+            // The segment can be freed after one or two more checkpoints.
             if in_round || (too_long && self.checkpoints.is_worth_it(self.config.segment_bytes / 2)) {
                 self.checkpoints.want();
             }
@@ -163,10 +169,12 @@ impl Wal {
         Some(Rewrite::new(oldest, file.bytes))
     }
 
-    /// Whether the disk is full, and every segment is rewritten once, without regard to the pace. Such a round frees a
-    /// segment only if there is as much garbage as one is long. Another round begins when there is as much more than
-    /// the last one left: otherwise a full log would rewrite itself for ever. `all`: bytes of the segments from
-    /// `oldest` on.
+    /// Returns whether the disk is full and a round is in progress. A round rewrites every segment once and ignores the
+    /// pace. `all` is the total size of the segments from `oldest` on.
+    ///
+    /// A round can only free space if there is at least a segment's worth of garbage. A new round therefore starts only
+    /// when the garbage exceeds the remainder of the last round by that much. Otherwise, a full log would rewrite
+    /// itself forever.
     fn is_in_round(&mut self, oldest: u32, all: u64) -> bool {
         let garbage = all.saturating_sub(self.index.live_bytes_total());
         let (full, active) = (self.is_full(), short(self.segment.number()));
@@ -181,7 +189,7 @@ impl Wal {
         full && round.is_some()
     }
 
-    /// The segment was read to its end. Live records that were not found there are lost.
+    /// Reports the live records that remain in a completely scanned segment as lost.
     fn find_lost(&mut self, segment: u32) {
         if self.index.live_bytes(segment) == 0 {
             return;

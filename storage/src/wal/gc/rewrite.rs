@@ -1,8 +1,8 @@
-//! Rewriting one segment: its batches are read in order, and their live records are recorded again.
+//! Rewrites one segment: reads its batches in order and appends their live records to the log again.
 //!
-//! Entries of a group that follow each other in the segment are merged into one record, so that long-lived entries take
-//! less room with each rewrite, on the disk and in the index. It must never record again what no checksum proves, nor
-//! take for lost what it can't read at the first attempt.
+//! Consecutive entries of a group are merged into one record, so long-lived entries need less space on disk and in the
+//! index after each rewrite. Data must never be rewritten unless a checksum has verified it, and must never be treated
+//! as lost after a single failed read.
 
 use crate::aligned::AlignedBuf;
 use crate::format::record::{
@@ -19,14 +19,15 @@ use crate::wal::reader::tells_of_medium;
 use raftyard_raft::LogIndex;
 use raftyard_raft::planted::{Bug, planted};
 
-/// How much of a segment is in memory at once: the more, the more records can be merged. A larger batch is held whole.
-/// The window is read in pieces, because the next batch would wait behind a large read.
+/// The number of bytes of a segment that are held in memory. A larger window allows more records to be merged. A batch
+/// that exceeds the window is held in full. The window is read in chunks, because one large read would delay the next
+/// batch.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// Merging makes no record longer than this.
+/// The maximum length of a record that is produced by merging.
 const MERGED_BYTES_MAX: usize = 64 << 10;
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// What the disk refuses to read is lost after so many attempts, if a batch became durable on the same disk between any
-/// two of them.
+/// Unreadable data counts as lost after this many attempts. Between two attempts, a batch must have become durable,
+/// which shows that the disk is working.
 const REFUSALS_MAX: u32 = 8;
 
 /// A segment that is being rewritten.
@@ -38,23 +39,24 @@ pub(super) struct Rewrite {
     /// Where the next batch starts.
     at: u64,
     window_offset: u64,
-    /// Where the window will end, and how many bytes of it are needed at least.
+    /// The offset at which the window will end once it is read. `wanted` is the minimum number of bytes that it must
+    /// have.
     window_end: u64,
     wanted: u64,
-    /// Length of the piece being read.
+    /// The length of the chunk that is being read.
     asked: u64,
     window: AlignedBuf,
-    /// Whether a read is under way.
+    /// Whether a read is in flight.
     reading: bool,
-    /// Something before this offset can't be read. Up to there only what is needed is read, so that nothing else is
-    /// lost.
+    /// A read failed somewhere before this offset. Up to this offset, only the necessary blocks are read, so that a bad
+    /// sector does not affect other batches.
     careful_upto: u64,
-    /// How many records of the batch at `at` are rewritten.
+    /// The number of records of the batch at `at` that have been processed.
     records_done: usize,
-    /// How often the bytes at `at` could not be read, and the last released batch at the last attempt.
+    /// The number of failed reads at `at`. `refused_at` is the last released batch at the time of the latest failure.
     refusals: u32,
     refused_at: Option<BatchSeq>,
-    /// Whether it is read for the second time, because not all of its live records were found.
+    /// Whether this is the second pass, because the first pass did not find all live records.
     second: bool,
 }
 
@@ -79,7 +81,7 @@ impl Rewrite {
         }
     }
 
-    /// Reads the same segment for the second time.
+    /// Starts the second pass over the same segment.
     pub(super) fn second(&self) -> Rewrite {
         Rewrite { second: true, ..Rewrite::new(self.segment, self.bytes) }
     }
@@ -92,7 +94,7 @@ impl Rewrite {
         self.segment
     }
 
-    /// Whether there is another batch, and nothing to wait for.
+    /// Returns whether more of the segment remains and no read is in flight.
     pub(super) fn can_go_on(&self) -> bool {
         !self.reading && self.at < self.bytes
     }
@@ -102,12 +104,12 @@ impl Rewrite {
         !self.reading && self.at >= self.bytes
     }
 
-    /// The segment has no live record any more.
+    /// Skips the rest of the segment, because it no longer has live records.
     pub(super) fn skip_rest(&mut self) {
         self.at = self.bytes;
     }
 
-    /// What could not be read is tried again at once.
+    /// Allows a failed read to be retried immediately.
     pub(super) fn retry(&mut self) {
         self.refused_at = None;
     }
@@ -117,7 +119,7 @@ impl Rewrite {
         self.window.get(at..at.checked_add(usize::try_from(len).ok()?)?)
     }
 
-    /// The entries of a run, if their record is in the window and is what the index expects.
+    /// Returns the entries of a run, if their record is in the window and matches the index.
     fn entries_of(&self, run: &Run, whose: &GroupRecord<'_>) -> Option<EntriesIn<'_>> {
         let Location { segment, offset, len } = run.location;
         let bytes = (segment == self.segment).then(|| self.bytes_at(offset.into(), len.into())).flatten()?;
@@ -129,7 +131,7 @@ impl Rewrite {
 }
 
 impl Wal {
-    /// Rewrites the next batch of the segment, or some of its records. False if it has to wait.
+    /// Rewrites the next batch of the segment, or some of its records. Returns false if the rewrite has to wait.
     pub(super) fn rewrite_batch(&mut self, rewrite: &mut Rewrite) -> bool {
         if rewrite.refused_at.is_some_and(|refused| self.writes.released() <= refused) {
             return false;
@@ -139,8 +141,8 @@ impl Wal {
             return false;
         };
         let Some(seed) = rewrite.seed else {
-            // One of the two copies of the header is enough. Without either no batch can be checked: all live records
-            // here are lost.
+            // Either copy of the header is sufficient. If both are corrupt, no batch can be verified, and all live
+            // records in the segment are lost.
             let blocks = [header, &[0; BLOCK_BYTES]].concat();
             let known = decode_header(&blocks).ok().filter(|known| known.number.0 == u64::from(rewrite.segment));
             rewrite.seed = known.map(|known| known.checksum_seed());
@@ -225,7 +227,7 @@ impl Wal {
                 if piece.len() as u64 == rewrite.asked && rewrite.window_offset + have < rewrite.window_end {
                     self.read_on(rewrite);
                 } else if have < rewrite.wanted {
-                    // The file ends within what was taken for a batch.
+                    // The file ends in the middle of the data that looked like a batch.
                     rewrite.at += BLOCK;
                 }
                 return;
@@ -233,7 +235,7 @@ impl Wal {
             Err(error) => error,
         };
         if rewrite.window.len() as u64 >= rewrite.wanted {
-            // What was read before is enough; the rest is read again when it is needed.
+            // The bytes that were already read are sufficient. The rest is read again when it is needed.
             return;
         }
         if rewrite.at >= rewrite.careful_upto {
@@ -245,13 +247,13 @@ impl Wal {
             rewrite.refused_at = Some(self.writes.released());
             return;
         }
-        // The live records of this batch are lost. Their replicas are limited, and get the entries back from their
-        // leaders.
+        // The live records of this batch are lost. Their replicas will be restricted, and will get the entries back
+        // from their leaders.
         tracing::error!(segment = rewrite.segment, offset = rewrite.at, %error, "cannot read part of an old segment; the live records in that part are lost on this node");
         (rewrite.at, rewrite.refusals) = (rewrite.at + BLOCK, 0);
     }
 
-    /// Records again what is live of a record. False if it has to wait for room.
+    /// Rewrites the live parts of a record. Returns false if the rewrite has to wait for space.
     fn rewrite_record(&mut self, rewrite: &Rewrite, location: Location, record: &Record<'_>) -> bool {
         match record {
             Record::Group(record) | Record::Relocated(record) => self.rewrite_entries(rewrite, location, record),
@@ -267,7 +269,8 @@ impl Wal {
         }
         let Ok(slot) = self.index.replica(record.group, record.replica) else { return true };
         let (first, last) = (record.entries.first(), record.entries.last());
-        // A run is lost if the index expects it in this record and it is not there.
+        // If the index places a run in this record but the record does not contain it, the run is skipped and later
+        // reported as lost.
         let held = |run: &&Run| run.location == location && first <= run.first && run.last() <= last;
         let here = self.index.at(slot).runs.between(first, last).filter(held);
         for run in here.copied().collect::<Vec<Run>>() {
@@ -293,8 +296,8 @@ impl Wal {
         true
     }
 
-    /// The run, and those to merge with it, which follow it in its group's log and are in the window, too. Also returns
-    /// how many bytes their records take.
+    /// Returns `run` and the runs to merge with it, which follow it in the group's log and are also in the window. Also
+    /// returns the total size of their records.
     fn mergeable<'a>(
         &self,
         rewrite: &'a Rewrite,

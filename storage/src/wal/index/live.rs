@@ -3,13 +3,15 @@
 use super::runs::{IN_ACTIVE_BATCH, Location};
 use rustc_hash::FxHashMap;
 
-/// Bytes of live records, by segment and in all. A record is counted once for each run, or piece of a snapshot, that it
-/// holds: where only the middle of its entries was recorded again, it is counted twice until both ends are garbage.
-/// Records of the active batch are not counted yet.
+/// The size of the live records, per segment and in total.
+///
+/// A record is counted once for each run or snapshot chunk that it holds. If only its middle entries were relocated, it
+/// is therefore counted twice until one of the two remaining runs becomes garbage. Records in the active batch are not
+/// counted yet.
 #[derive(Debug, Default)]
 pub(super) struct Live {
     segments: FxHashMap<u32, u64>,
-    /// Sum over all segments, kept because every batch needs it.
+    /// The sum over all segments. It is cached because every batch needs it.
     total: u64,
 }
 
@@ -22,7 +24,7 @@ impl Live {
         self.total
     }
 
-    /// The record at a location is live from now on.
+    /// Counts the record at `location` as live.
     pub(super) fn add(&mut self, location: Location) {
         if location.segment == IN_ACTIVE_BATCH {
             return;
@@ -31,7 +33,7 @@ impl Live {
         self.total += u64::from(location.len);
     }
 
-    /// The record at a location is garbage.
+    /// Stops counting the record at `location`, which has become garbage.
     pub(super) fn kill(&mut self, location: Location) {
         if let Some(bytes) = self.segments.get_mut(&location.segment) {
             let dead = u64::from(location.len).min(*bytes);
@@ -40,7 +42,7 @@ impl Live {
         }
     }
 
-    /// A segment is freed.
+    /// Forgets a segment that was freed.
     pub(super) fn forget(&mut self, segment: u32) {
         self.total -= self.segments.remove(&segment).unwrap_or_default();
     }

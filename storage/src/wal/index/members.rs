@@ -1,18 +1,18 @@
-//! The members of groups. Equal sets are shared: of a hundred thousand groups most are on the same few nodes, and a
-//! copy for each would cost more memory, and more cache misses, than the rest of what a proposal needs.
+//! Shares equal member sets between groups. Even with 100,000 groups, most groups are on the same few nodes. A separate
+//! copy per group would cost more memory and more cache misses than all other state that a proposal needs.
 
 use raftyard_raft::Configuration;
 use rustc_hash::FxHashSet;
 use std::sync::Arc;
 
-/// Unused sets are dropped when there are so many more sets than twice those in use.
+/// Unused sets are dropped when the number of sets reaches twice the number in use plus this value.
 const UNUSED_MAX: usize = 64;
 
 /// The sets of members in use.
 #[derive(Debug, Default)]
 pub(super) struct Shared {
     known: FxHashSet<Arc<Configuration>>,
-    /// How many were in use when unused ones were last dropped.
+    /// The number of sets that were in use when unused sets were last dropped.
     used: usize,
 }
 
@@ -38,7 +38,7 @@ mod tests {
     use raftyard_raft::{Member, NodeId, ReplicaId};
 
     #[test]
-    fn equal_sets_are_shared_and_unused_ones_dropped() {
+    fn equal_member_sets_are_shared_and_unused_sets_are_dropped() {
         let mut shared = Shared::default();
         let of = |replica| Configuration::new(vec![Member { replica: ReplicaId(replica), node: NodeId(1) }]);
         let used = shared.get(&of(1).expect("one member"));

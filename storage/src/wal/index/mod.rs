@@ -1,7 +1,7 @@
-//! The index of a log: what it holds of each group, and where. Recovery builds it from the records; the running log
-//! applies each new record in the same way.
+//! The index of a log: the state of each group and the locations of its records. Recovery builds the index from the
+//! records, and a running log applies each new record in the same way.
 //!
-//! Owns how many bytes of each segment are live. It must never read a disk, and never decide what a group records.
+//! The index also tracks the live bytes of each segment. It must never read from disk or decide what a group records.
 
 mod live;
 mod members;
@@ -38,7 +38,8 @@ pub(crate) struct Index {
     by_group: FxHashMap<GroupId, Slot>,
     /// The highest replica of each group that was removed and not created again.
     pub(crate) removed: BTreeMap<GroupId, ReplicaId>,
-    /// Groups that moved from here to another log of this node and did not come back. Invariant: none of them has a slot.
+    /// Groups that moved from this log to another log of the node and have not moved back. Invariant: none of them has
+    /// a slot.
     pub(crate) away: BTreeMap<GroupId, Away>,
     pub(crate) peers: BTreeMap<NodeId, StoreId>,
     pub(crate) promise: Duration,
@@ -51,7 +52,7 @@ impl Index {
         self.by_group.get(&group).copied()
     }
 
-    /// Brings a group into the processor's caches.
+    /// Prefetches a group's slot into the CPU cache.
     pub(crate) fn prefetch(&self, group: GroupId) {
         if let Some(slot) = self.slot(group) {
             prefetch(&self.slots[slot as usize]);
@@ -80,7 +81,7 @@ impl Index {
         self.slots.iter().flatten()
     }
 
-    /// Slots in use or not are below this.
+    /// Returns the exclusive upper bound of all slots, including unused slots.
     pub(crate) fn slots_end(&self) -> Slot {
         Slot::try_from(self.slots.len()).expect("a core hosts fewer than 2^32 groups")
     }
@@ -106,7 +107,7 @@ impl Index {
         configuration: Arc<Configuration>,
     ) -> Result<Slot, RecordFault> {
         match self.slot(group) {
-            // A copy that never moved in, and the record that removed it is lost.
+            // This is a copy that never moved in, and the record that discarded it is lost.
             Some(slot) if self.at(slot).arriving.is_some() => self.forget(slot),
             Some(_) => return Err(RecordFault::CreatedTwice(group)),
             None => {}
@@ -119,7 +120,7 @@ impl Index {
     }
 
     pub(super) fn insert(&mut self, mut tracked: Tracked) -> Slot {
-        // Whichever record proves that the group is here: the one of its arrival may be lost.
+        // Any record that inserts the group shows that it is back in this log, even if its arrival record is lost.
         self.away.remove(&tracked.group);
         tracked.configuration = self.members.get(&tracked.configuration);
         let slot = self.free.pop().unwrap_or_else(|| {
@@ -131,7 +132,7 @@ impl Index {
         slot
     }
 
-    /// The slot of a replica that must be there.
+    /// Returns the slot of a replica, or an error if the index does not have that replica.
     pub(crate) fn replica(&self, group: GroupId, replica: ReplicaId) -> Result<Slot, RecordFault> {
         let slot = self.slot(group).filter(|slot| self.at(*slot).replica == replica);
         slot.ok_or(RecordFault::NoSuchReplica { group, replica })
@@ -149,7 +150,7 @@ impl Index {
         }
     }
 
-    /// The same of a replica that was in `slot` then.
+    /// Returns the echo of a replica that was in `slot` when the batch touched it.
     pub(crate) fn echo_in(&self, slot: Slot, group: GroupId, replica: ReplicaId) -> Echo {
         match self.get(slot).filter(|tracked| (tracked.group, tracked.replica) == (group, replica)) {
             Some(tracked) => tracked.echo(),
@@ -175,7 +176,8 @@ impl Index {
         live.add(location);
     }
 
-    /// Entries were recorded again, at `location`. Changes nothing and returns false unless the index has them all.
+    /// Notes that entries were rewritten at `location`. Returns false and changes nothing unless the index has all of
+    /// them.
     pub(crate) fn relocate(&mut self, slot: Slot, moved: RangeInclusive<LogIndex>, location: Location) -> bool {
         let (tracked, live) = self.with_live(slot);
         let moved = (*moved.start()).max(tracked.base.index.next())..=*moved.end();
@@ -192,7 +194,7 @@ impl Index {
     pub(crate) fn set_state(&mut self, slot: Slot, state: &State) {
         let configuration = self.members.get(&state.configuration);
         let (tracked, live) = self.with_live(slot);
-        // The base goes back where recovery found nothing that the group's log could begin with.
+        // The base moves backwards if recovery had to drop the group's whole log.
         let reset = state.reset || state.base.index < tracked.base.index;
         if reset {
             tracked.cut(live, tracked.base.index.next());
@@ -205,13 +207,13 @@ impl Index {
         if reset {
             (tracked.base, tracked.last) = (state.base, state.base);
         }
-        // Entries that recovery gave up do not come back.
+        // Entries that an earlier recovery dropped must not come back.
         tracked.cut(live, state.last.index.next());
         tracked.set_limit(state.limit);
         tracked.set_snapshot(live, state.snapshot);
     }
 
-    /// Adds a piece to the snapshot that is being recorded. A piece without bytes begins a new snapshot.
+    /// Adds a chunk to the snapshot that is being recorded. An empty chunk starts a new snapshot.
     pub(crate) fn chunk(&mut self, slot: Slot, position: LogPosition, offset: u64, bytes: u64, location: Location) {
         let (tracked, live) = self.with_live(slot);
         tracked.chunk(live, position, offset, bytes, location);
@@ -229,7 +231,7 @@ impl Index {
         self.note_removed(group, replica);
     }
 
-    /// Everything that was recorded of a group is garbage.
+    /// Frees a group's slot. All of the group's records become garbage.
     pub(super) fn forget(&mut self, slot: Slot) {
         let tracked = self.slots[slot as usize].take().expect("a slot in use");
         self.by_group.remove(&tracked.group);
@@ -242,8 +244,8 @@ impl Index {
         *highest = replica.max(*highest);
     }
 
-    /// An item of a checkpoint replaces whatever the index has of its group. The item may name records of the batch
-    /// that it begins in by their offsets in that batch, which stands at `begun_in` (segment, offset in bytes).
+    /// Replaces a group's state with a checkpoint item. `begun_in` is the segment and byte offset of the batch in which
+    /// the item starts. The item may refer to records of that batch by their offsets within the batch.
     pub(crate) fn replace(&mut self, item: GroupItem, begun_in: (u32, u32)) -> Slot {
         let tracked = Tracked::of_item(item, begun_in, &mut self.live);
         match self.slot(tracked.group) {
@@ -256,7 +258,7 @@ impl Index {
         }
     }
 
-    /// Adds a group whose creation is lost, but not all of its records.
+    /// Adds a placeholder for a group whose creation record is lost but that has other records.
     pub(crate) fn stub(&mut self, group: GroupId, replica: ReplicaId) -> Slot {
         if let Some(slot) = self.slot(group) {
             if self.at(slot).replica == replica {
@@ -267,7 +269,7 @@ impl Index {
         self.insert(Tracked::new(group, replica, Arc::new(Configuration::joining())))
     }
 
-    /// Truncates the log of a group behind `last`. Nothing up to there is lost.
+    /// Truncates a group's log after `last`. All entries up to `last` must be intact.
     pub(crate) fn truncate(&mut self, slot: Slot, last: LogIndex) {
         let (tracked, live) = self.with_live(slot);
         tracked.cut(live, last.next());
@@ -275,7 +277,8 @@ impl Index {
         tracked.last = LogPosition { index: last, term };
     }
 
-    /// The entries from `first` on are lost: the log ends before them, and the replica is limited ([`DiskLoss::Bound`]).
+    /// Handles the loss of the entries from `first` on. The log is truncated before them, and the replica is restricted
+    /// ([`DiskLoss::Bound`]).
     pub(crate) fn lose(&mut self, slot: Slot, first: LogIndex) {
         let (claim, before) = (self.at(slot).claim(), self.at(slot).limit());
         if first <= self.at(slot).base.index {
@@ -286,14 +289,16 @@ impl Index {
         self.at_mut(slot).set_limit(limited(before, claim));
     }
 
-    /// The entries up to `last` are lost.
+    /// Forgets the locations of the entries up to `last`, which are lost.
     pub(crate) fn forget_entries(&mut self, slot: Slot, last: LogIndex) {
         let (tracked, live) = self.with_live(slot);
         tracked.runs.drop_to(last, |location| live.kill(location));
     }
 
-    /// Drops the whole log of a group: nothing is left that it could begin with, but for its first members. No entry has
-    /// them, so no peer's log would bring them back. Members that an entry made come back with it, or with a snapshot.
+    /// Drops a group's whole log, because the data that it starts from is lost.
+    ///
+    /// The initial members are kept: they are not stored in any entry, so replication would not restore them. Members
+    /// from a configuration entry are dropped, because that entry or a snapshot restores them.
     pub(crate) fn forget_log(&mut self, slot: Slot) {
         let (tracked, live) = self.with_live(slot);
         tracked.cut(live, tracked.base.index.next());
@@ -305,24 +310,24 @@ impl Index {
         tracked.set_snapshot(live, None);
     }
 
-    /// The active batch will stand at `batch_offset` of `segment`: a record of entries from `first` on gets its
-    /// location.
+    /// Sets the final location of the record with the entries from `first` on. The active batch will be written at
+    /// `batch_offset` of `segment`.
     pub(crate) fn locate(&mut self, slot: Slot, first: LogIndex, segment: u32, batch_offset: u32) {
-        // The group may be gone, or another may have its slot, or the entries are replaced already.
+        // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
         let Some(tracked) = self.slots.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         if let Some(location) = tracked.runs.locate(first, segment, batch_offset) {
             self.live.add(location);
         }
     }
 
-    /// The same for pieces of snapshots.
+    /// Sets the final locations of a group's snapshot chunks in the active batch.
     pub(crate) fn locate_chunks(&mut self, slot: Slot, segment: u32, batch_offset: u32) {
         let Some(tracked) = self.slots.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         tracked.locate_chunks(&mut self.live, segment, batch_offset);
     }
 }
 
-/// The limit of a replica that lost entries, and once had a log up to `claim`.
+/// Returns the restriction of a replica that lost entries and whose log once reached `claim`.
 pub(crate) fn limited(before: DiskLoss, claim: LogPosition) -> DiskLoss {
     match before {
         DiskLoss::Amnesia => DiskLoss::Amnesia,
@@ -341,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_have_in_a_segment_counts_however_a_record_there_was_split() {
+    fn splitting_a_record_does_not_affect_the_live_bytes_of_other_groups() {
         let mut index = Index::default();
         let joining = Arc::new(Configuration::joining());
         let split = index.create(GroupId(1), ReplicaId(1), Arc::clone(&joining)).expect("it is new");
@@ -349,10 +354,10 @@ mod tests {
         let location = |segment, offset| Location { segment, offset, len: 100 };
         index.append(split, location(1, 0), entries(1..=10));
         index.append(other, location(1, 100), entries(1..=10));
-        // As a replay does where the batches are lost that dropped the other entries.
+        // Replay does this if the batches that dropped the other entries are lost.
         assert!(index.relocate(split, LogIndex(4)..=LogIndex(6), location(2, 0)));
         index.forget_entries(split, LogIndex(3));
-        assert!(index.live_bytes(1) >= 200, "entries 7 to 10 are there, and those of the other group");
+        assert!(index.live_bytes(1) >= 200, "entries 7 to 10 and the other group's entries are live");
         index.truncate(split, LogIndex(6));
         assert_eq!((index.live_bytes(1), index.live_bytes(2)), (100, 100), "the other group's");
         index.remove(other);

@@ -1,4 +1,4 @@
-//! Groups that moved between the logs of a node, as far as one log knows.
+//! One log's view of the groups that moved between the logs of its node.
 
 use super::{Index, Slot, Tracked};
 use crate::io::WalId;
@@ -38,12 +38,12 @@ pub enum Whereabouts {
 }
 
 impl Tracked {
-    /// Applies an echo, which tells whether the replica is still a copy that has not moved in, but not where it comes
-    /// from.
+    /// Applies the arriving bit of an echo. The bit shows whether the replica is a copy that has not moved in yet, but
+    /// not which log the copy comes from.
     pub(crate) fn set_arriving(&mut self, arriving: bool) {
         if !arriving && self.arriving.is_some() && self.epoch == 0 {
-            // It moved in, and the record with its epoch is lost. Any epoch will do to tell it from a group that never
-            // moved.
+            // The replica moved in, but the record with its epoch is lost. Any non-zero epoch distinguishes it from a
+            // group that never moved.
             self.epoch = 1;
         }
         self.arriving = if arriving { self.arriving.or(Some(WalId::default())) } else { None };
@@ -51,7 +51,7 @@ impl Tracked {
 }
 
 impl Index {
-    /// Begins to copy a replica from another log. An earlier copy is dropped.
+    /// Starts a copy of a replica from another log, and drops any earlier copy.
     pub(crate) fn arrive(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> Slot {
         if let Some(slot) = self.slot(group) {
             self.forget(slot);
@@ -62,7 +62,7 @@ impl Index {
         self.insert(tracked)
     }
 
-    /// A group moved to another log.
+    /// Notes that a group moved to another log.
     pub(crate) fn depart(&mut self, group: GroupId, away: Away) {
         if let Some(slot) = self.slot(group) {
             self.forget(slot);

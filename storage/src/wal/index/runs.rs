@@ -1,6 +1,6 @@
-//! The locations of one group's entries, as runs of consecutive indexes, each within one record.
+//! The locations of one group's entries, as runs of consecutive indexes that each lie within one record.
 //!
-//! Owns the arithmetic of overlaps alone. It must never name an entry twice. Used by the index.
+//! This module handles only the range arithmetic for the index. No entry may ever be in two runs.
 
 use crate::format::checkpoint::Stretch;
 use crate::io::BLOCK_BYTES;
@@ -8,10 +8,10 @@ use raftyard_raft::LogIndex;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// The segment of records in the active batch; their offset is that in the batch.
+/// The segment number of records in the active batch. Their offset is relative to the start of the batch.
 pub(crate) const IN_ACTIVE_BATCH: u32 = u32::MAX;
 
-/// Where a record stands.
+/// The location of a record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Location {
     pub(crate) segment: u32,
@@ -20,7 +20,7 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    /// The whole blocks around the record: where they start and how long they are, in bytes.
+    /// Returns the byte offset and length of the whole blocks that contain the record.
     pub(crate) fn blocks(self) -> (u64, u64) {
         let block = BLOCK_BYTES as u64;
         let (offset, len) = (u64::from(self.offset), u64::from(self.len));
@@ -52,15 +52,16 @@ impl Run {
     }
 }
 
-/// So many of a group's newest runs are stored inline: to follow a pointer to the end of a list would be the dearest
-/// part of recording an entry.
+/// The number of a group's newest runs that are stored inline. Following a pointer to the end of a list would otherwise
+/// be the most expensive part of recording an entry.
 const NEWEST_MAX: usize = 3;
 
-/// The runs of one group, by index. Invariant: they don't overlap; what is between two of them is lost.
+/// The runs of one group, sorted by index. Invariant: runs do not overlap, and a gap between two runs means lost
+/// entries.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Runs {
     runs: VecDeque<Run>,
-    /// The runs after them; the first `newest_count` of these.
+    /// The runs that follow `runs`. Only the first `newest_count` elements are valid.
     newest: [Run; NEWEST_MAX],
     newest_count: u8,
 }
@@ -75,7 +76,7 @@ impl Runs {
         self.runs.partition_point(|run| run.last() < index)
     }
 
-    /// All of them in one list, to change it.
+    /// Moves the inline runs to the list, and returns the list for modification.
     fn gather(&mut self) -> &mut VecDeque<Run> {
         self.runs.extend(&self.newest[..usize::from(self.newest_count)]);
         self.newest_count = 0;
@@ -86,7 +87,7 @@ impl Runs {
         &self.newest[..usize::from(self.newest_count)]
     }
 
-    /// The runs that hold something from `first` to `last`.
+    /// Returns the runs that overlap the range from `first` to `last`.
     pub(crate) fn between(&self, first: LogIndex, last: LogIndex) -> impl Iterator<Item = &Run> {
         let newest = self.newest().iter().filter(move |run| run.last() >= first);
         self.runs.range(self.find(first)..).chain(newest).take_while(move |run| run.first <= last)
@@ -103,7 +104,7 @@ impl Runs {
         self.newest_count += 1;
     }
 
-    /// Forgets everything from `first` on; `dead` gets the locations of records that no run needs any more.
+    /// Drops all entries from `first` on. Calls `dead` with the location of each run that is dropped completely.
     pub(crate) fn cut_from(&mut self, first: LogIndex, mut dead: impl FnMut(Location)) {
         let runs = self.gather();
         while let Some(back) = runs.back_mut() {
@@ -111,7 +112,7 @@ impl Runs {
                 return;
             }
             if back.first < first {
-                back.count = u32::try_from(first.0 - back.first.0).expect("shorter than it was");
+                back.count = u32::try_from(first.0 - back.first.0).expect("the new count is below the old count");
                 return;
             }
             dead(back.location);
@@ -119,7 +120,7 @@ impl Runs {
         }
     }
 
-    /// Forgets everything up to `last`.
+    /// Drops all entries up to `last`.
     pub(crate) fn drop_to(&mut self, last: LogIndex, mut dead: impl FnMut(Location)) {
         let runs = self.gather();
         while let Some(front) = runs.front_mut() {
@@ -128,7 +129,7 @@ impl Runs {
             }
             if front.last() > last {
                 let gone = last.0 - front.first.0 + 1;
-                front.count -= u32::try_from(gone).expect("less than all of it");
+                front.count -= u32::try_from(gone).expect("the dropped count is below the run's count");
                 front.first = last.next();
                 break;
             }
@@ -140,8 +141,8 @@ impl Runs {
         }
     }
 
-    /// The entries `moved` stand at `location` now, if all of them are here. Returns the runs that were replaced, and
-    /// those that replace them: where only a part of a run moved, what is left of it is one of its own.
+    /// Moves the entries `moved` to `location`, provided that all of them are present. Returns the old runs and the
+    /// runs that replace them. If only part of a run moves, each remainder becomes a separate run.
     pub(crate) fn relocate(
         &mut self,
         moved: RangeInclusive<LogIndex>,
@@ -178,15 +179,16 @@ impl Runs {
         Some((covered, now))
     }
 
-    /// The active batch will stand at `batch_offset` of `segment`: the run that its record of entries from `first` on
-    /// holds gets its location, which is returned.
+    /// Sets and returns the final location of the run that starts at `first` in the active batch. The batch will be
+    /// written at `batch_offset` of `segment`.
     pub(crate) fn locate(&mut self, first: LogIndex, segment: u32, batch_offset: u32) -> Option<Location> {
-        // Nearly always it is one of the newest, which begin where their records do.
+        // The run is almost always inline, and still starts at the first entry of its record.
         let newest = self.newest[..usize::from(self.newest_count)].iter_mut().find(|run| run.first == first);
         let run = match newest {
             Some(run) => run,
             None => {
-                // Or it has just left them. A search of the whole list would read memory that is in no cache.
+                // Otherwise, it was probably just moved to the end of the list. Searching the whole list would cause
+                // cache misses.
                 let back = self.runs.iter().rev().take(NEWEST_MAX).position(|run| run.first == first);
                 let at = back.map_or_else(|| self.find(first), |back| self.runs.len() - 1 - back);
                 self.runs.get_mut(at)?
@@ -200,7 +202,7 @@ impl Runs {
         Some(run.location)
     }
 
-    /// The last index such that everything after `base` up to it is here.
+    /// Returns the highest index up to which the entries after `base` are contiguous.
     pub(crate) fn contiguous_after(&self, base: LogIndex) -> LogIndex {
         let mut end = base;
         for run in self.iter() {
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn cutting_and_dropping_tell_whose_record_is_dead() {
+    fn truncation_and_compaction_report_dead_records() {
         let mut runs = runs(&[(1, 3), (4, 2), (6, 5)]);
         let mut dead = Vec::new();
         runs.cut_from(LogIndex(8), |p| dead.push(p.offset));
@@ -248,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn relocation_keeps_what_is_around() {
+    fn relocation_keeps_the_surrounding_entries() {
         let mut dead = Vec::new();
         let mut runs = runs(&[(1, 3), (4, 4), (9, 2)]);
         let mut relocate = |runs: &mut Runs, moved: RangeInclusive<u64>, to| {
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_written_run_is_located_once() {
+    fn run_gets_its_final_location_only_once() {
         let mut runs = runs(&[(1, 3)]);
         runs.push(Run {
             first: LogIndex(4),

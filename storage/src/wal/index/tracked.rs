@@ -1,6 +1,6 @@
-//! What a log holds of one group, and where, and how each record changes it. The index has one of these for each group.
+//! The index's state for one group: its metadata, the locations of its records, and the effect of each kind of record.
 //!
-//! Each change also brings the live bytes of the segments up to date ([`Live`]).
+//! Each change also updates the live bytes of the segments ([`Live`]).
 
 use super::live::Live;
 use super::runs::{IN_ACTIVE_BATCH, Location, Run, Runs};
@@ -22,34 +22,34 @@ pub(crate) struct Tracked {
     pub(crate) base: LogPosition,
     /// Position of the last entry, or the base.
     pub(crate) last: LogPosition,
-    /// The members at the base; none if they are not known.
+    /// The members as of the base. Empty if they are unknown.
     pub(crate) configuration: Arc<Configuration>,
     pub(crate) configuration_index: LogIndex,
     /// See [`State::identity`].
     pub(crate) identity: u64,
-    /// First positions of runs of equal terms, above the base.
+    /// The first position of each run of entries with the same term, after the base.
     pub(crate) terms: Vec<LogPosition>,
     pub(crate) runs: Runs,
     /// How often the group moved on this node.
     pub(crate) epoch: u32,
-    /// Set while the replica is a copy that has not moved in yet: the log of this node that it comes from.
+    /// The log that the replica is being copied from. Set only until the copy has moved in.
     pub(crate) arriving: Option<WalId>,
-    /// The last batch since the log was opened that touched it.
+    /// The last batch that touched this group since the log was opened.
     pub(crate) touched_in: BatchSeq,
     rare: Option<Box<Rare>>,
 }
 
-/// What only few groups have.
+/// State that few groups have. It is boxed to keep the common case small.
 #[derive(Clone, Debug, Default)]
 struct Rare {
     limit: DiskLoss,
-    /// Configurations among the entries.
+    /// The index and data of each configuration entry.
     configurations: Vec<(LogIndex, Bytes)>,
     /// The group's snapshot.
     snapshot: Option<Snapshot>,
     /// The snapshot that is being recorded.
     incoming: Option<Snapshot>,
-    /// Whether the group should have a snapshot whose pieces are lost.
+    /// Whether the group should have a snapshot, but chunks of that snapshot are lost.
     snapshot_lost: bool,
 }
 
@@ -58,7 +58,7 @@ struct Rare {
 pub(crate) struct Snapshot {
     pub(crate) position: LogPosition,
     pub(crate) bytes: u64,
-    /// Where its pieces stand, with their offsets in it.
+    /// The offset in the snapshot and the location of each chunk.
     pub(crate) chunks: Vec<(u64, Location)>,
 }
 
@@ -82,8 +82,8 @@ impl Tracked {
         }
     }
 
-    /// Reads an item of a checkpoint. It may name records of the batch that it begins in by their offsets in that
-    /// batch, which stands at `begun_in` (segment, offset in bytes).
+    /// Builds the state from a checkpoint item. `begun_in` is the segment and byte offset of the batch in which the
+    /// item starts. The item may refer to records of that batch by their offsets within the batch.
     pub(super) fn of_item(item: GroupItem, begun_in: (u32, u32), live: &mut Live) -> Tracked {
         let GroupItem { state, terms, runs, configurations, chunks, incoming, epoch, arriving } = item;
         let mut tracked = Tracked::new(state.group, state.replica, Arc::new(state.configuration.clone()));
@@ -143,14 +143,14 @@ impl Tracked {
         self.rare.as_ref()?.incoming.as_ref()
     }
 
-    /// Whether pieces of the group's snapshot are lost; `exists` tells which segments there are.
+    /// Returns whether chunks of the group's snapshot are lost. `exists` returns whether a segment exists.
     pub(crate) fn snapshot_lost(&self, exists: impl Fn(u32) -> bool) -> bool {
         let Some(rare) = &self.rare else { return false };
         let mut chunks = rare.snapshot.iter().flat_map(|snapshot| &snapshot.chunks);
         rare.snapshot_lost || chunks.any(|(_, location)| !exists(location.segment))
     }
 
-    /// The last entry up to which all entries from the base on are here.
+    /// Returns the highest index up to which the entries after the base are contiguous.
     pub(crate) fn whole_upto(&self) -> LogIndex {
         self.runs.contiguous_after(self.base.index)
     }
@@ -253,7 +253,7 @@ impl Tracked {
         }
     }
 
-    /// Drops the entries up to `base`, where the log begins from now on.
+    /// Drops the entries up to `base`, which becomes the new base.
     pub(super) fn compact(&mut self, live: &mut Live, base: LogPosition) {
         if base.index <= self.base.index {
             return;
@@ -276,10 +276,10 @@ impl Tracked {
         }
     }
 
-    /// Appends an entry, except for its location.
+    /// Updates the metadata for an appended entry. The caller records the entry's location.
     pub(super) fn note(&mut self, entry: &EntryIn<'_>) {
         let position = LogPosition { index: entry.index, term: entry.term };
-        // The last run of equal terms has the term of the last entry.
+        // The last element of `terms` always has the term of the last entry.
         if self.terms.is_empty() || self.last.term != entry.term {
             self.terms.push(position);
         }
@@ -290,7 +290,7 @@ impl Tracked {
         }
     }
 
-    /// Makes a snapshot the group's: the one that was just recorded, the present one, or none.
+    /// Sets the group's snapshot to the newly recorded snapshot, to the current snapshot, or to none.
     pub(super) fn set_snapshot(&mut self, live: &mut Live, snapshot: Option<(LogPosition, u64)>) {
         if snapshot.is_none() && self.rare.is_none() {
             return;
@@ -310,7 +310,7 @@ impl Tracked {
         self.tidy();
     }
 
-    /// Adds a piece to the snapshot that is being recorded. A piece without bytes begins a new snapshot.
+    /// Adds a chunk to the snapshot that is being recorded. An empty chunk starts a new snapshot.
     pub(super) fn chunk(
         &mut self,
         live: &mut Live,
@@ -320,7 +320,7 @@ impl Tracked {
         location: Location,
     ) {
         let rare = self.rare.get_or_insert_default();
-        // A piece of the group's snapshot was recorded again.
+        // A chunk of the current snapshot was rewritten.
         if let Some(snapshot) = rare.snapshot.as_mut().filter(|snapshot| snapshot.position == position)
             && let Some(chunk) = snapshot.chunks.iter_mut().find(|(at, _)| *at == offset)
         {
@@ -343,7 +343,7 @@ impl Tracked {
             incoming.chunks.push((offset, location));
             incoming.bytes += bytes;
         } else {
-            // A piece before this one is lost, so the snapshot will never be complete.
+            // An earlier chunk is lost, so the snapshot will never be complete.
             return;
         }
         live.add(location);
@@ -359,7 +359,7 @@ impl Tracked {
         }
     }
 
-    /// All of its records are garbage.
+    /// Marks all of the group's records as garbage.
     pub(super) fn kill_all(&self, live: &mut Live) {
         for run in self.runs.iter() {
             live.kill(run.location);
@@ -370,7 +370,8 @@ impl Tracked {
         }
     }
 
-    /// The active batch will stand at `batch_offset` of `segment`: the pieces of snapshots in it get their locations.
+    /// Sets the final locations of the snapshot chunks in the active batch, which will be written at `batch_offset` of
+    /// `segment`.
     pub(super) fn locate_chunks(&mut self, live: &mut Live, segment: u32, batch_offset: u32) {
         let Some(rare) = &mut self.rare else { return };
         let snapshots = rare.snapshot.iter_mut().chain(&mut rare.incoming);

@@ -1,6 +1,6 @@
-//! Copies groups from one log to another before any core runs on them, in the order that [`moves`](super) fixes: for a
-//! start with another number of cores. Blocking. After a crash at any moment the copies don't count, and it can be
-//! called again.
+//! Copies groups from one log to another before any core runs on them, in the order that [`moves`](super) requires.
+//! This is needed when a node starts with a different number of cores. All calls block. Copies are not authoritative
+//! until they move in, so copying can be repeated after a crash at any point.
 
 use crate::io::Disk;
 use crate::wal::error::WalError;
@@ -11,12 +11,12 @@ use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 
-/// About how many bytes of entries are held at a time. One group may have more: it is copied in parts.
+/// The approximate number of bytes of entries that are held in memory at once. A larger group is copied in several
+/// steps.
 const BYTES_MAX: u64 = 16 << 20;
-/// Bytes of a piece of a snapshot.
+/// The maximum size of a snapshot chunk.
 const PIECE_BYTES_MAX: usize = 64 << 10;
-/// About how many bytes a copy needs beside the group's entries and snapshot: for the heads of its records, its
-/// members, its item of a checkpoint.
+/// The approximate size of a copy excluding entries and snapshot: record headers, members and the checkpoint item.
 const GROUP_BYTES: u64 = 1024;
 
 /// Moves groups from one log to another log of the same node. Groups that are not in `from` are skipped. This call
@@ -44,8 +44,8 @@ pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSe
     to.flush(disk)
 }
 
-/// Copies these groups from one log to another, where they don't count until it is recorded that they moved in.
-/// Blocking; durable when it returns.
+/// Copies groups from one log to another. The copies are not authoritative until a moved-in record is written. This
+/// call blocks, and the copies are durable when it returns.
 pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
     let (mut runs, mut bytes) = (Vec::new(), 0);
     for group in groups {
@@ -66,7 +66,7 @@ pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTree
 
 /// Records everything of a group except its entries.
 fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Result<(), WalError> {
-    let known = from.describe(group).expect("it is here");
+    let known = from.describe(group).expect("the source log holds the group");
     to.make_room(disk)?;
     to.record_arrival(group, known.replica, from.epoch(group), from.config.wal);
     if let Some((position, _)) = known.snapshot {
@@ -86,7 +86,7 @@ fn copy_entries(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, runs: Vec<(Run, G
     let mut loaded = Loaded::new();
     load_runs(disk, from.config.wal, runs, &mut loaded)?;
     for (group, entries) in loaded {
-        let replica = to.index.at(to.index.slot(group).expect("it arrives")).replica;
+        let replica = to.index.at(to.index.slot(group).expect("the group's arrival was recorded")).replica;
         let mut rest = &entries[..];
         while !rest.is_empty() {
             to.make_room(disk)?;

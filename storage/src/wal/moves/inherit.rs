@@ -1,4 +1,4 @@
-//! What a log takes over from the others beside groups: promises, peers, removals. Blocking.
+//! Transfers promises, peers and removals from the other logs of a node to this log. All calls block.
 
 use super::Settled;
 use crate::format::StoreId;
@@ -13,7 +13,7 @@ use raftyard_raft::{GroupId, NodeId, ReplicaId};
 use std::time::Duration;
 
 impl Wal {
-    /// Makes a promise durable that replicas from other logs have given.
+    /// Durably records a promise that replicas gave while they were in other logs.
     pub(crate) fn keep_promise(&mut self, disk: &mut dyn Disk, promise: Duration) -> Result<(), WalError> {
         if promise > self.promised {
             self.promised = promise;
@@ -23,7 +23,7 @@ impl Wal {
         Ok(())
     }
 
-    /// Records the stores of peers that only other logs of this node know.
+    /// Records the peer information that only other logs of this node have, or for which they have a newer value.
     pub(super) fn inherit_peers(
         &mut self,
         disk: &mut dyn Disk,
@@ -48,7 +48,8 @@ impl Wal {
         self.index.removed.iter().map(|(group, replica)| (*group, *replica))
     }
 
-    /// Records that a replica was removed in another log, unless this log has the group, or knows that.
+    /// Records that a replica was removed in another log. Does nothing if this log holds the group or already has the
+    /// removal.
     pub(crate) fn inherit_tombstone(
         &mut self,
         disk: &mut dyn Disk,
@@ -63,13 +64,13 @@ impl Wal {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_removal(out, group, replica));
         self.index.away.remove(&group);
         self.index.note_removed(group, replica);
-        // It has no slot, but needs an echo all the same.
+        // The group has no slot, but it still needs an echo.
         self.batch.touch_absent(group, replica);
         Ok(())
     }
 
-    /// Records of every group that moved away that it is in its home log. If that is this log, the group is in none,
-    /// and its replica was removed.
+    /// Records, for every group that moved away, that it is now in its home log. If this log is the home log, no log
+    /// holds the group, so its replica is recorded as removed.
     pub(crate) fn point_home(&mut self, disk: &mut dyn Disk, home: &dyn Fn(GroupId) -> WalId) -> Result<(), WalError> {
         let away = self.index.away.iter().map(|(group, away)| (*group, *away));
         let wrong: Vec<_> = away.filter(|(group, away)| away.to != home(*group)).collect();

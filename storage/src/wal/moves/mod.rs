@@ -1,13 +1,17 @@
-//! Replicas that move from one log of a node to another.
+//! Moves replicas from one log of a node to another.
 //!
-//! The order is a durability rule. The target log records the arrival of the replica, and then its state, its entries
-//! and its snapshot, as of any replica. All of that is a copy, which does not count yet. When it is durable, the target
-//! log records that the replica moved in: **this record decides**. When that is durable, too, the source log records
-//! that the replica moved out, and only then may the replica answer messages from its new log. So at any moment one of
-//! the two logs has all of it, and `places` finds out which.
+//! Durability depends on the order of the steps:
 //!
-//! The record that a replica moved in stands in a later batch than that of its arrival. So the loss of one batch can't
-//! take both, and with them the epoch.
+//! 1. The target log records the replica's arrival, followed by its state, entries and snapshot in the usual formats.
+//!    These records are only a copy, which is not authoritative yet.
+//! 2. When the copy is durable, the target log records that the replica moved in. **This record commits the move.**
+//! 3. When that record is durable, the source log records that the replica moved out. Only then may the replica respond
+//!    to messages from its new log.
+//!
+//! At every point, one of the two logs therefore holds the complete replica, and `places` determines which log that is.
+//!
+//! The moved-in record is always in a later batch than the arrival record. Both contain the epoch, so the loss of one
+//! batch cannot lose the epoch.
 
 mod copy;
 mod inherit;
@@ -48,7 +52,7 @@ impl Wal {
     pub fn record_moved_in(&mut self, group: GroupId, replica: ReplicaId) -> BatchSeq {
         let slot = self.slot(group, replica);
         let tracked = self.index.at(slot);
-        let (epoch, other) = (tracked.epoch, tracked.arriving.expect("it is on its way here"));
+        let (epoch, other) = (tracked.epoch, tracked.arriving.expect("the replica must be arriving"));
         self.record_move(Move { group, replica, epoch, other, step: MoveStep::In });
         self.index.at_mut(slot).arriving = None;
         self.touch(slot);
@@ -86,7 +90,7 @@ impl Wal {
         self.index.slot(group).map(|slot| RecoveredGroup::of(self.index.at(slot)))
     }
 
-    /// Returns whether a group's log contains the entry at this position, or starts after it.
+    /// Returns whether a group's log contains the entry at this position, or starts directly after it.
     #[must_use]
     pub fn holds(&self, group: GroupId, position: LogPosition) -> bool {
         let slot = self.index.slot(group);
@@ -118,12 +122,12 @@ impl Wal {
         places
     }
 
-    /// Records in which log a group is that this one does not have.
+    /// Records the location of a group that this log does not hold.
     pub(super) fn record_elsewhere(&mut self, group: GroupId, away: Away) {
         let Away { replica, epoch, to } = away;
         self.record_move(Move { group, replica, epoch, other: to, step: MoveStep::Out });
         self.index.depart(group, away);
-        // It has no slot, but needs an echo all the same.
+        // The group has no slot, but it still needs an echo.
         self.batch.touch_absent(group, replica);
     }
 }

@@ -1,13 +1,15 @@
-//! Compares the logs of a node at a start, and finds in which of them each group is.
+//! Compares the logs of a node at startup, and determines which log owns each group.
 //!
-//! **One record decides**: that a replica was created in a log, or that it moved in there. Of all logs with such a
-//! record of a group, the one with the highest replica id has the group, and of the same replica the one with the
-//! highest epoch, its number of moves. A removal ends all replicas up to its own. What any other log holds of the group
-//! is a copy that does not count.
+//! **A single record decides ownership**: a creation record or a moved-in record. Among the logs with such a record for
+//! a group, the log with the highest replica id owns the group. For equal replica ids, the highest epoch (the number of
+//! moves) wins. A removal invalidates all replicas with the same or a lower id. Data of the group in any other log is
+//! an obsolete copy.
 //!
-//! If no log has a group, none removed it, and one recorded that it moved to another log, then a disk lost the group.
-//! Reads no disk and changes no log; [`Wal::settle_moves`](crate::wal::Wal::settle_moves) brings each log in line with
-//! the outcome.
+//! If no log holds or has removed a group, but one log records that the group moved to another log, a disk has lost the
+//! group.
+//!
+//! This module neither reads from disk nor changes a log. [`Wal::settle_moves`](crate::wal::Wal::settle_moves) applies
+//! the outcome to each log.
 
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
@@ -23,12 +25,12 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug)]
 pub struct Places {
     wal: WalId,
-    /// Sorted by group; at most one of each.
+    /// Sorted by group. A group appears twice if it has both a removal and a move to another log.
     known: Vec<Known>,
-    /// Whether the log lost batches and does not know which groups they touched. Then a copy may look like a group that
-    /// was created in it.
+    /// Whether the log lost batches without knowing which groups they touched. A copy may then look like a group that
+    /// was created in this log.
     doubtful: bool,
-    /// The stores of other nodes.
+    /// The store ids of other nodes.
     peers: Vec<(NodeId, StoreId)>,
     /// The log's last durable batch.
     pub(super) end: BatchSeq,
@@ -45,10 +47,10 @@ struct Known {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum At {
     Here,
-    /// In this log, as a copy that has not moved in, from that log if that is known.
+    /// A copy in this log that has not moved in. Holds the source log if it is known.
     Arriving(Option<WalId>),
     Away(WalId),
-    /// That replica was removed, and so were all before it.
+    /// This replica was removed, and so were all replicas with lower ids.
     Removed,
 }
 
@@ -60,14 +62,14 @@ pub(super) struct Placement {
     pub(super) wal: WalId,
 }
 
-/// Where a group is, as all logs of a node together prove.
+/// The location of a group according to all logs of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// That log has it.
+    /// The given log owns the group.
     At(Placement),
-    /// That log had it, and lost it.
+    /// The given log owned the group but lost it.
     Lost(Placement),
-    /// It was removed.
+    /// The group's replicas up to this id were removed.
     Removed(ReplicaId),
 }
 
@@ -77,8 +79,8 @@ pub struct Settled {
     groups: FxHashMap<GroupId, Outcome>,
     /// How many logs there are.
     pub(super) logs: u16,
-    /// The stores of other nodes, and their last starts that a core has met. Cores exchange these, but the node may
-    /// have ended before every log had them.
+    /// The store ids of other nodes, and the latest start of each node that any core has seen. Cores exchange this
+    /// information, but the node may have stopped before every log recorded it.
     peers: BTreeMap<NodeId, StoreId>,
     pub(super) first_log_end: BatchSeq,
 }
@@ -111,7 +113,7 @@ impl Places {
         Places { doubtful, ..self }
     }
 
-    /// Copies count as groups that moved in: the manifest states that all of them are whole
+    /// Treats all copies as moved in. Called when the manifest states that all copies are complete
     /// ([`redistribute`](crate::redistribute)).
     pub(crate) fn count_copies(&mut self) {
         for known in self.known.iter_mut().filter(|known| matches!(known.at, At::Arriving(_))) {
@@ -119,38 +121,40 @@ impl Places {
         }
     }
 
-    /// Whether this log remembers that placement of a group, or a later one. A copy that never moved in proves nothing.
+    /// Returns whether this log has evidence of the given placement of a group, or of a later placement. A copy that
+    /// never moved in is not evidence.
     fn remembers(&self, group: GroupId, placement: &Placement) -> bool {
         let first = self.known.partition_point(|known| known.group < group);
         let mut known = self.known[first..].iter().take_while(|known| known.group == group);
         known.any(|known| match known.at {
             At::Removed => known.replica >= placement.replica,
             At::Arriving(_) => false,
-            // Earlier versions recorded this of a group that this log had lost.
+            // Older builds wrote such a record for a group that this log had lost.
             At::Away(to) if to == self.wal => false,
             At::Here | At::Away(_) => (known.replica, known.epoch) >= (placement.replica, placement.epoch),
         })
     }
 
-    /// Whether this log knows of something that came after that placement of a group.
+    /// Returns whether this log has evidence of a later placement or of a removal.
     fn knows_more(&self, group: GroupId, placement: &Placement) -> bool {
         let later = Placement { epoch: placement.epoch.saturating_add(1), ..*placement };
         self.remembers(group, &later)
     }
 }
 
-/// What the logs of a node know of one group.
+/// The information that the logs of a node have about one group.
 #[derive(Debug, Default)]
 struct Statements {
-    /// The log that has it so far, and whether that log is certain.
+    /// The best candidate for the owner so far, and whether that log is free of unexplained losses.
     holder: Option<(Placement, bool)>,
     removed: Option<ReplicaId>,
-    /// Where it moved to, as logs know that don't have it.
+    /// The locations of the group according to logs that do not own it.
     moved_to: Vec<Placement>,
 }
 
 impl Statements {
-    /// A log has the replica. The latest replica counts, and of two equal ones that whose log is certain.
+    /// Considers a log that holds the replica. The highest replica id wins, then the highest epoch. In a tie, a log
+    /// without unexplained losses wins.
     fn hold(&mut self, placement: Placement, sure: bool) {
         let rank = |(placement, sure): (Placement, bool)| (placement.replica, placement.epoch, sure);
         if self.holder.is_none_or(|held| rank(held) < rank((placement, sure))) {
@@ -166,7 +170,8 @@ impl Statements {
         }
         let forgot = |placement: &Placement| match logs.iter().find(|log| log.wal == placement.wal) {
             Some(log) => !log.remembers(group, placement),
-            // The node had more logs then, whose groups were moved to the present ones. One of these may have lost it.
+            // The group moved to a log that no longer exists. That log's groups were moved to the current logs, and one
+            // of the current logs may have lost this group.
             None => logs.iter().any(|log| log.doubtful) && !logs.iter().any(|log| log.knows_more(group, placement)),
         };
         let lost = self.moved_to.into_iter().filter(|placement| lives(placement) && forgot(placement));
@@ -202,8 +207,8 @@ impl Settled {
         let never_moved = |known: &Known| known.at == At::Here && known.epoch == 0;
         let mut departures: Vec<(Known, WalId)> = Vec::new();
         let mut groups: FxHashMap<GroupId, Statements> = FxHashMap::default();
-        // A group can be in two logs although neither knows that it moved, if they lost that. Each log's groups are
-        // sorted, which makes this sort fast.
+        // After a loss, two logs can hold a group although neither has a record of the move. Each log's groups are
+        // already sorted, which makes this sort fast.
         let mut here: Vec<GroupId> =
             all().filter(|(_, known)| never_moved(known)).map(|(_, known)| known.group).collect();
         here.sort();
@@ -222,15 +227,15 @@ impl Settled {
             }
         }
         departures.sort_unstable();
-        // Most groups never moved, and are in one log alone.
+        // Most groups never moved and are in only one log. They have no entry in `groups` and are skipped.
         for (log, Known { group, replica, epoch, at }) in all() {
             let Some(statements) = groups.get_mut(&group) else { continue };
             let (wal, sure) = (log.wal, !log.doubtful);
             match at {
                 At::Here => statements.hold(Placement { replica, epoch, wal }, sure),
                 At::Arriving(from) => {
-                    // If the source log recorded that the replica moved out to here, it had moved in, and the record of
-                    // that is lost.
+                    // If the source log recorded that the replica moved out to this log, the replica had moved in, and
+                    // the moved-in record is lost.
                     let out = Known { group, replica, epoch, at: At::Away(wal) };
                     let departed = &departures[departures.partition_point(|(known, _)| *known < out)..];
                     let mut sources = departed.iter().take_while(|(known, _)| *known == out).map(|(_, source)| *source);
@@ -260,7 +265,7 @@ impl Settled {
         self.peers.iter().map(|(node, store)| (*node, *store))
     }
 
-    /// The same, but groups that were lost in a log which the node no longer has count as lost in their home log.
+    /// Returns a view in which groups that were lost in a log that no longer exists count as lost in their home log.
     pub(super) fn at_home(&self, home: &dyn Fn(GroupId) -> WalId) -> Cow<'_, Settled> {
         let strays = self.groups.iter().filter_map(|(group, outcome)| match outcome {
             Outcome::Lost(placement) if placement.wal.0 >= self.logs => {
@@ -281,7 +286,7 @@ impl Settled {
         self.groups.get(&group).copied()
     }
 
-    /// Sorted by group, so that every start does the same.
+    /// Returns all outcomes, sorted by group so that startup is deterministic.
     pub(super) fn all(&self) -> Vec<(GroupId, Outcome)> {
         let mut all: Vec<_> = self.groups.iter().map(|(group, outcome)| (*group, *outcome)).collect();
         all.sort_unstable_by_key(|(group, _)| *group);

@@ -45,7 +45,7 @@ impl Wal {
         Ok(lost)
     }
 
-    /// Keeps the copies that moved in, as all logs together prove, and removes the others. Returns the groups that
+    /// Keeps the copies that have moved in according to all logs, and removes the other copies. Returns the groups that
     /// moved in.
     fn reconcile_copies(&mut self, disk: &mut dyn Disk, settled: &Settled) -> Result<Vec<GroupId>, WalError> {
         let wal = self.config.wal;
@@ -63,7 +63,7 @@ impl Wal {
                     self.record_moved_in(group, copy.replica);
                     here.push(group);
                 }
-                // This copy stands for a replica that this log lost; `remember` records it again.
+                // This copy is a placeholder for a replica that this log lost. `remember` records it again.
                 Some(Outcome::Lost(placement)) if placement.wal == wal => {}
                 outcome => {
                     let stayed = Placement { epoch: copy.epoch.saturating_sub(1), wal: from, ..copy };
@@ -85,7 +85,7 @@ impl Wal {
         let mut stale = Vec::new();
         recovered.groups.retain(|group| {
             if self.index.replica(group.group, group.replica).is_err() {
-                // It stood for a replica that this log lost, and `reconcile_copies` removed it.
+                // This was a placeholder for a replica that this log lost, and `reconcile_copies` removed it.
                 return false;
             }
             let is_here = match settled.outcome(group.group) {
@@ -104,7 +104,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Records which groups are in another log, if requests for them come here, and which were removed in another one.
+    /// Records the location of groups that are in another log but whose requests reach this log. Also records removals
+    /// that happened in another log.
     fn record_outcomes(
         &mut self,
         disk: &mut dyn Disk,
@@ -113,7 +114,7 @@ impl Wal {
     ) -> Result<(), WalError> {
         let wal = self.config.wal;
         for (group, outcome) in settled.all() {
-            // A log that has a removal of the group is asked for it, too.
+            // Requests for a group also reach a log that has a removal of the group.
             let removed = self.index.removed.contains_key(&group);
             let is_asked = removed || home(group) == wal;
             match outcome {
@@ -130,8 +131,9 @@ impl Wal {
         Ok(())
     }
 
-    /// Removes a replica, or a copy of one, from this log. Its group is where all logs together place it, or else where
-    /// the copy came from (`stayed`); or the replica was removed.
+    /// Removes a replica or a copy from this log. Records a removal if the replica was removed or superseded.
+    /// Otherwise, records that the replica is at the location in `outcome`, or at `stayed` if the outcome does not
+    /// locate it.
     fn remove_copy(&mut self, group: GroupId, outcome: Option<Outcome>, stayed: Placement) {
         let replica = stayed.replica;
         let at = match outcome {
@@ -146,8 +148,9 @@ impl Wal {
         };
     }
 
-    /// Records replicas that this log had, as others know, and lost. They arrive and never move in, so that each start
-    /// finds the loss again until another replica replaces them: a node may end before it has acted on the loss.
+    /// Records placeholders for the replicas that this log has lost according to the other logs. A placeholder arrives
+    /// but never moves in, so every startup detects the loss again until the replica is replaced. This is necessary
+    /// because the node may stop before it has acted on the loss.
     fn remember(&mut self, disk: &mut dyn Disk, settled: &Settled) -> Result<Vec<GroupId>, WalError> {
         let lost = settled.all().into_iter().filter_map(|(group, outcome)| match outcome {
             Outcome::Lost(placement) if placement.wal == self.config.wal => Some((group, placement)),
@@ -164,7 +167,7 @@ impl Wal {
         Ok(lost.into_iter().map(|(group, _)| group).collect())
     }
 
-    /// Whether the replica is here, or was removed here.
+    /// Returns whether this log holds or has removed this replica or a later one.
     fn remembers(&self, group: GroupId, replica: ReplicaId) -> bool {
         let here = self.index.slot(group).map(|slot| self.index.at(slot)).filter(|tracked| tracked.arriving.is_none());
         let removed = self.index.removed.get(&group).copied();

@@ -1,4 +1,4 @@
-//! Finds the segments of a log: from the one with the highest number back to where reading begins.
+//! Finds the segments of a log by following the header links from the newest segment back to the start of replay.
 
 use super::super::error::{Place, WalError};
 use super::super::reader::{SegmentReader, execute};
@@ -10,19 +10,19 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link {
     pub(crate) path: FilePath,
-    /// With the length of the file in the place of the one that it names.
+    /// The segment's header, with `segment_bytes` replaced by the actual length of the file.
     pub(crate) header: SegmentHeader,
-    /// The length that its header names.
+    /// The length that the header on disk specifies.
     named_bytes: u64,
 }
 
 impl Link {
-    /// The offset where its batches of the log end, if the next segment names `end`.
+    /// Returns the offset at which the log ends in this segment, given the `end` field of the next segment's header.
     pub(crate) fn end(&self, end: u64) -> u64 {
         if end == self.named_bytes { self.header.segment_bytes } else { end.min(self.header.segment_bytes) }
     }
 
-    /// The header as it stands in the file.
+    /// Returns the header as it is stored in the file.
     pub(crate) fn written_header(&self) -> SegmentHeader {
         SegmentHeader { segment_bytes: self.named_bytes, ..self.header }
     }
@@ -38,19 +38,20 @@ pub(crate) fn list(disk: &mut dyn Disk, wal: WalId) -> Result<Files, WalError> {
     let directory = Directory::Wal(wal);
     let names = match execute(disk, Place::Directory(directory), IoOp::List(directory))? {
         IoOutput::Names(names) => names,
-        _ => panic!("the device answers a listing with names"),
+        _ => panic!("a listing must return names"),
     };
     let segments = names.iter().filter_map(|(name, _)| name.segment());
     Ok(Files { segments: segments.collect(), names })
 }
 
-/// The segment with the highest number; `None` if there is none.
+/// Returns the segment with the highest number, or `None` if there are no segments.
 pub(super) fn newest(disk: &mut dyn Disk, wal: WalId, files: &Files) -> Result<Option<Link>, WalError> {
     let Some(&number) = files.segments.last() else { return Ok(None) };
     read_header(disk, wal, number).map(Some)
 }
 
-/// The segments from `from` to `newest`, each continued by the next; from the first one on if that is `None`.
+/// Returns the chain of segments from `from` to `newest`, oldest first. If `from` is `None`, the chain starts at
+/// `first`.
 pub(super) fn chain(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -61,7 +62,7 @@ pub(super) fn chain(
 ) -> Result<Vec<Link>, WalError> {
     let mut chain = vec![newest];
     loop {
-        let link = *chain.last().expect("there is at least the newest");
+        let link = *chain.last().expect("the chain contains the newest segment");
         let previous = link.header.previous.map(|previous| previous.number);
         let Some(number) = previous.filter(|number| *number >= first && *number >= from.unwrap_or(first)) else {
             break;
@@ -69,7 +70,7 @@ pub(super) fn chain(
         if !files.segments.contains(&number) {
             return Err(WalError::SegmentMissing { file: FilePath::segment(wal, number), named_by: link.path });
         }
-        // Numbers fall strictly (the decoder checks it), so this ends.
+        // The loop terminates because the decoder checks that segment numbers strictly decrease.
         chain.push(read_header(disk, wal, number)?);
     }
     chain.reverse();
@@ -92,7 +93,7 @@ pub(crate) fn read_header(disk: &mut dyn Disk, wal: WalId, number: SegmentNumber
     if header.number != number || header.wal != wal {
         return Err(WalError::Misplaced { file: path });
     }
-    // Earlier versions could write the last batch beyond the end, by whole blocks.
+    // Older builds could write the last batch past the stated length, so a file may be longer by whole blocks.
     if header.segment_bytes > bytes || !bytes.is_multiple_of(BLOCK_BYTES as u64) {
         return Err(WalError::Length { file: path, bytes, expected: header.segment_bytes });
     }

@@ -1,8 +1,9 @@
-//! Recovery: finds what a log holds. It only reads, so that a tool comes to the same result as a start, also on a
-//! damaged copy.
+//! Recovery: determines the contents of a log. Recovery never writes, so an offline tool gets the same result as
+//! startup, even on a corrupt copy.
 //!
-//! Reading begins at the last complete checkpoint, at the one before if that is damaged, or with the log's first batch.
-//! `chain` finds the segments of the log, `walk` their batches, and `replay` applies these to an index.
+//! Replay starts at the last complete checkpoint. If that checkpoint is corrupt, it starts at the previous checkpoint,
+//! or else at the log's first batch. `chain` finds the segments of the log, `walk` reads their batches, and `replay`
+//! applies the batches to an index.
 
 mod chain;
 mod parts;
@@ -151,7 +152,7 @@ pub struct Reading {
     pub(crate) end: Option<LogEnd>,
     /// Every file of the directory, with its length in bytes.
     pub(crate) files: Vec<(FileName, u64)>,
-    /// Segments that were read, up to the one where the last kept batch ends.
+    /// The segments that were read, up to the segment that contains the last kept batch.
     pub(crate) read: Vec<SegmentNumber>,
     /// The first segment of the log.
     pub(crate) first: SegmentNumber,
@@ -161,12 +162,12 @@ pub struct Reading {
     pub(crate) holds_records: bool,
     /// The groups that the last kept batch touched.
     pub(crate) touched: Vec<(GroupId, ReplicaId)>,
-    /// The groups that this reading limited, or limited further.
+    /// The groups whose restriction after data loss was added or tightened by this recovery.
     pub(crate) limited: Vec<GroupId>,
 }
 
 impl Reading {
-    /// Where the last two complete checkpoints begin, newest first.
+    /// Returns where the last two complete checkpoints start, newest first.
     pub(crate) fn checkpoints(&self) -> [Option<BatchPlace>; 2] {
         self.complete.map_or([None, None], Complete::places)
     }
@@ -179,7 +180,7 @@ pub(crate) struct LogEnd {
     pub(crate) offset: u64,
     pub(crate) sequence: BatchSeq,
     pub(crate) checksum: u32,
-    /// Whether batches up to that sequence were lost behind the last one kept.
+    /// Whether batches after the last kept batch were lost. If so, `sequence` is that of the last lost batch.
     pub(crate) lost: bool,
 }
 
@@ -211,8 +212,10 @@ pub fn read(disk: &mut dyn Disk, wal: WalId) -> Result<Reading, WalError> {
     finish(walk, wal, files, &chain, None)
 }
 
-/// The checkpoints to begin at, newest first, and the first segment of the log. A segment's header has both as they
-/// were when the segment before it was begun; the batches of these two segments tell what changed since.
+/// Returns the checkpoints at which replay may start, newest first, and the first segment of the log.
+///
+/// A segment's header is prepared when the previous segment becomes active, so it may be out of date on both points.
+/// The batches of the two newest segments are therefore searched for later changes.
 fn checkpoints(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -244,7 +247,7 @@ fn replay(disk: &mut dyn Disk, chain: &[Link], from: Option<BatchPlace>) -> Resu
     let whole = chain.first().is_some_and(|link| link.header.previous.is_none());
     let mut walk = Walk::new(from, whole);
     for (place, link) in chain.iter().enumerate() {
-        // Batches that a later segment cut off never count again.
+        // Batches past the end that the next segment's header records were truncated and must never come back.
         let end = chain.get(place + 1).and_then(|next| next.header.previous).map_or(u64::MAX, |p| p.end);
         let start = from.filter(|from| from.segment == link.header.number);
         let start = start.map_or(BATCHES_OFFSET, |from| from.offset);
@@ -254,18 +257,19 @@ fn replay(disk: &mut dyn Disk, chain: &[Link], from: Option<BatchPlace>) -> Resu
     Ok(walk)
 }
 
-/// What an audit of all segments found.
+/// The result of auditing all segments.
 #[derive(Debug, Default)]
 pub(crate) struct Audited {
     pub(crate) stats: RecoveryStats,
     pub(crate) damage: Vec<Damage>,
     pub(crate) findings: Audit,
-    /// Why reading a segment ended early.
+    /// The segments that could not be read to their end, each with its error.
     pub(crate) failed: Vec<(FilePath, WalError)>,
 }
 
-/// Reads every batch of these segments, also those before the checkpoints, each segment up to the end of its batches of
-/// the log. A segment that can't be read to its end is skipped: its batches are reported as missing.
+/// Reads every batch of the given segments, including the batches before the checkpoints. Each segment is read up to
+/// the offset that is paired with it. After a read error, the rest of that segment is skipped and its batches are
+/// reported as missing.
 pub(crate) fn audit(disk: &mut dyn Disk, segments: &[(Link, u64)], mut each: impl FnMut(u64)) -> Audited {
     let whole = segments.first().is_some_and(|(link, _)| link.header.previous.is_none());
     let mut walk = Walk::auditing(whole);

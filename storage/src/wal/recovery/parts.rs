@@ -1,7 +1,8 @@
-//! Replays checkpoints: part by part, among the other records of the log.
+//! Replays checkpoints, whose parts are interleaved with the other records of the log.
 //!
-//! An item is the state of its group where the item begins. An item that is cut ends in a later part, and records of
-//! its group that stand between the two apply on top of it. So the item must never undo them.
+//! An item describes its group as of the point in the log where the item starts. A split ("cut") item ends in a later
+//! part, and other records of its group may lie between the parts. Those records are newer than the item, so applying
+//! the item must never undo them.
 
 use super::replay::{BatchAt, Complete, Proof, Replay};
 use crate::format::BatchSeq;
@@ -15,14 +16,16 @@ use raftyard_raft::planted::{Bug, planted};
 #[derive(Debug)]
 pub(super) struct Parts {
     checkpoint: BatchSeq,
-    /// An item that is cut, so far, and the place of the batch that it began in.
+    /// The bytes of a split item that have been read so far. `cut_in` is the location of the batch in which the item
+    /// started.
     cut: Vec<u8>,
     cut_in: (u32, u32),
-    /// The records since then. There are hardly ever any: a running log gives the next batches to the item alone.
+    /// The records that were read since the split item started. This is rarely non-empty, because a running log
+    /// reserves the following batches for the rest of the item.
     between: Vec<(GroupId, Between, Vec<u8>)>,
 }
 
-/// The place of a record between the parts of an item that is cut.
+/// The location of a record that lies between the parts of a split item.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Between {
     pub(super) sequence: BatchSeq,
@@ -31,7 +34,7 @@ pub(super) struct Between {
 }
 
 impl Replay {
-    /// Keeps a group's record if an item is cut, because that may be the item of the same group.
+    /// Saves a group's record while an item is split, because the item may turn out to describe the same group.
     pub(super) fn keep_between(&mut self, group: GroupId, between: Between, record: &[u8]) {
         if let Some(parts) = self.parts.as_mut().filter(|parts| !parts.cut.is_empty()) {
             parts.between.push((group, between, record.to_vec()));
@@ -46,7 +49,8 @@ impl Replay {
         }
         let known = self.parts.take_if(|known| known.checkpoint == part.checkpoint);
         let Some(Parts { checkpoint, cut, cut_in, mut between }) = known else {
-            // The first part is lost, or reading began behind it. The last part always begins with a whole item.
+            // The first part was lost, or replay started after it. The last part can still be parsed, because it never
+            // starts in the middle of an item.
             if part.last {
                 let each = |item| self.ended = ended(&item).or(self.ended);
                 Item::read_all(part.items, each).ok_or(RecordFault::Field)?;
@@ -76,7 +80,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies an item that was cut and began in the batch at `begun_in`, and then the records since.
+    /// Applies a split item that started in the batch at `begun_in`, and then reapplies the later records of its group.
     fn item_begun_before(
         &mut self,
         sequence: BatchSeq,
@@ -87,7 +91,8 @@ impl Replay {
         let whose = item.group();
         between.retain(|(group, ..)| Some(*group) == whose && !planted(Bug::AmidCutUndone));
         if let Some(group) = whose.filter(|_| !between.is_empty()) {
-            // The records were applied already: they are applied again on top of the item.
+            // The records have already been applied once. Discard their effects, so that they can be reapplied on top
+            // of the item.
             if let Some(slot) = self.index.slot(group) {
                 self.index.forget(slot);
             }
@@ -101,8 +106,8 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies an item. It may name records of the batch that it begins in by their offsets in that batch, which stands
-    /// at `begun_in`.
+    /// Applies an item. `begun_in` is the location of the batch in which the item starts. The item may refer to records
+    /// of that batch by their offsets within the batch.
     fn item(&mut self, sequence: BatchSeq, begun_in: (u32, u32), item: Item) {
         match item {
             Item::Group(item) => {

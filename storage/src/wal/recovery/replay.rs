@@ -1,13 +1,14 @@
-//! Replays the batches of a log into an index, also where some are lost. Makes no protocol decision: it keeps the last
-//! state that was recorded, and finds the groups that lost something.
+//! Replays the batches of a log into an index, even if some batches are lost. Replay makes no protocol decisions. It
+//! keeps the last recorded state and identifies the groups that lost data.
 //!
-//! Every record and every echo of a group proves its state at that point: term, vote, newest position. A group has lost
-//! nothing if nothing can have been recorded of it after its newest proof, and its entries reach from its base to
-//! there.
+//! Every record and every echo of a group is a *proof* of the group's term, vote and newest position at that point. A
+//! group has lost nothing if two conditions hold: no lost batch can have held a record of the group that is newer than
+//! its newest proof, and its entries are contiguous from its base to the proven position.
 //!
-//! A lost batch may have replaced entries. Behind it a group's older entries are in doubt, unless its log is proved to
-//! end where it ended before: two logs that end with the same index and term are the same (Raft paper, section 5.3).
-//! Entries that are recorded behind the lost batch prove nothing about those before them.
+//! A lost batch may have replaced entries. After such a batch, a group's older entries are therefore *in doubt*, unless
+//! a proof shows that its log still ends at the same position. That is sufficient because two logs that end with the
+//! same index and term are identical (Raft paper, section 5.3). Entries that were recorded after the lost batch prove
+//! nothing about the entries before them.
 
 use super::parts::{Between, Parts, ended};
 use crate::format::BatchSeq;
@@ -28,28 +29,30 @@ use std::sync::Arc;
 pub(crate) struct Hole {
     pub(crate) first: BatchSeq,
     pub(crate) last: BatchSeq,
-    /// Whether the next batch has the echoes of all groups that the lost ones touched: only if one batch is lost.
+    /// Whether the next batch has echoes for all groups that the lost batches touched. This is only possible if exactly
+    /// one batch is lost.
     pub(crate) explained: bool,
 }
 
 /// The newest proof of a group's state.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Proof {
-    /// It is the state after this batch.
+    /// The proof describes the state after this batch.
     after: BatchSeq,
-    /// The group's newest position then.
+    /// The group's newest position at that point.
     claim: LogPosition,
-    /// The first batch with a record of the group, while its first members are not known: its creation was not read, or
-    /// the state record behind its arrival.
+    /// Set while the group's initial members are unknown, because replay has not seen its creation record or the state
+    /// record after its arrival. Holds the first batch with a record of the group.
     stub: Option<BatchSeq>,
-    /// Entries up to this index were recorded before batches were lost, which may have replaced them.
+    /// Entries up to this index are in doubt: they were recorded before lost batches, which may have replaced them.
     doubt: Option<LogIndex>,
-    /// The newest position that was proved when they came to be in doubt. It may have been a bound ([`DiskLoss::Bound`]).
+    /// The newest position that was proven when the entries became doubtful. That position may itself have been a bound
+    /// ([`DiskLoss::Bound`]).
     bound: Option<LogPosition>,
 }
 
 impl Proof {
-    /// A record has the complete state of the group, after that batch.
+    /// Returns the proof for a record that holds the group's complete state as of batch `after`.
     pub(super) fn whole(after: BatchSeq, claim: LogPosition) -> Proof {
         Proof { after, claim, ..Proof::default() }
     }
@@ -63,13 +66,13 @@ pub(crate) struct Complete {
 }
 
 impl Complete {
-    /// Where it and the one before it begin.
+    /// Returns where this checkpoint and the previous checkpoint start.
     pub(crate) fn places(self) -> [Option<BatchPlace>; 2] {
         [Some(self.begin), self.previous]
     }
 }
 
-/// The place of the batch that is being replayed.
+/// The location of the batch that is being replayed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchAt {
     pub(crate) version: u16,
@@ -81,20 +84,20 @@ pub(crate) struct BatchAt {
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     pub(crate) index: Index,
-    /// By slot.
+    /// The newest proof of each group, indexed by slot.
     proofs: Vec<Proof>,
     /// The checkpoint whose parts are being read.
     pub(super) parts: Option<Parts>,
     /// The last complete checkpoint.
     pub(crate) complete: Option<Complete>,
-    /// The last end of a checkpoint that was read, whether or not its beginning was.
+    /// The last checkpoint whose end item was read, even if its first part was not.
     pub(crate) ended: Option<Complete>,
     pub(crate) holds_records: bool,
     /// The groups that the last batch touched.
     pub(crate) touched: Vec<(GroupId, ReplicaId)>,
-    /// The last gap so far.
+    /// The most recent gap.
     hole: Option<Hole>,
-    /// The first batch of the last gap that is not explained.
+    /// The first batch of the most recent unexplained gap.
     unexplained: Option<BatchSeq>,
 }
 
@@ -103,7 +106,7 @@ impl Replay {
         let BatchHeader { sequence, record_count, opening, .. } = batch.header;
         self.touched.clear();
         if opening {
-            // An opening batch: a checkpoint that an earlier start had begun will never end.
+            // The process restarted here, so a checkpoint that was in progress will never be completed.
             self.parts = None;
         }
         if at.version > 1 && !planted(Bug::EchoIgnored) {
@@ -122,7 +125,7 @@ impl Replay {
         })
     }
 
-    /// Reads nothing but ends of checkpoints.
+    /// Scans a batch for the end items of checkpoints and ignores all other records.
     pub(crate) fn look(&mut self, at: BatchAt, batch: &Batch<'_>) -> Result<(), RecordFault> {
         decode_all(at.version, batch.records, batch.header.record_count, |record, _, _| match record {
             Record::Checkpoint(part) if part.last => {
@@ -157,8 +160,8 @@ impl Replay {
                     tracked.hard_state = hard_state;
                     tracked.set_arriving(echo.arriving);
                     if limited && tracked.limit() == DiskLoss::None {
-                        // The record that limited the replica is lost. Its bound is the claim, unless its log went
-                        // beyond that.
+                        // The record that restricted the replica is lost. If the claim differs from the end of the log,
+                        // the claim is the bound. Otherwise the log may have passed the bound, which is then unknown.
                         let known = claim != tracked.last;
                         tracked.set_limit(if known { DiskLoss::Bound(claim) } else { DiskLoss::Amnesia });
                     }
@@ -172,10 +175,11 @@ impl Replay {
         Ok(())
     }
 
-    /// The group's newest position after a lost batch was this claim: that of its last entry, or its bound.
+    /// Handles the echo of a lost batch. `claim` is the group's newest position after that batch, which is either the
+    /// position of its last entry or its bound.
     fn echo_of_lost(&mut self, slot: Slot, claim: LogPosition) {
         let tracked = self.index.at(slot);
-        // A bound does not tell where the log ended.
+        // The claim of a restricted replica may be its bound, which does not reveal where its log ended.
         if tracked.last != claim || tracked.limit() != DiskLoss::None {
             self.doubt(slot);
             let bound = self.proof(slot).bound.unwrap_or_default();
@@ -183,21 +187,24 @@ impl Replay {
         }
     }
 
-    /// Lost batches may have replaced any of the group's entries.
+    /// Marks all of the group's entries as in doubt, because lost batches may have replaced any of them.
     fn doubt(&mut self, slot: Slot) {
         if let Some(doubt) = self.proof(slot).doubt {
-            // Entries behind others that were in doubt already need not have been in one log with them.
+            // Some entries were already in doubt. The entries after them may come from a different log, so drop those
+            // later entries.
             self.index.truncate(slot, self.index.at(slot).whole_upto().min(doubt));
         }
         self.proof_mut(slot).doubt = Some(LogIndex::MAX);
     }
 
-    /// Whether lost batches may have had records of the group, and nothing proves its state since.
+    /// Returns whether an unexplained gap comes after the group's newest proof, so that records of the group may be
+    /// lost.
     fn may_have_lost(&self, slot: Slot) -> bool {
         self.unexplained.is_some_and(|first| self.proof(slot).after < first)
     }
 
-    /// A record may name the last entry of its group before it. If that is not the last one here, entries are in doubt.
+    /// Checks a record that may follow lost records of its group. `last` is the group's last position before the
+    /// record, if the record specifies it. The entries are in doubt unless `last` matches the replayed log.
     fn compare(&mut self, slot: Slot, last: Option<LogPosition>) {
         if self.may_have_lost(slot) && last != Some(self.index.at(slot).last) {
             self.doubt(slot);
@@ -214,7 +221,7 @@ impl Replay {
         match record {
             Record::Creation { group, replica, configuration } => {
                 self.holds_records = true;
-                // What is here of the group belongs to an earlier replica, whose removal is lost.
+                // The existing state belongs to an earlier replica, whose removal record is lost.
                 if let Some(slot) = self.index.slot(group)
                     && (self.proof(slot).stub.is_some() || self.index.at(slot).replica < replica)
                 {
@@ -245,7 +252,7 @@ impl Replay {
             }
             Record::Peer { node, store } => {
                 self.holds_records = true;
-                // The last record counts: an operator may have replaced the node.
+                // The last record wins, because an operator may have replaced the node.
                 self.index.peers.insert(node, store);
             }
             Record::Promise { wait } => self.index.promise = wait,
@@ -263,7 +270,7 @@ impl Replay {
                 let slot = self.index.arrive(group, replica, epoch, other);
                 *self.proof_mut(slot) = Proof { after: sequence, stub: Some(sequence), ..Proof::default() };
             }
-            // It proves nothing about the entries.
+            // A moved-in record proves nothing about the entries.
             MoveStep::In => {
                 let slot = self.slot_of(group, replica, sequence);
                 let tracked = self.index.at_mut(slot);
@@ -273,29 +280,31 @@ impl Replay {
         }
     }
 
-    /// A state record has everything except the entries, so only lost entries still matter.
+    /// Applies a state record. It holds everything except the entries, so afterwards only a loss of entries still
+    /// matters.
     fn state(&mut self, slot: Slot, state: &State) {
         self.compare(slot, Some(state.last));
         let Proof { doubt, .. } = self.proof(slot);
         let base_known = self.index.at(slot).term(state.base.index) == Some(state.base.term);
         if let Some(doubt) = doubt.filter(|_| !base_known) {
-            // The base is not among the entries in doubt, so that these are not from this log.
+            // The doubtful entries do not contain the record's base, so they cannot be shown to belong to this log.
             self.index.forget_entries(slot, doubt);
         }
         if state.base.index < self.index.at(slot).base.index {
-            // An earlier recovery dropped the whole log of the group, because it could not read what it can read now.
+            // An earlier recovery dropped the group's whole log because it could not read data that is readable now.
             self.index.forget_log(slot);
         }
         self.index.set_state(slot, state);
         let tracked = self.index.at(slot);
         let (base, last) = (tracked.base.index, tracked.last);
-        // The log ends where it did when the record was written, or an earlier recovery dropped what followed.
+        // The record confirms the doubtful entries if the log ends at the record's last position and has no newer
+        // entries. Either the log already ended there, or an earlier recovery dropped the rest.
         let agrees = |doubt: LogIndex| last == state.last && last.index <= doubt;
         let proof = self.proof_mut(slot);
         proof.stub = None;
         proof.bound = None;
         proof.doubt = doubt.filter(|doubt| !state.reset && base < *doubt && !agrees(*doubt));
-        // An earlier recovery dropped entries that can be read now. The group's log went on without them.
+        // An earlier recovery dropped entries that are readable now, and the group's log continued without them.
         if last != state.last && proof.doubt.is_none() {
             proof.doubt = Some(LogIndex::MAX);
         }
@@ -326,7 +335,8 @@ impl Replay {
         self.compare(slot, record.last);
         self.group_head(slot, record);
         let doubt = self.proof(slot).doubt.unwrap_or_default();
-        // An entry in doubt may be another one than that which was recorded again.
+        // An entry in doubt may differ from the relocated entry with the same index, so its location must not be
+        // updated.
         if !record.entries.is_empty() && record.entries.first() > doubt {
             let entries = record.entries;
             self.index.relocate(slot, entries.first()..=entries.last(), location);
@@ -335,7 +345,7 @@ impl Replay {
         self.prove(slot, sequence, claim);
     }
 
-    /// Applies what a record has beside its entries.
+    /// Applies the fields of a group record other than its entries.
     fn group_head(&mut self, slot: Slot, record: &GroupRecord<'_>) {
         let may_have_lost = self.may_have_lost(slot);
         let tracked = self.index.at_mut(slot);
@@ -343,12 +353,12 @@ impl Replay {
             tracked.hard_state = hard_state;
         }
         if record.limited && (tracked.limit() == DiskLoss::None || may_have_lost) {
-            // The record that limited the replica is lost, and with it the bound.
+            // The record that restricted the replica is lost, so the bound is unknown.
             tracked.set_limit(DiskLoss::Amnesia);
         }
     }
 
-    /// Batches are lost. A checkpoint that was begun before them can't be completed.
+    /// Notes a gap of lost batches. A checkpoint that started before the gap can no longer be completed.
     pub(crate) fn interrupted(&mut self, hole: Hole) {
         self.parts = None;
         self.hole = Some(hole);
@@ -384,16 +394,17 @@ impl Replay {
         (proof.after, proof.claim) = (after, claim);
     }
 
-    /// Ends the replay: drops entries that are in doubt, and limits the replicas that lost something. Returns their
-    /// groups. Without lost batches or segments nothing can be missing, so then it is a fault of the log. `exists`
-    /// tells which segments there are.
+    /// Finishes the replay. Drops the entries that are in doubt, restricts the replicas that lost data, and returns the
+    /// groups whose restriction changed. `exists` returns whether a segment exists.
+    ///
+    /// If data is missing although no batch or segment was lost, the log is invalid and the result is an error.
     pub(crate) fn judge(&mut self, holes: &[Hole], exists: impl Fn(u32) -> bool) -> Result<Vec<GroupId>, RecordFault> {
         let mut touched = Vec::new();
         for slot in 0..self.index.slots_end() {
             let Some(tracked) = self.index.get(slot) else { continue };
             let (group, replica, proof) = (tracked.group, tracked.replica, self.proof(slot));
             let before = tracked.limit();
-            // A copy that has not moved in takes no part in the group yet.
+            // A copy that has not moved in does not participate in the group yet.
             let is_stub = proof.stub.is_some() && tracked.arriving.is_none();
             let claim = newer(proof.claim, proof.bound.unwrap_or_default());
             if holes.is_empty() && is_stub {
@@ -415,7 +426,7 @@ impl Replay {
                 self.index.forget_log(slot);
             }
             let tracked = self.index.at_mut(slot);
-            // An unknown log can't lose more.
+            // A replica with amnesia already has the strongest restriction.
             let as_claimed = tracked.last == claim || before == DiskLoss::Bound(claim);
             let whole = before == DiskLoss::Amnesia || (as_claimed && proof.doubt.is_none());
             if holes.is_empty() && gone.is_none() && !no_machine && !whole && before == DiskLoss::None {
@@ -423,7 +434,7 @@ impl Replay {
                 return Err(RecordFault::Gap { group, last, first });
             }
             let limit = match before {
-                // Its first members were in the lost record of its creation.
+                // A stub is unknown too, because its initial members were in the lost creation record.
                 _ if unknown || is_stub => DiskLoss::Amnesia,
                 _ if whole => before,
                 _ => limited(before, claim),

@@ -1,7 +1,8 @@
-//! Reads a log from batch to batch, and finds which ones are missing and where the log ends.
+//! Reads a log batch by batch, and determines which batches are missing and where the log ends.
 //!
-//! D is the highest sequence that any valid batch or segment header names as durable. A batch that is missing at or
-//! below D is damage, and reading goes on behind it; the first one missing above D is a tear, and the log ends there.
+//! D is the highest sequence number that any valid batch or segment header proves durable. A missing batch at or below
+//! D is corruption, and reading continues after it. The first missing batch above D is a torn write, and the log ends
+//! there.
 
 use super::super::error::WalError;
 use super::super::reader::SegmentReader;
@@ -17,10 +18,10 @@ use crate::io::{BLOCK_BYTES, Disk, FilePath, SegmentNumber};
 use raftyard_raft::GroupId;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
-/// How much of a segment is read at once; a larger batch is read whole.
+/// The number of bytes of a segment that are read at once. A larger batch is still read in full.
 pub(crate) const WINDOW_BYTES: u64 = 1 << 20;
 
-/// The state of reading from segment to segment.
+/// The state that is carried from one segment to the next.
 #[derive(Default)]
 pub(super) struct Walk {
     pub(super) replay: Replay,
@@ -28,45 +29,46 @@ pub(super) struct Walk {
     pub(super) end: Option<LogEnd>,
     pub(super) damage: Vec<Damage>,
     pub(super) holes: Vec<Hole>,
-    /// Whether the last batch marks a clean stop.
+    /// Whether the last batch marks a clean shutdown.
     pub(super) clean: bool,
     pub(super) first_segment: SegmentNumber,
-    /// Whether the next batch must name the checksum of the one before.
+    /// Whether the next batch must contain the checksum of the previous batch.
     begun: bool,
-    /// Whether the next batch may have any sequence.
+    /// Whether the next batch may have any sequence number.
     any: bool,
-    /// Whether nothing but ends of checkpoints is replayed.
+    /// Whether to scan only for the end items of checkpoints instead of replaying records.
     searches: bool,
     checksum: u32,
-    /// Batches behind missing ones, until it is known whether the missing ones were durable.
+    /// Valid batches after a gap. They are held back until it is known whether the missing batches were durable.
     waiting: Vec<WaitingBatch>,
     /// Where the first missing batch should start, and the version of that segment.
     broken: Option<(FilePath, u64, u16)>,
     /// Where the last kept batch ends, and the version of that segment.
     behind_kept: Option<(FilePath, u64, u16)>,
-    /// Whether a batch was seen in part.
+    /// Whether a partly written batch was seen.
     torn: bool,
-    /// The findings of an audit; `None` if this is none.
+    /// The audit's findings, or `None` if this walk is not an audit.
     pub(super) audit: Option<Audit>,
 }
 
 /// The findings of an audit, which checks every record by its own checksum.
 #[derive(Debug, Default)]
 pub(crate) struct Audit {
-    /// Records of whole batches whose own checksum doesn't hold: file, offset there in bytes, batch.
+    /// Records that fail their own checksum although their batch is intact. Each item has the file, the byte offset,
+    /// the batch and the fault.
     pub(crate) records: Vec<(FilePath, u64, BatchSeq, RecordFault)>,
-    /// The batches behind lost ones.
+    /// The batches that directly follow a gap.
     pub(crate) behind: Vec<Behind>,
 }
 
-/// A batch behind lost ones.
+/// A batch that directly follows a gap.
 #[derive(Debug)]
 pub(crate) struct Behind {
     pub(crate) file: FilePath,
-    /// Where it starts, in bytes.
+    /// The batch's byte offset in the file.
     pub(crate) offset: u64,
     pub(crate) sequence: BatchSeq,
-    /// The groups that the batch before it touched.
+    /// The groups that the previous batch touched, according to this batch's echoes.
     pub(crate) touched: Vec<GroupId>,
 }
 
@@ -75,7 +77,7 @@ impl Audit {
         let BatchHeader { sequence, record_count, .. } = batch.header;
         let (version, records) = (link.header.version, batch.records);
         let records_at = offset + batch.records_at as u64;
-        // Records that can't be told apart at all are reported by the caller.
+        // If the records cannot even be delimited, the caller reports that error.
         let _ = decode_all(version, records, record_count, |_, at, len| {
             if let Err(fault) = decode_one(version, &records[at..at + len]) {
                 self.records.push((link.path, records_at + at as u64, sequence, fault));
@@ -89,7 +91,7 @@ impl Audit {
     }
 }
 
-/// A whole batch behind missing ones.
+/// An intact batch that comes after missing batches.
 struct WaitingBatch {
     link: Link,
     offset: u64,
@@ -99,7 +101,8 @@ struct WaitingBatch {
 }
 
 impl Walk {
-    /// Replays from a batch on, or from the first one found. `whole`: that is the first batch that the log ever had.
+    /// Starts a replay at the batch `from`, or else at the first batch found. `whole` means that no segment has been
+    /// freed, so the first batch must have sequence number 1.
     pub(super) fn new(from: Option<BatchPlace>, whole: bool) -> Walk {
         let mut walk = Walk { begun: from.is_none() && whole, ..Walk::default() };
         walk.stats.last = from.map_or(BatchSeq(0), |place| place.sequence.previous());
@@ -107,7 +110,7 @@ impl Walk {
         walk
     }
 
-    /// Searches for ends of checkpoints, and for the first segment of the log.
+    /// Starts a walk that only searches for the end items of checkpoints and for the log's first segment.
     pub(super) fn searching() -> Walk {
         Walk { any: true, searches: true, ..Walk::default() }
     }
@@ -136,7 +139,7 @@ impl Walk {
         mut offset: u64,
     ) -> Result<(), WalError> {
         let seed = link.header.checksum_seed();
-        // A start that cut the log synced what it kept before it wrote this header.
+        // If startup truncated the log, it fsynced the kept batches before it wrote this header.
         self.note_durable(link.header.durable_upto)?;
         while offset + BLOCK <= end {
             let (found, checked) = look(disk, reader, seed, offset, end)?;
@@ -167,15 +170,16 @@ impl Walk {
                 self.stats.last = sequence.previous();
                 self.lose_front();
             } else {
-                // The log's first segments were freed, and the checkpoint with their groups is lost: a group without a
-                // record from here on is unknown.
+                // The log's oldest segments were freed, and the checkpoint that described their groups is lost. A group
+                // without a later record is therefore unknown.
                 self.lose((link.path, offset, link.header.version), sequence.previous(), false)?;
             }
         }
         let newest = self.waiting.last().map_or(self.stats.last, |waiting| waiting.sequence);
         let follows = sequence == self.stats.last.next() && self.waiting.is_empty();
         if sequence <= newest || (self.begun && follows && previous_checksum != self.checksum) {
-            // A batch of a start that was killed. It is not part of the log, but what it names as durable was.
+            // A killed process wrote this batch. It is not part of the log, but its `durable_upto` is still valid
+            // evidence.
             self.torn = true;
             return self.note_durable(durable_upto);
         }
@@ -187,17 +191,18 @@ impl Walk {
         self.note_durable(durable_upto)
     }
 
-    /// A batch or header proves that batches up to `durable_upto` were durable.
+    /// Notes that a batch or header proves all batches up to `durable_upto` durable.
     fn note_durable(&mut self, durable_upto: BatchSeq) -> Result<(), WalError> {
         self.stats.durable_upto = self.stats.durable_upto.max(durable_upto);
-        // The missing batches were durable. So they are damage, and the batches behind them are kept.
+        // If the missing batches were durable, the gap is corruption, and the batches after it are kept.
         while let Some(next) = self.waiting.first() {
             let follows = next.sequence == self.stats.last.next();
             if next.sequence.previous() > self.stats.durable_upto && !follows {
                 return Ok(());
             }
             let WaitingBatch { link, offset, bytes, broken, sequence } = self.waiting.remove(0);
-            let batch = batch::decode(&bytes, link.header.checksum_seed(), offset).expect("it was whole before");
+            let batch =
+                batch::decode(&bytes, link.header.checksum_seed(), offset).expect("the batch was already verified");
             if !follows {
                 self.lose(broken, sequence.previous(), !batch.header.after_loss)?;
             }
@@ -206,12 +211,12 @@ impl Walk {
         Ok(())
     }
 
-    /// The batches from the next one to `last` are lost.
+    /// Marks the batches from the next expected batch up to `last` as lost.
     fn lose(&mut self, broken: (FilePath, u64, u16), last: BatchSeq, echoed: bool) -> Result<(), WalError> {
         let first = self.stats.last.next();
         let (file, offset, version) = broken;
         if version == 1 && !self.searches {
-            // Version 1 has no echoes, so that nothing tells which groups lost something.
+            // Version 1 has no echoes, so the affected groups cannot be determined.
             return Err(WalError::Damaged { file, offset, sequence: first });
         }
         let hole = Hole { first, last, explained: first == last && echoed };
@@ -221,8 +226,8 @@ impl Walk {
         Ok(())
     }
 
-    /// Batches are missing before the first one found. No sequence tells how many, but a segment always begins with a
-    /// batch.
+    /// During an audit, reports a gap before the first batch found. The number of missing batches is unknown, but at
+    /// least one is missing, because a segment always starts with a batch.
     fn lose_front(&mut self) {
         let Some((file, offset, _)) = self.broken.filter(|_| self.audit.is_some()) else { return };
         self.note_hole(file, offset, Hole { first: self.stats.last, last: self.stats.last, explained: false });
@@ -264,7 +269,7 @@ impl Walk {
         Ok(())
     }
 
-    /// The log ends. Batches that are missing at its end and were durable are lost.
+    /// Finishes the walk at the end of the log. Missing batches at the end are marked as lost if they were durable.
     pub(super) fn finish(&mut self) -> Result<(), WalError> {
         self.torn |= !self.waiting.is_empty();
         let broken = self.waiting.first().map(|waiting| waiting.broken).or(self.broken);
@@ -283,18 +288,18 @@ impl Walk {
     }
 }
 
-/// What a block begins with.
+/// The data found at the start of a block.
 pub(crate) enum Found<'a> {
     Nothing,
-    /// The header of a batch that is not whole.
+    /// A valid batch header whose batch is incomplete or corrupt.
     Torn,
     Whole(Batch<'a>, &'a [u8]),
-    /// A batch whose checksum holds, with a content that no version writes.
+    /// A batch with a valid checksum but with contents that no version writes.
     Malformed,
 }
 
-/// What the block at `offset` begins with, in a segment whose batches end at `end`. Also returns how many bytes were
-/// checked for that.
+/// Examines the block at `offset` in a segment whose batches end at `end`. Also returns the number of bytes that were
+/// checksummed.
 pub(crate) fn look<'a>(
     disk: &mut dyn Disk,
     reader: &'a mut SegmentReader,
@@ -306,7 +311,7 @@ pub(crate) fn look<'a>(
     if !block.starts_with(&BATCH_MAGIC) {
         return Ok((Found::Nothing, 0));
     }
-    // The claim is bounded by the segment before a byte of it is read.
+    // Check the claimed length against the end of the segment before reading that many bytes.
     let claimed = batch::claimed_bytes(block, seed, offset).filter(|claimed| *claimed <= end - offset);
     let Some(claimed) = claimed else { return Ok((Found::Nothing, 0)) };
     let bytes = reader.bytes(disk, offset, claimed)?;

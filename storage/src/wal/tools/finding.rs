@@ -112,7 +112,7 @@ impl Finding {
         Finding { file, offset, fault, touched: None, lost: Vec::new(), limited: Vec::new() }
     }
 
-    /// Each group once, in order.
+    /// Sorts each list of groups and removes duplicates.
     pub(super) fn tidy(&mut self) {
         for groups in [Some(&mut self.lost), Some(&mut self.limited), self.touched.as_mut()].into_iter().flatten() {
             groups.sort_unstable();

@@ -89,7 +89,7 @@ fn inspect_once(disk: &mut dyn Disk, wal: WalId) -> Result<Inspection, WalError>
 }
 
 fn group_summary(reading: &Reading, group: RecoveredGroup) -> GroupSummary {
-    let slot = reading.index.slot(group.group).expect("made from the index");
+    let slot = reading.index.slot(group.group).expect("the recovered groups come from the index");
     let tracked = reading.index.at(slot);
     let chunks = tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks).map(|(_, location)| location);
     let locations = tracked.runs.iter().map(|run| &run.location).chain(chunks);
@@ -124,7 +124,7 @@ fn summary(disk: &mut dyn Disk, reading: &Reading, surveyed: &Surveyed) -> Segme
     summary
 }
 
-/// Counts the whole batches of a segment.
+/// Counts the intact batches of a segment.
 fn count(disk: &mut dyn Disk, surveyed: &Surveyed, summary: &mut SegmentSummary) -> Result<(), WalError> {
     let Some(link) = surveyed.link else { return Ok(()) };
     let seed = link.header.checksum_seed();
@@ -135,8 +135,8 @@ fn count(disk: &mut dyn Disk, surveyed: &Surveyed, summary: &mut SegmentSummary)
         match look(disk, &mut reader, seed, offset, end) {
             Ok((Found::Whole(batch, bytes), _)) => {
                 let sequence = batch.header.sequence;
-                // Behind the log's end there may be whole batches, if the writes of a crashed process ended out of
-                // order.
+                // There may be intact batches after the end of the log, if the writes of a crashed process completed
+                // out of order.
                 let first = summary.sequences.map_or(sequence, |(first, _)| first);
                 summary.sequences = Some((first, sequence));
                 summary.batches += 1;

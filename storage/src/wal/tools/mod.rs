@@ -21,11 +21,11 @@ pub use verify::verify;
 
 use super::error::{Place, WalError};
 
-/// How often a log that changes in the meantime is read again.
+/// The maximum number of times that a concurrently changing log is read again.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Reads until there is no damage, or the same twice. `complaints` removes the findings that the other reading does not
-/// have, and returns whether any are left.
+/// Calls `attempt` until it finds no corruption or two consecutive attempts can be compared. `complaints` may remove
+/// the findings that the previous attempt does not share, and returns whether any findings remain.
 fn read_until_stable<T>(
     mut attempt: impl FnMut() -> Result<T, WalError>,
     complaints: impl Fn(&mut T, Option<&T>) -> bool,
@@ -38,7 +38,7 @@ fn read_until_stable<T>(
         let mut now = attempt();
         let same = match (&before, &mut now) {
             (Ok(before), Ok(now)) => {
-                // Damage that both readings found is real.
+                // Corruption that both attempts found is real.
                 complaints(now, Some(before));
                 true
             }
@@ -53,7 +53,7 @@ fn read_until_stable<T>(
     before
 }
 
-/// Whether the error is one of the reader or the program, not of the log.
+/// Returns whether the error is caused by the tool or its environment, and not by corruption of the log.
 fn is_no_damage(error: &WalError) -> bool {
     matches!(
         error,

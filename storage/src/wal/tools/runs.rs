@@ -9,11 +9,11 @@ use crate::format::record::{CHUNK_OVERHEAD_BYTES, Record, decode_one};
 use crate::io::{Disk, FilePath, WalId};
 use raftyard_raft::{GroupId, LogIndex};
 
-/// What the record at a location holds.
+/// The expected contents of a record.
 #[derive(Clone, Copy, Debug)]
 enum Named {
     Entries(Run),
-    /// A piece of a snapshot, at this offset of it.
+    /// The snapshot chunk at this offset in the snapshot.
     Piece(u64),
 }
 
@@ -24,18 +24,18 @@ pub(super) struct Unreadable {
     /// Where its record should start, in bytes.
     pub(super) offset: u64,
     pub(super) group: GroupId,
-    /// The entries; `None` for a piece of a snapshot.
+    /// The first and last entry, or `None` for a snapshot chunk.
     pub(super) entries: Option<(LogIndex, LogIndex)>,
 }
 
-/// How much was read.
+/// The number of entries and snapshot chunks that were readable.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counted {
     pub(super) entries: u64,
     pub(super) pieces: u64,
 }
 
-/// Reads every run of entries and every piece of a snapshot that the index names, in the order of the disk.
+/// Reads every run of entries and every snapshot chunk in the index, in disk order.
 pub(super) fn check(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -55,7 +55,7 @@ pub(super) fn check(
     for (location, what, tracked) in named {
         if open.as_ref().is_none_or(|(segment, _)| *segment != location.segment) {
             if let Some((_, reader)) = open.take() {
-                // It was only read.
+                // The file was only read, so an error from closing it does not matter.
                 drop(reader.close(disk));
             }
             open = SegmentReader::open(disk, path(wal, location.segment), WINDOW_BYTES)

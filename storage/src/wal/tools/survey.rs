@@ -1,4 +1,4 @@
-//! Finds what each file in a log's directory is to the log.
+//! Determines the role of each file in a log's directory.
 
 use super::super::error::WalError;
 use super::super::recovery::{Files, Link, list, read_header};
@@ -33,19 +33,19 @@ pub(super) struct Surveyed {
     pub(super) file: FilePath,
     pub(super) bytes: u64,
     pub(super) state: SegmentState,
-    /// Its header, if it can be read; free and spare files' are not.
+    /// The segment's header, if it is readable. The headers of free and spare files are not read.
     pub(super) link: Option<Link>,
-    /// Why not.
+    /// The error that prevented reading the header.
     pub(super) trouble: Option<WalError>,
 }
 
 impl Surveyed {
-    /// Whether it belongs to the log.
+    /// Returns whether the file is part of the log.
     pub(super) fn counts(&self) -> bool {
         matches!(self.state, SegmentState::InUse | SegmentState::Cut { .. } | SegmentState::Ahead)
     }
 
-    /// Where its batches of the log end, in bytes.
+    /// Returns the byte offset at which the log ends in this file.
     pub(super) fn end(&self) -> u64 {
         match self.state {
             SegmentState::Cut { end } => end.min(self.bytes),
@@ -54,8 +54,8 @@ impl Surveyed {
     }
 }
 
-/// All files of a log, in the order of their numbers. The log begins with segment `first`, and its last batch is in
-/// segment `last`. Where these are not known, the newest segment is the last one, and its header names the first.
+/// Returns all files of a log, ordered by number. The log starts at segment `first`, and its last batch is in segment
+/// `last`. If `last` is unknown, the newest segment is used. If `first` is unknown, it is taken from the newest header.
 pub(super) fn survey(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -74,7 +74,7 @@ pub(super) fn survey(
     Ok(surveyed)
 }
 
-/// The segments, from the newest back: each names the one before it and where that ends.
+/// Returns the segments, newest first. Each header specifies the previous segment and where the log ends in it.
 fn segments(
     disk: &mut dyn Disk,
     wal: WalId,
@@ -84,8 +84,8 @@ fn segments(
 ) -> Result<Vec<Surveyed>, WalError> {
     let mut surveyed = Vec::new();
     let mut first = first.filter(|first| first.0 > 0);
-    // The segment that must come next on the way back, and where it ends. `None` where a header is lost: then the next
-    // lower number is taken for it.
+    // The next segment to expect, where the log ends in it, and the segment that refers to it. After a lost header this
+    // is `None`, and the segment with the next lower number is assumed.
     let mut expected: Option<(SegmentNumber, u64, FilePath)> = None;
     let mut ended = false;
     for &number in files.segments.iter().rev() {

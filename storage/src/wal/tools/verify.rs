@@ -1,5 +1,4 @@
-//! Checks all of a log: every byte of each of its segments, also before the last checkpoint, which a start does not
-//! read.
+//! Verifies every byte of a log's segments, including the data before the last checkpoint, which startup does not read.
 
 use super::super::error::WalError;
 use super::super::recovery::{Audit, Audited, Damage, Link, Reading, audit, read};
@@ -91,7 +90,7 @@ fn verify_once(disk: &mut dyn Disk, wal: WalId, each: &mut dyn FnMut(VerifyStep)
     })
 }
 
-/// A log that was ever opened has a batch.
+/// Fails if the log has no batch. A log that has ever been opened has at least one batch.
 fn presence(wal: WalId, reading: Reading) -> Result<Reading, WalError> {
     if reading.end.is_some() {
         return Ok(reading);
@@ -118,7 +117,7 @@ fn place_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
     }
 }
 
-/// Headers of which both copies can't be read, or one.
+/// Reports the segment headers of which one or both copies are unreadable.
 fn headers(disk: &mut dyn Disk, surveyed: &[Surveyed], findings: &mut Vec<Finding>) {
     for file in surveyed {
         if let Some(trouble) = &file.trouble {
@@ -136,7 +135,7 @@ fn headers(disk: &mut dyn Disk, surveyed: &[Surveyed], findings: &mut Vec<Findin
     }
 }
 
-/// Reports a damaged file, unless the start's refusal reports the same.
+/// Reports a corrupt file, unless another finding already has the same error.
 fn report_file(file: FilePath, offset: u64, error: WalError, findings: &mut Vec<Finding>) {
     let told = |known: &Finding| matches!(&known.fault, Fault::Refused(told) | Fault::File(told) if *told == error);
     if !findings.iter().any(told) {
@@ -155,7 +154,7 @@ fn first_blocks(disk: &mut dyn Disk, path: FilePath) -> Option<AlignedBuf> {
     }
 }
 
-/// Lost batches, records that don't hold, and files that could not be read to their end.
+/// Reports lost batches, records with a wrong checksum, and files that could not be read to their end.
 fn batches(audited: &Audited, reading: Option<&Reading>, findings: &mut Vec<Finding>) {
     for (file, error) in &audited.failed {
         let (_, offset) = place_of(error, file_wal(*file));
@@ -168,7 +167,7 @@ fn batches(audited: &Audited, reading: Option<&Reading>, findings: &mut Vec<Find
     for hole in &audited.damage {
         let Damage { file, offset, first, last, explained: is_explained } = *hole;
         let touched = touched(audited, hole);
-        // In a segment of version 1 a start refuses the log for it, which is the same finding.
+        // In a version 1 segment, the same loss also makes startup reject the log. Report the loss only once.
         findings.retain(
             |known| !matches!(known.fault, Fault::Refused(WalError::Damaged { sequence, .. }) if sequence == first),
         );
@@ -187,7 +186,7 @@ fn batches(audited: &Audited, reading: Option<&Reading>, findings: &mut Vec<Find
     }
 }
 
-/// Attributes to lost files the groups that a start limits without a lost batch.
+/// Attributes to lost files the groups that startup would restrict although no lost batch accounts for them.
 fn files_lost(reading: &Reading, findings: &mut [Finding]) {
     let counted: Vec<GroupId> = findings.iter().flat_map(|finding| finding.limited.clone()).collect();
     let rest: Vec<GroupId> = reading.limited.iter().copied().filter(|group| !counted.contains(group)).collect();
@@ -210,23 +209,23 @@ fn touched(audited: &Audited, hole: &Damage) -> Option<Vec<GroupId>> {
     behind.map(|behind| behind.touched.clone())
 }
 
-/// Whether a start would find these lost batches.
+/// Returns whether startup would detect these lost batches.
 fn sees(reading: &Reading, hole: &Damage) -> bool {
     reading.recovered.damage.iter().any(|seen| seen.first <= hole.last && seen.last >= hole.first)
 }
 
-/// Whether a group's log ends below what it may have acknowledged.
+/// Returns whether a group's log ends before the newest position that the replica may have acknowledged.
 fn lost_entries(reading: &Reading, group: GroupId) -> bool {
     let Some(slot) = reading.index.slot(group) else { return false };
     let tracked = reading.index.at(slot);
     match tracked.limit() {
-        // What an unknown log held is not known.
+        // With amnesia, it is unknown whether any entries were lost.
         DiskLoss::None | DiskLoss::Amnesia => false,
         DiskLoss::Bound(bound) => tracked.last.index < bound.index,
     }
 }
 
-/// Adds unreadable entries to the finding that explains them, or makes a new one.
+/// Adds unreadable data to the finding that explains it, or creates a new finding.
 fn attribute(lost: Unreadable, audit: &Audit, findings: &mut Vec<Finding>) {
     let Unreadable { file, offset, group, entries } = lost;
     let holds = |finding: &&mut Finding| match &finding.fault {
