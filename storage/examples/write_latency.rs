@@ -1,5 +1,5 @@
-//! Prints how long a durable write of the log takes on this disk, through the same device code and the same preparation
-//! of segments as a node's: `cargo run --release -p raftyard-storage --example write_latency -- DIRECTORY`.
+//! Prints the latency of a durable log write on this disk, using the same device code and segment preparation as a
+//! node. Run it with `cargo run --release -p raftyard-storage --example write_latency -- DIRECTORY`.
 
 use raftyard_raft::NodeId;
 use raftyard_storage::device::{UringDisk, probe};
@@ -28,7 +28,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Microseconds of each of [`ROUNDS`] batches of one block, one in flight.
+/// Returns the latencies in microseconds of [`ROUNDS`] one-block batches, with one write in flight.
 fn measure(root: PathBuf, mode: WriteMode) -> Result<Vec<u128>, Box<dyn Error>> {
     let mut disk = UringDisk::open(root, 32)?;
     let config = WalConfig { mode, ..WalConfig::new(WalId(0)) };

@@ -15,7 +15,7 @@ pub struct AlignedBuf {
     len: usize,
     /// Invariant: a multiple of the block.
     capacity: usize,
-    /// What a device knows of this memory. Invariant: none once the memory is another.
+    /// The device's registration state for this memory. Invariant: it is reset whenever the buffer is reallocated.
     mark: Option<Mark>,
 }
 
@@ -23,13 +23,14 @@ pub struct AlignedBuf {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) ring: u32,
-    /// The place in its table, and the how-manieth buffer there it was; none if it was only seen.
+    /// The slot in the ring's buffer table and that slot's generation. `None` if the ring has seen the buffer but not
+    /// registered it.
     pub(crate) place: Option<(u16, u32)>,
 }
 
-// SAFETY: the buffer owns its memory alone; nothing in it is tied to a thread.
+// SAFETY: the buffer owns its memory exclusively, and nothing in it is tied to a thread.
 unsafe impl Send for AlignedBuf {}
-// SAFETY: shared references only read.
+// SAFETY: a shared reference only allows reading.
 unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
@@ -57,7 +58,8 @@ impl AlignedBuf {
         self[start..].copy_from_slice(bytes);
     }
 
-    /// Makes the buffer longer by `len` bytes and gives these, to be written: what is in them is of no meaning.
+    /// Extends the buffer by `len` bytes and returns them for the caller to fill. Their initial contents are
+    /// unspecified.
     #[inline]
     pub(crate) fn append(&mut self, len: usize) -> &mut [u8] {
         let start = self.len;
@@ -72,7 +74,7 @@ impl AlignedBuf {
         let (old, before) = (self.len, self.capacity);
         self.reserve_total(len);
         self.len = len;
-        // Fresh memory is zero behind what was copied to it.
+        // A new allocation is already zeroed after the copied bytes.
         if len > old && self.capacity == before {
             self[old..].fill(0);
         }
@@ -108,7 +110,7 @@ impl AlignedBuf {
         self.mark = Some(mark);
     }
 
-    // Inline: records are made of many small fields, and a reused buffer hardly ever grows.
+    // Inlined because records consist of many small fields, and a reused buffer rarely grows.
     #[inline]
     fn reserve_total(&mut self, needed: usize) {
         if needed > self.capacity {
@@ -119,15 +121,15 @@ impl AlignedBuf {
     #[cold]
     fn grow(&mut self, needed: usize) {
         let wanted = needed.max(self.capacity.saturating_mul(2));
-        // Checked, because release builds wrap: a capacity below the length would make every slice of it unsound.
+        // Overflow wraps in release builds, so check it. A capacity below the length would make every slice unsound.
         let capacity =
             wanted.checked_next_multiple_of(BLOCK_BYTES).expect("a buffer is smaller than the address space");
         let layout = Self::layout(capacity);
         // SAFETY: the layout's size is not zero, because the caller saw `needed > self.capacity >= 0`.
         let raw = unsafe { alloc_zeroed(layout) };
         let Some(pointer) = NonNull::new(raw) else { handle_alloc_error(layout) };
-        // SAFETY: both ranges are valid for `len` bytes (the new one is larger than the old) and do not overlap, one
-        // being fresh.
+        // SAFETY: both ranges are valid for `len` bytes, because the new allocation is larger than the old allocation.
+        // They do not overlap, because the destination was just allocated.
         unsafe { std::ptr::copy_nonoverlapping(self.pointer.as_ptr(), pointer.as_ptr(), self.len) };
         self.free();
         self.pointer = pointer;
@@ -137,7 +139,7 @@ impl AlignedBuf {
 
     fn free(&mut self) {
         if self.capacity > 0 {
-            // SAFETY: the memory was allocated by `grow` with this very layout.
+            // SAFETY: `grow` allocated the memory with the same layout.
             unsafe { dealloc(self.pointer.as_ptr(), Self::layout(self.capacity)) };
         }
     }
@@ -163,8 +165,8 @@ impl Deref for AlignedBuf {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: `len` bytes from the pointer are initialised (allocated zeroed) and owned by this buffer; for an
-        // empty one a dangling, non-null pointer is allowed.
+        // SAFETY: the buffer owns `len` bytes at the pointer, and they are initialised because they were allocated
+        // zeroed. For an empty buffer, a dangling non-null pointer is allowed.
         unsafe { std::slice::from_raw_parts(self.pointer.as_ptr(), self.len) }
     }
 }
@@ -186,10 +188,10 @@ impl fmt::Debug for AlignedBuf {
 mod tests {
     use super::AlignedBuf;
 
-    /// Release builds rounded this length up to a capacity of 0.
+    /// Without an overflow check, release builds would round this length up to a capacity of 0.
     #[test]
     #[should_panic(expected = "smaller than the address space")]
-    fn a_length_that_can_not_be_rounded_up_is_refused() {
+    fn length_that_overflows_when_rounded_up_panics() {
         drop(AlignedBuf::zeroed(usize::MAX));
     }
 }

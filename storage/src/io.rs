@@ -53,7 +53,7 @@ pub struct FilePath {
 }
 
 impl FileName {
-    /// The segment with this file name, if it is that of one.
+    /// Returns the segment number, if this is the name of a segment.
     pub(crate) const fn segment(self) -> Option<SegmentNumber> {
         match self {
             FileName::Segment(number) => Some(number),

@@ -110,8 +110,9 @@ impl Manifest {
     pub fn load(disk: &mut dyn Disk) -> Result<Option<Manifest>, ManifestError> {
         let found = Manifest::read(disk)?;
         if found.is_some() {
-            // The start that wrote it may have been killed before it synced the directory. A node that serves on a name
-            // that is not durable would come back from a power failure with logs and no manifest.
+            // The process that wrote the manifest may have been killed before it fsynced the directory. If the node
+            // served with a directory entry that is not durable, a power failure could leave it with logs but no
+            // manifest.
             whole::execute(disk, whole::path(FileName::Manifest), IoOp::SyncDirectory(Directory::Root))?;
         }
         Ok(found)
@@ -126,7 +127,7 @@ impl Manifest {
         Manifest::decode(&block).map(Some)
     }
 
-    /// Whether it states that every copy of a group in the logs is whole and counts as one that moved in
+    /// Returns whether the manifest states that all copies of groups are complete and count as moved in
     /// ([`Manifest::replace_copied`]).
     pub(crate) fn counts_copies(disk: &mut dyn Disk) -> Result<bool, ManifestError> {
         let Some(block) = Self::read_block(disk)? else { return Ok(false) };
@@ -166,8 +167,8 @@ impl Manifest {
         self.replace_with(disk, 0)
     }
 
-    /// The same, and from then on every copy of a group in the logs that it names counts as one that moved in. All of
-    /// them must be whole and durable. The next manifest no longer states that.
+    /// Replaces the manifest and commits all copies: every copy of a group in the listed logs now counts as moved in.
+    /// All copies must be complete and durable. The next manifest clears this flag.
     pub(crate) fn replace_copied(&self, disk: &mut dyn Disk) -> Result<(), ManifestError> {
         self.replace_with(disk, FLAG_COPIED)
     }
@@ -269,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn is_there_or_not_after_a_crash_anywhere() {
+    fn manifest_is_created_atomically() {
         let mut seen = [false; 2];
         for operation in 0..8 {
             for seed in 0..64u64 {
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_leaves_zero_must_be_zero() {
+    fn reserved_and_unused_fields_must_be_zero() {
         let mut written = AlignedBuf::zeroed(BLOCK_BYTES);
         manifest().encode(&mut written, 0);
         assert_eq!(Manifest::decode(&written), Ok(manifest()));
@@ -309,9 +310,9 @@ mod tests {
         }
     }
 
-    /// A start killed between the renaming and the directory's sync, and a power failure after the next start.
+    /// A process is killed between the rename and the directory's fsync, and the power fails after the next startup.
     #[test]
-    fn what_was_loaded_stays_after_a_power_failure() {
+    fn loaded_manifest_survives_a_power_failure() {
         let mut disk = SimDisk::new();
         disk.inject_fault(crate::sim::FaultTarget::SyncDirectory, 0, 5);
         assert!(manifest().create(&mut disk).is_err(), "the start ends before the directory is synced");
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_damage() {
+    fn every_flipped_bit_and_truncation_is_detected() {
         let mut disk = SimDisk::new();
         manifest().create(&mut disk).unwrap();
         let path = whole::path(FileName::Manifest);

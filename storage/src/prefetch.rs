@@ -1,9 +1,9 @@
 //! Loads memory into the CPU cache before it is needed. This affects only performance.
 
-/// Bytes of a line of the caches.
+/// The size of a cache line.
 #[cfg(target_arch = "x86_64")]
 const LINE_BYTES: usize = 64;
-/// Of a larger value only the beginning is fetched: the rest would push out what others need.
+/// Only the start of a larger value is prefetched, because the rest would evict other useful data.
 #[cfg(target_arch = "x86_64")]
 const BYTES_MAX: usize = 1024;
 
@@ -17,8 +17,9 @@ pub fn prefetch<T: ?Sized>(value: &T) {
         let first = std::ptr::from_ref(value).cast::<i8>();
         let end = first.addr() % LINE_BYTES + size_of_val(value).min(BYTES_MAX);
         for at in (0..end).step_by(LINE_BYTES) {
-            #[expect(unsafe_code, reason = "nothing else tells the processor what is needed next")]
-            // SAFETY: a prefetch reads nothing as far as the program is concerned, and can't fail, whatever the address.
+            #[expect(unsafe_code, reason = "there is no safe way to prefetch")]
+            // SAFETY: a prefetch has no effect that the program can observe, and never faults, regardless of the
+            // address.
             unsafe {
                 _mm_prefetch::<_MM_HINT_T0>(first.wrapping_add(at));
             }

@@ -85,7 +85,7 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
         Manifest { wals, unsettled: true, ..manifest.clone() }.replace_copied(disk)?;
     }
     if let Err(error) = copy_all(disk, &mut logs, plan) {
-        // The copies don't count. Those in new logs are removed, which makes room again.
+        // The copies are not authoritative. Remove the new logs to free their space again.
         let _ = clear_unnamed(disk, &Manifest { unsettled: false, ..manifest });
         return Err(error.into());
     }
@@ -97,7 +97,7 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
         wal.point_home(disk, plan.home)?;
         wal.stop(disk)?;
     }
-    // While the manifest is unsettled, logs that it doesn't name are not needed.
+    // While the manifest is unsettled, logs that it does not list can be deleted.
     let emptied = Manifest { wals: wanted(plan).collect(), forgetful, ..decided };
     emptied.replace(disk)?;
     clear_unnamed(disk, &emptied)?;
@@ -114,7 +114,7 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
 pub fn clear_copies(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), RedistributeError> {
     let past = manifest.wals.iter().map(|wal| wal.0).max().map_or(0, |last| last + 1);
     for wal in (past..).map(WalId) {
-        // They were made one after the other.
+        // New logs are created with consecutive ids, so stop at the first id without a directory.
         if !clear(disk, wal, manifest.unsettled)? {
             break;
         }
@@ -142,7 +142,7 @@ pub fn forget(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Resu
     Ok(forgotten)
 }
 
-/// Whether a replica of the group is, or was, on another node, or its members are not known yet.
+/// Returns whether the group has or had a replica on another node, or its members are not known yet.
 fn is_shared(group: &RecoveredGroup, node: NodeId) -> bool {
     let alone =
         |members: &Configuration| !members.is_empty() && members.members().iter().all(|member| member.node == node);
@@ -156,9 +156,9 @@ fn wanted(plan: &Plan<'_>) -> impl Iterator<Item = WalId> + use<> {
     (0..plan.logs).map(WalId)
 }
 
-/// Opens all logs, so that each group is in one of them, and then the new ones. Moves that were interrupted are
-/// completed or taken back. If a log lost something, the manifest records that before anything else is written, or a
-/// later start could miss it.
+/// Opens and reconciles all existing logs, and then opens the new logs. Interrupted moves are completed or rolled back.
+/// If a log has lost data, the manifest records that before any group is copied, because a later startup could
+/// otherwise miss the loss.
 fn open(disk: &mut dyn Disk, manifest: &mut Manifest, plan: &Plan<'_>) -> Result<Logs, RedistributeError> {
     let copied = Manifest::counts_copies(disk)?;
     let mut logs = Vec::with_capacity(manifest.wals.len());
@@ -197,7 +197,7 @@ fn movers(recovered: &Recovered, to: WalId, plan: &Plan<'_>) -> BTreeSet<GroupId
     recovered.groups.iter().map(|group| group.group).filter(|group| (plan.home)(*group) == to).collect()
 }
 
-/// Checks that the disk has room for all copies, if its free space is known.
+/// Checks that the disk has space for all copies, if its free space is known.
 fn check_room(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), RedistributeError> {
     let Some(free) = disk.free_bytes() else { return Ok(()) };
     let mut needed = 0;
@@ -209,7 +209,7 @@ fn check_room(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), R
             })
             .sum();
         let config = (plan.config)(wal, true);
-        // What lies between the records, and the segment that is made while another one fills.
+        // Allow for the overhead between records, and for the segment that is prepared while another segment fills.
         let segments = (bytes + bytes / 8).div_ceil(config.segment_bytes) + 1;
         needed += segments * config.segment_bytes;
     }
@@ -218,8 +218,8 @@ fn check_room(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), R
 
 /// Copies every group to its log, with the promises and removals that this log needs.
 fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(), WalError> {
-    // A promise of a replica holds whichever log the replica is in. The stores of peers each log learns when it is settled, before any
-    // log goes.
+    // A replica's promise applies in whichever log the replica is. Peers need no handling here, because each log
+    // inherits them when it is settled, before any log is removed.
     let promise = logs.iter().map(|(wal, _)| wal.promise()).max().unwrap_or_default();
     let removed: Vec<_> = logs.iter().flat_map(|(wal, _)| wal.tombstones()).collect();
     for (wal, _) in logs.iter_mut() {
@@ -247,12 +247,12 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
             copy(disk, source, target, &groups)?;
         }
     }
-    // When the manifest has decided, each log must be able to record that, also on a full disk.
+    // Once the manifest has committed the moves, each log must be able to record them, even on a full disk.
     logs.iter_mut().try_for_each(|(wal, _)| wal.flush_with_room(disk))
 }
 
-/// Removes the files of all logs that the manifest does not name. Refuses to remove a log with groups, unless this
-/// module has moved them.
+/// Removes the files of all logs that the manifest does not list. Fails for a log with groups, unless this module has
+/// moved those groups.
 fn clear_unnamed(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), RedistributeError> {
     let most = u16::try_from(Manifest::WALS_MAX).expect("ids are two bytes");
     let mut unnamed = (0..most).map(WalId).filter(|wal| !manifest.wals.contains(wal));
@@ -265,12 +265,12 @@ fn clear(disk: &mut dyn Disk, wal: WalId, emptied: bool) -> Result<bool, Redistr
     let failed = |error| RedistributeError::Clear { wal, error };
     let names = match disk.execute(IoOp::List(directory)) {
         Ok(IoOutput::Names(names)) => names,
-        Ok(_) => panic!("the device answers a listing with names"),
+        Ok(_) => panic!("a listing must return names"),
         Err(error) if error.errno == ENOENT => return Ok(false),
         Err(error) => return Err(failed(error)),
     };
     if names.is_empty() {
-        // An earlier start may have removed them, in any order, and not made that durable.
+        // An earlier startup may have removed the files in any order without making the removals durable.
         let settled = if emptied { disk.execute(IoOp::SyncDirectory(directory)).map(drop) } else { Ok(()) };
         return settled.map(|()| true).map_err(failed);
     }
@@ -280,7 +280,8 @@ fn clear(disk: &mut dyn Disk, wal: WalId, emptied: bool) -> Result<bool, Redistr
             return Err(RedistributeError::Unnamed { wal, groups });
         }
     }
-    // The newest segment first, and durably: after a crash in between, the rest is a log that can be read, and removed.
+    // Remove the newest segment first, and make each removal durable. After a crash, the remaining files then still
+    // form a log that can be read and removed.
     for (name, _) in names.iter().rev() {
         disk.execute(IoOp::Remove(FilePath { directory, name: *name })).map_err(failed)?;
         if !emptied && name.segment().is_some() {

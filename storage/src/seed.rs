@@ -1,7 +1,7 @@
-//! Numbers from a seed, for salts. Owns no entropy: the caller that opens a log brings the seed, so that a simulated
-//! run can be repeated and a real one can't be guessed.
+//! Derives salts from a seed. This module has no source of entropy. The caller that opens a log supplies the seed, so
+//! that simulated runs are reproducible and real salts are unpredictable.
 
-/// A stream of numbers that are a function of its seed alone (splitmix64).
+/// A deterministic pseudorandom number generator (splitmix64).
 pub(crate) struct Seeded(u64);
 
 impl Seeded {
@@ -15,8 +15,8 @@ impl Seeded {
     }
 }
 
-/// The salt of one segment. The number is part of it, so that a seed used twice (a simulated restart) still gives
-/// every segment its own salt.
+/// Returns the salt of one segment. The salt depends on the segment number, so segments get different salts even if a
+/// simulated restart reuses the seed.
 pub(crate) fn salt(seed: u64, segment: u64) -> [u8; 16] {
     let mut stream = Seeded::new(mix(seed) ^ mix(segment.wrapping_add(0x51ed_270b_8a7c_9f21)));
     let mut salt = [0; 16];
@@ -36,7 +36,7 @@ mod tests {
     use super::salt;
 
     #[test]
-    fn one_seed_salts_each_segment_differently() {
+    fn segments_get_different_salts_from_the_same_seed() {
         assert_eq!(salt(7, 1), salt(7, 1));
         assert_ne!(salt(7, 1), salt(7, 2));
         assert_ne!(salt(7, 1), salt(8, 1));

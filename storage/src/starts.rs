@@ -27,12 +27,11 @@ const OUTDATED_AT: usize = 24;
 const NAMES_AT: usize = 32;
 const END: usize = NAMES_AT + Names::BYTES;
 
-/// The log records the last start that was met of a node like the store of a peer, under the node's id with this bit
-/// set.
+/// A log stores the last seen startup of a peer in a peer record, under the peer's node id with this bit set.
 const OF_START: u64 = 1 << 63;
 
-/// A directory whose replicas were given up continues with the next multiple of this: above every start that it ever
-/// had, also those that only peers know of.
+/// After a directory has discarded its replicas, its startup number advances to the next multiple of this value. That
+/// exceeds all of its earlier startup numbers, including numbers that only peers know.
 const GIVEN_UP: u64 = 1 << 32;
 
 /// Short ids of a directory's most recent startups, newest first. Each id is the low bits of that startup's random boot
@@ -73,7 +72,8 @@ impl Names {
         names
     }
 
-    /// Whether the start `back` before the last one was another than `boot`, as far as is known.
+    /// Returns whether the startup `back` startups before the last one is known to have had a boot id other than
+    /// `boot`.
     fn contradict(&self, back: u64, boot: u64) -> bool {
         let name = usize::try_from(back).ok().and_then(|back| self.0.get(back));
         name.is_some_and(|name| *name != 0 && *name != Names::cut(boot))
@@ -102,8 +102,8 @@ impl PeerStart {
         (node.0 & OF_START == 0).then_some((NodeId(node.0 | OF_START), store))
     }
 
-    /// Whether the first of two such records is about a later start than the second. Of two stores the first that was
-    /// met counts, until the node is retired.
+    /// Returns whether the peer record `one` supersedes `other`. For startups, the later startup wins. For store ids,
+    /// the first id that was seen wins, unless the node is retired.
     pub(crate) const fn is_later(node: NodeId, one: StoreId, other: StoreId) -> bool {
         (node.0 & OF_START != 0 || one.0 == StoreId::RETIRED.0) && one.0 > other.0
     }
@@ -162,7 +162,7 @@ impl LogMark {
     /// written.
     #[must_use]
     pub fn lacks(self, earlier: LogMark) -> bool {
-        // A directory that has given up its replicas since has nothing more to give up.
+        // A directory that has discarded its replicas since the earlier startup has nothing more to discard.
         let follows =
             earlier.start > 0 && self.start > earlier.start && self.start / GIVEN_UP == earlier.start / GIVEN_UP;
         follows && self.batch.0 > 0 && self.batch < earlier.batch
@@ -274,7 +274,7 @@ impl Starts {
     /// Returns a [`StartsError`] if the disk fails. The call can be retried.
     pub fn begin_next(self, disk: &mut dyn Disk, boot: u64) -> Result<Starts, StartsError> {
         let next = if self.outdated {
-            // The replicas of the earlier starts were given up, and so are their names.
+            // The replicas of the earlier startups were discarded, so discard the ids of those startups too.
             let last = (self.last / GIVEN_UP).saturating_add(1).saturating_mul(GIVEN_UP);
             Starts { last, names: Names::UNKNOWN.and(boot), outdated: false }
         } else {
@@ -282,8 +282,8 @@ impl Starts {
         };
         match next.replace(disk) {
             Ok(()) => Ok(next),
-            // A start that gives up replicas needs the number on disk. Or the next start would give up the new ones,
-            // too, which peers rely on by then.
+            // A startup that discards replicas must record its number. Otherwise, the next startup would also discard
+            // the new replicas, which peers rely on by then.
             Err(StartsError { error, .. }) if is_no_room(error) && !self.outdated => {
                 tracing::warn!(
                     "no disk space to record this startup, so peers cannot detect a rollback to an older copy of the \
@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_later_start_with_fewer_batches_is_a_copy() {
+    fn only_a_later_startup_with_fewer_batches_is_an_outdated_copy() {
         let mark = |start, batch| LogMark::decode(&LogMark { start, batch: BatchSeq(batch) }.encode());
         assert!(mark(4, 99).lacks(mark(3, 100)));
         for (start, batch) in [(4, 100), (3, 1), (4, 0), (0, 1), (GIVEN_UP, 1)] {
@@ -335,7 +335,7 @@ mod tests {
     use crate::sim::{FaultTarget, SimDisk};
 
     #[test]
-    fn the_old_ones_or_the_new_ones_are_there_after_a_crash_anywhere() {
+    fn starts_file_is_replaced_atomically() {
         let old = Starts { last: 6, names: Names::UNKNOWN.and(9), outdated: false };
         let new = Starts { last: 7, outdated: true, ..old };
         let mut seen = [false; 2];
@@ -361,23 +361,23 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_has_room_for_them() {
+    fn starts_file_is_overwritten_in_place_on_a_full_disk() {
         let mut disk = SimDisk::new();
         let old = Starts { last: 6, ..Starts::default() };
         old.replace(&mut disk).unwrap();
         disk.set_capacity(disk.used());
-        let next = old.begin_next(&mut disk, 9).expect("it is written over the last one");
+        let next = old.begin_next(&mut disk, 9).expect("the file is overwritten in place");
         assert_eq!((next.last, Starts::load(&mut disk)), (7, Ok(next)));
-        Starts::outdate(&mut disk, 8).expect("it is written over the last one");
+        Starts::outdate(&mut disk, 8).expect("the file is overwritten in place");
         assert_eq!(Starts::load(&mut disk), Ok(Starts { last: 8, outdated: true, ..next }));
-        // Where what is written again needs room, too, the old ones stay.
+        // If overwriting also needs free space, the write fails and the old contents remain.
         disk.copy_on_write();
         assert!(Starts::outdate(&mut disk, 9).is_err());
         assert_eq!(Starts::load(&mut disk).map(|starts| starts.last), Ok(8));
     }
 
     #[test]
-    fn what_the_log_keeps_of_a_start_is_told_from_a_directory() {
+    fn peer_record_of_a_startup_is_distinct_from_a_store_id() {
         let start = PeerStart { number: 3, boot: u64::MAX };
         let (node, store) = start.record(NodeId(7)).expect("an ordinary id");
         assert_eq!(PeerStart::recorded(node, store), Some((NodeId(7), start)));
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_ignorance() {
+    fn corrupt_starts_file_is_treated_as_missing() {
         let mut disk = SimDisk::new();
         Starts { last: 6, ..Starts::default() }.replace(&mut disk).unwrap();
         let path = whole::path(FileName::Starts);
@@ -401,9 +401,9 @@ mod tests {
         }
     }
 
-    /// What a later start says is the last word.
+    /// A peer that saw an older startup must not lower the number.
     #[test]
-    fn who_knows_less_takes_nothing_back() {
+    fn marking_as_outdated_never_lowers_the_startup_number() {
         let mut disk = SimDisk::new();
         Starts { last: 9, ..Starts::default() }.replace(&mut disk).unwrap();
         Starts::outdate(&mut disk, 5).unwrap();
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn who_met_a_start_that_a_directory_never_had_knows_that_however_often_it_is_started() {
+    fn older_copy_is_still_detected_after_many_restarts() {
         let mut disk = SimDisk::new();
         let begin = |disk: &mut SimDisk, boot| Starts::load(disk).unwrap().begin_next(disk, boot).unwrap();
         let lineage = |starts: &Starts, boot| Lineage::new(starts.last, boot, starts.names).unwrap();
@@ -429,9 +429,10 @@ mod tests {
         }
     }
 
-    /// Others may have met later starts than the one who spoke first; nothing is left that they could miss.
+    /// Other peers may have seen later startups than the peer that reported the outdated copy. The new number exceeds
+    /// those too.
     #[test]
-    fn a_directory_that_was_given_up_is_above_all_that_was_met() {
+    fn startup_number_exceeds_all_earlier_numbers_after_discarding_replicas() {
         let mut disk = SimDisk::new();
         Starts { last: 6, ..Starts::default() }.replace(&mut disk).unwrap();
         for given_up in 1..3 {
@@ -444,9 +445,9 @@ mod tests {
         }
     }
 
-    /// It would be given up again at every start, with all that others count on since.
+    /// Otherwise, every startup would discard the replicas again, including data that peers rely on by then.
     #[test]
-    fn without_room_to_say_that_it_was_given_up_a_directory_is_not_started() {
+    fn outdated_directory_fails_to_start_without_space_to_record_the_startup() {
         let mut disk = SimDisk::new();
         disk.inject_fault(FaultTarget::Write, 0, 28);
         assert_eq!(Starts::default().begin_next(&mut disk, 5).map(|starts| starts.last), Ok(0));

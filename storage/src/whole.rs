@@ -1,17 +1,17 @@
-//! Files of one block that are replaced as a whole: after a crash there is the old one or the new one.
+//! Files of one block that are replaced atomically. After a crash, the file has either its old or its new contents.
 
 use crate::aligned::AlignedBuf;
 use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, WriteMode};
 
 const ENOENT: i32 = 2;
 
-/// A disk refused an operation on a file.
+/// A failed operation on a file.
 pub(crate) struct Refused {
     pub(crate) file: FilePath,
     pub(crate) error: IoError,
 }
 
-/// Reads such a file and its length; `None` if there is none. Blocking.
+/// Returns a file's first block and its length, or `None` if the file does not exist. This call blocks.
 pub(crate) fn read(disk: &mut dyn Disk, name: FileName) -> Result<Option<(AlignedBuf, u64)>, Refused> {
     let path = path(name);
     let (file, len) = match disk.execute(IoOp::Open(path)) {
@@ -22,19 +22,20 @@ pub(crate) fn read(disk: &mut dyn Disk, name: FileName) -> Result<Option<(Aligne
     let buffer = AlignedBuf::zeroed(BLOCK_BYTES);
     let output = execute(disk, path, IoOp::Read { file, offset: 0, buffer })?;
     execute(disk, path, IoOp::Close(file))?;
-    let IoOutput::Buffer(block) = output else { panic!("the device answers a read with the buffer") };
+    let IoOutput::Buffer(block) = output else { panic!("a read must return its buffer") };
     Ok(Some((block, len)))
 }
 
-/// The files of the root directory. Blocking.
+/// Lists the files of the root directory. This call blocks.
 pub(crate) fn list(disk: &mut dyn Disk, name: FileName) -> Result<Vec<(FileName, u64)>, Refused> {
     match execute(disk, path(name), IoOp::List(Directory::Root))? {
         IoOutput::Names(names) => Ok(names),
-        _ => panic!("the device answers a listing with names"),
+        _ => panic!("a listing must return names"),
     }
 }
 
-/// Writes `block` under the name `new` and renames that to `name`, durably. `names` are those of the root directory. Blocking.
+/// Durably writes `block` to the file `new` and renames that file to `name`. `names` is the listing of the root
+/// directory. This call blocks.
 pub(crate) fn replace(
     disk: &mut dyn Disk,
     names: &[(FileName, u64)],
@@ -44,12 +45,13 @@ pub(crate) fn replace(
 ) -> Result<(), Refused> {
     let from = path(new);
     if names.iter().any(|(name, _)| *name == new) {
-        // Left by a start that did not finish; a write of it may still be on its way there.
+        // An interrupted startup left this file behind. Do not reuse it, because that process's write may still be in
+        // flight.
         execute(disk, from, IoOp::Remove(from))?;
     }
     let (file, _) = opened(execute(disk, from, IoOp::Create(from))?);
     execute(disk, from, IoOp::Write { file, offset: 0, buffer: block, mode: WriteMode::Dsync })?;
-    // The length too must be durable before the name points here.
+    // The file's length must also be durable before the rename.
     execute(disk, from, IoOp::Sync(file))?;
     execute(disk, from, IoOp::Close(file))?;
     let to = path(name);
@@ -57,8 +59,8 @@ pub(crate) fn replace(
     execute(disk, to, IoOp::SyncDirectory(Directory::Root)).map(drop)
 }
 
-/// Writes `block` over such a file, durably, where the disk has no room for a new one. After a crash there is the old
-/// block, the new one, or a damaged one. Blocking.
+/// Durably overwrites a file in place, for use when the disk has no space for a new file. After a crash, the block is
+/// old, new or corrupt. This call blocks.
 pub(crate) fn overwrite(disk: &mut dyn Disk, name: FileName, block: AlignedBuf) -> Result<(), Refused> {
     let path = path(name);
     let (file, _) = opened(execute(disk, path, IoOp::Open(path))?);
@@ -74,7 +76,7 @@ pub(crate) const fn path(name: FileName) -> FilePath {
 fn opened(output: IoOutput) -> (FileId, u64) {
     match output {
         IoOutput::File { file, len } => (file, len),
-        _ => panic!("the device answers an open with a file"),
+        _ => panic!("an open must return a file"),
     }
 }
 

@@ -1,24 +1,25 @@
-//! Which of the two durable ways to write is faster here and now. A write with RWF_DSYNC is, on a quiet machine; where other
-//! programs want the CPUs its completion waits for one, for milliseconds, and a write with a linked sync does not.
+//! Chooses the faster of the two durable write modes at run time. On an idle host, a write with `RWF_DSYNC` is faster.
+//! When other programs compete for the CPUs, its completion can wait milliseconds for a CPU, while a write with a
+//! linked fsync does not.
 //!
-//! Owns nothing but times. Both ways give the same guarantee, so a wrong choice costs time alone.
+//! This module owns only latency measurements. Both modes give the same guarantee, so a wrong choice only costs time.
 
 use crate::io::WriteMode;
 use std::time::{Duration, Instant};
 
 const MODES: [WriteMode; 2] = [WriteMode::Dsync, WriteMode::LinkedSync];
-/// The weight of a new time in the mean of its mode.
+/// The weight of a new sample in the moving average of its mode.
 const WEIGHT: f64 = 1.0 / 16.0;
-/// The other mode must be this much faster.
+/// The mode is switched when the other mode's latency is below this fraction of the current latency.
 const GAIN: f64 = 0.9;
-/// The mode that is not in use is tried at most this often, and so seldom that trials take no more than this share of the time.
+/// The minimum interval between trials of the unused mode. Trials also take at most 1/`TRIAL_SHARE` of the time.
 const TRIAL_PAUSE_MIN: Duration = Duration::from_millis(20);
 const TRIAL_SHARE: u32 = 200;
 
-/// The times of both modes.
+/// The measured latencies of both modes.
 #[derive(Debug)]
 pub(super) struct Adaptive {
-    /// Means in seconds, by place in `MODES`; none while nothing was measured.
+    /// The average latencies in seconds, indexed like `MODES`. `None` until the first sample.
     means: [Option<f64>; 2],
     in_use: usize,
     next_trial: Instant,
@@ -29,17 +30,17 @@ impl Adaptive {
         Adaptive { means: [None; 2], in_use: 0, next_trial: now }
     }
 
-    /// How the next write is done.
+    /// Returns the mode for the next write.
     pub(super) fn choose(&mut self, now: Instant) -> WriteMode {
         if now < self.next_trial {
             return MODES[self.in_use];
         }
-        // Until the trial has ended, whatever it takes, there is no other.
+        // Do not start another trial while this trial is in flight, for up to a second.
         self.next_trial = now + Duration::from_secs(1);
         MODES[1 - self.in_use]
     }
 
-    /// A write in that mode took so long.
+    /// Records the latency of a write in `mode`.
     pub(super) fn note(&mut self, now: Instant, mode: WriteMode, took: Duration) {
         let Some(place) = MODES.iter().position(|known| *known == mode) else { return };
         let took_s = took.as_secs_f64();
@@ -61,7 +62,8 @@ impl Adaptive {
 mod tests {
     use super::*;
 
-    /// Writes for a while; `took_us` says how long each mode takes. Gives back the share of linked writes.
+    /// Simulates ten seconds of writes. `took_us` returns the latency of each mode. Returns the fraction of linked
+    /// writes.
     fn write(adaptive: &mut Adaptive, now: &mut Instant, took_us: impl Fn(WriteMode) -> u64) -> f64 {
         let (mut linked, mut all) = (0, 0);
         let end = *now + Duration::from_secs(10);
@@ -76,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_faster_way_is_used_and_found_again() {
+    fn faster_mode_is_chosen_as_the_load_changes() {
         let mut now = Instant::now();
         let mut adaptive = Adaptive::new(now);
         let quiet = |mode| if mode == WriteMode::Dsync { 105 } else { 133 };

@@ -1,8 +1,8 @@
-//! Whether a log can live in a directory, found out before there is one: by asking the system what it is on, and by writing a
-//! block to a file that has no name by then.
+//! Checks whether a directory is suitable for a log before the log is created. The checks query the filesystem and
+//! write one block to an unlinked file.
 //!
-//! Some filesystems say that they sync and don't. Those that admit it somewhere are refused; of those that nobody knows
-//! [`doubt`] says so.
+//! Some filesystems report a successful fsync without making the data durable. Filesystems that are known to do so are
+//! rejected. For unknown filesystems, [`doubt`] returns a warning.
 
 use super::filesystem::{self, Status};
 use crate::aligned::AlignedBuf;
@@ -44,14 +44,15 @@ pub enum DirectoryError {
     Io(#[from] io::Error),
 }
 
-/// f_type of statfs(2).
+/// The `f_type` values (statfs(2)) of in-memory filesystems.
 const IN_MEMORY: [(u32, &str); 3] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs"), (0x9584_58f6, "hugetlbfs")];
 const OVERLAY: u32 = 0x794c_7630;
 /// ext2 to ext4, xfs, btrfs, f2fs, zfs, bcachefs.
 const KNOWN: [u32; 7] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x2fc1_2fc1, 0xca45_1a4e, OVERLAY];
-/// The smallest blocks that a log could not write, and the largest there are.
+/// The device block sizes that are too large for a log, in ascending order.
 const LARGE_BLOCKS: [usize; 4] = [8 << 10, 16 << 10, 32 << 10, 64 << 10];
-/// Made and removed at once. A leftover is harmless and taken again by the next start.
+/// The probe file, which is unlinked right after it is created. A leftover file is harmless, and the next startup
+/// reuses it.
 const FILE: &str = "direct-io-probe";
 
 /// Checks that fsynced data in a directory is durable, as far as the operating system can tell. On an overlay
@@ -71,8 +72,8 @@ pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
     if filesystem::mount_options(&opened).is_some_and(|options| is_volatile(&options)) {
         return Err(DirectoryError::Volatile);
     }
-    // What is below has no name that this process could ask by, in a container. But a disk's filesystem tells where it put
-    // a file, and one in memory has no answer.
+    // In a container, the filesystem under the overlay has no path that this process could query. However, a filesystem
+    // on a disk can report a file's extents, and an in-memory filesystem cannot.
     match open_unnamed(directory, 0)? {
         Some(file) if !filesystem::knows_places(&file) => {
             Err(DirectoryError::InMemory { filesystem: "an overlay on tmpfs" })
@@ -114,18 +115,18 @@ pub fn doubt(directory: &Path) -> Option<&'static str> {
     )
 }
 
-/// Whether these options of an overlay say that it syncs nothing. Newer kernels say it in other words.
+/// Returns whether an overlay's mount options disable fsync. Newer kernels spell the option differently.
 fn is_volatile(options: &str) -> bool {
     options.split(',').any(|option| matches!(option, "volatile" | "fsync=volatile"))
 }
 
-/// A file that nobody else can find, for reading and writing; `None` if the disk is too full for one.
+/// Opens an unlinked file for reading and writing. Returns `None` if the disk is too full to create it.
 fn open_unnamed(directory: &Path, flags: i32) -> Result<Option<File>, DirectoryError> {
     let path = directory.join(FILE);
     let mut options = OpenOptions::new();
     let opened =
         options.read(true).write(true).create(true).truncate(false).mode(0o600).custom_flags(flags).open(&path);
-    // Some filesystems make the file and then refuse to open it.
+    // Some filesystems create the file even though the open fails.
     drop(std::fs::remove_file(&path));
     match opened {
         Ok(file) => Ok(Some(file)),
@@ -144,7 +145,7 @@ mod tests {
     use super::is_volatile;
 
     #[test]
-    fn every_kernel_s_word_for_an_overlay_that_syncs_nothing_is_known() {
+    fn both_spellings_of_the_volatile_overlay_option_are_recognized() {
         assert!(is_volatile("rw,lowerdir=lower,upperdir=up,workdir=work,volatile"));
         assert!(is_volatile("rw,lowerdir=lower,upperdir=up,workdir=work,uuid=on,fsync=volatile"));
         assert!(!is_volatile("rw,lowerdir=/volatile,upperdir=volatile,workdir=work,fsync=auto"));

@@ -1,19 +1,19 @@
-//! What the system says of a filesystem.
+//! Queries the operating system about a filesystem.
 
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// What statfs(2) says of the filesystem that a file is on.
+/// The result of statfs(2) for the filesystem that contains a file.
 pub(super) struct Status {
-    /// Which filesystem it is: its magic number.
+    /// The filesystem's magic number.
     pub(super) kind: u32,
-    /// Bytes that a process without privileges may still write there; `None` if the filesystem doesn't tell.
+    /// The free space for an unprivileged process in bytes, or `None` if the filesystem does not report it.
     pub(super) free_bytes: Option<u64>,
 }
 
 pub(super) fn status(file: &impl AsRawFd) -> io::Result<Status> {
     let mut status = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: the descriptor is open, and the call writes to `status` alone.
+    // SAFETY: the descriptor is open, and the call writes only to `status`.
     if unsafe { libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -24,7 +24,7 @@ pub(super) fn status(file: &impl AsRawFd) -> io::Result<Status> {
     Ok(Status { kind: status.f_type as u32, free_bytes: block.map(|bytes| status.f_bavail.saturating_mul(bytes)) })
 }
 
-/// The options of the mount that a file is on, split by commas; `None` without /proc.
+/// Returns the comma-separated options of the mount that contains a file, or `None` if /proc is unavailable.
 pub(super) fn mount_options(file: &impl AsRawFd) -> Option<String> {
     let of_file = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
     let id = of_file.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
@@ -32,15 +32,15 @@ pub(super) fn mount_options(file: &impl AsRawFd) -> Option<String> {
     options_of(&mounts, id).map(str::to_owned)
 }
 
-/// The last field of the mount's line: proc_pid_mountinfo(5).
+/// Returns the last field of the mount's line. See proc_pid_mountinfo(5).
 fn options_of<'a>(mounts: &'a str, id: &str) -> Option<&'a str> {
     let line = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
     line.rsplit(' ').next()
 }
 
-/// Whether the filesystem tells where on its device a file is. Those without a device don't.
+/// Returns whether the filesystem can report a file's extents. Filesystems without a backing device cannot.
 pub(super) fn knows_places(file: &impl AsRawFd) -> bool {
-    /// `struct fiemap` of linux/fiemap.h, without room for extents: they are only counted.
+    /// `struct fiemap` from linux/fiemap.h, without the array of extents. The kernel then only counts the extents.
     #[repr(C)]
     struct Fiemap {
         start: u64,
@@ -51,9 +51,9 @@ pub(super) fn knows_places(file: &impl AsRawFd) -> bool {
         reserved: u32,
     }
     const FS_IOC_FIEMAP: u32 = 0xc020_660b;
-    const _: () = assert!(size_of::<Fiemap>() == 0x20, "the length is a part of the request's number");
+    const _: () = assert!(size_of::<Fiemap>() == 0x20, "the ioctl number encodes the struct's size");
     let mut map = Fiemap { start: 0, length: u64::MAX, flags: 0, mapped_extents: 0, extent_count: 0, reserved: 0 };
-    // SAFETY: the descriptor is open, and the call reads and writes `map` alone, since it has no room for extents.
+    // SAFETY: the descriptor is open. `extent_count` is zero, so the call accesses no memory other than `map`.
     let done = unsafe { libc::ioctl(file.as_raw_fd(), FS_IOC_FIEMAP as _, &raw mut map) };
     done == 0 || io::Error::last_os_error().raw_os_error() != Some(libc::EOPNOTSUPP)
 }
@@ -63,7 +63,7 @@ mod tests {
     use super::options_of;
 
     #[test]
-    fn the_options_are_those_of_the_file_s_own_mount() {
+    fn mount_options_are_looked_up_by_mount_id() {
         let mounts = "28 1 254:0 / / rw,relatime - ext4 /dev/vda rw,discard\n\
                       128 28 0:50 / /a\\040b rw master:1 - overlay overlay rw,upperdir=/up,volatile\n";
         assert_eq!(options_of(mounts, "28"), Some("rw,discard"));

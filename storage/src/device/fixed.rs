@@ -1,29 +1,30 @@
-//! Buffers that the kernel knows already: a write of one spares it looking up and pinning every page.
+//! Registered (fixed) io_uring buffers. Writing from a registered buffer saves the kernel from looking up and pinning
+//! every page.
 //!
-//! It must never take a buffer for a registered one whose memory is another by now: the kernel would write what was there
-//! before. So the buffer itself carries the mark of its registration, and loses it when its memory changes; a mark counts only as
-//! long as its place in the ring's table was not given to another buffer.
+//! A buffer that was reallocated must never be treated as registered, because the kernel would write the contents of
+//! the old pages. Each buffer therefore carries the mark of its registration, and loses the mark when it is
+//! reallocated. A mark is valid only until its slot in the ring's table is assigned to another buffer.
 
 use crate::aligned::{AlignedBuf, Mark};
 use io_uring::IoUring;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Places in the ring's table: a log has one buffer more than writes in flight.
+/// The number of slots in the ring's buffer table. A log has one more buffer than it has writes in flight.
 const PLACES: usize = 5;
-/// Larger buffers are rare, and what is registered is locked in memory.
+/// Larger buffers are not registered, because they are rare and registered memory is locked.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// Rings are numbered, so that the mark of one means nothing to another.
+/// Each ring gets a unique number, so that a mark from one ring is not valid for another.
 static RINGS: AtomicU32 = AtomicU32::new(0);
 
-/// The table of one ring.
+/// The registered buffers of one ring.
 #[derive(Debug)]
 pub(super) struct FixedBuffers {
     ring: u32,
-    /// By place: how often it was given to a buffer.
+    /// The number of times that each slot has been assigned to a buffer.
     generations: [u32; PLACES],
     next: usize,
-    /// Off where the kernel refuses: it has no such table, or too little memory may be locked.
+    /// False if the kernel rejected a registration, because it lacks support or the locked memory limit is too low.
     enabled: bool,
 }
 
@@ -33,7 +34,8 @@ impl FixedBuffers {
         FixedBuffers { ring: RINGS.fetch_add(1, Ordering::Relaxed), generations: [0; PLACES], next: 0, enabled }
     }
 
-    /// The place of a buffer in the table. It gets one when it is written for the second time: some are written only once.
+    /// Returns a buffer's slot in the table. A buffer is registered on its second write, because some buffers are
+    /// written only once.
     pub(super) fn place(&mut self, ring: &mut IoUring, buffer: &mut AlignedBuf) -> Option<u16> {
         if !self.enabled || buffer.capacity() > BUFFER_BYTES_MAX {
             return None;
@@ -53,16 +55,17 @@ impl FixedBuffers {
     }
 
     fn register(&mut self, ring: &mut IoUring, buffer: &mut AlignedBuf) -> Option<u16> {
-        // An entry names its buffer by the place, which the kernel looks up when it takes the entry.
+        // Queued SQEs refer to buffers by index, and the kernel resolves the index on submission. Do not replace a
+        // buffer while any SQE is queued.
         if !ring.submission().is_empty() {
             return None;
         }
         let at = self.next;
-        let place = u16::try_from(at).expect("there are few places");
+        let place = u16::try_from(at).expect("the buffer table has few slots");
         let memory = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.capacity() };
-        // SAFETY: the range is the buffer's own allocation. The kernel pins its pages and keeps them until the place is given
-        // to another or the ring ends, whatever becomes of the buffer; that they are never taken for other memory is what
-        // marks and generations see to.
+        // SAFETY: the range is the buffer's own allocation. The kernel pins its pages until the slot is reassigned or
+        // the ring is closed, even if the buffer is freed. Marks and generations ensure that those pages are never used
+        // for a different allocation.
         let registered = unsafe { ring.submitter().register_buffers_update(u32::from(place), &[memory], None) };
         if let Err(error) = registered {
             tracing::debug!(%error, "cannot register buffers with io_uring; continuing without registered buffers");

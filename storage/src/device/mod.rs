@@ -41,21 +41,21 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-/// Submission entries one operation can need: a write and its linked sync.
+/// The maximum number of SQEs per operation: a write and its linked fsync.
 const ENTRIES_PER_OPERATION: usize = 2;
 
 /// A device for the files below one directory of a real filesystem.
 pub struct UringDisk {
-    /// Invariant: dropped before nothing that it works on; see `Drop`.
+    /// Invariant: the memory and files that the ring uses outlive its operations. See `Drop`.
     queue: Queue,
-    /// What is in flight, by the number its completions carry.
+    /// The requests in flight, indexed by the number in their completions' user data.
     requests: Vec<Option<Request>>,
     free: Vec<usize>,
     in_flight: usize,
     in_flight_max: usize,
-    /// Those of them that close a file and wait until nothing else is in flight on it.
+    /// The close requests that are waiting until no other operation on their file is in flight.
     closing: Vec<usize>,
-    /// Operations that wait for a place in the ring.
+    /// Operations that are waiting for capacity in the ring.
     backlog: VecDeque<(Owner, IoOp)>,
     ready: VecDeque<(IoId, IoResult)>,
     blocking: Option<IoResult>,
@@ -68,11 +68,11 @@ pub struct UringDisk {
     fixed: FixedBuffers,
 }
 
-/// Who waits for an operation.
+/// The recipient of an operation's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Owner {
     Caller(IoId),
-    /// The blocking call of this number.
+    /// The blocking call with this number.
     Blocking(u64),
 }
 
@@ -83,7 +83,7 @@ impl UringDisk {
     /// Fails if the directory does not exist, if io_uring is blocked, or if the locked memory limit is too low. See
     /// [`probe`].
     pub fn open(root: PathBuf, entries: u32) -> io::Result<UringDisk> {
-        // No setup flags: woken by an eventfd at a low queue depth, the plain ring needs the fewest system calls.
+        // Use no setup flags. With an eventfd and a low queue depth, a plain ring needs the fewest system calls.
         let ring = IoUring::new(entries.max(8)).map_err(explain_ring_error)?;
         let fixed = FixedBuffers::new(&ring);
         let in_flight_max = ring.params().sq_entries() as usize / ENTRIES_PER_OPERATION;
@@ -181,7 +181,8 @@ impl UringDisk {
             }
             Err(result) => {
                 self.deliver(owner, result);
-                // What ended without the ring wakes the reaper all the same. An eventfd only refuses at 2^64 - 1.
+                // An operation that completes without the ring must still wake the driver. Writing to an eventfd fails
+                // only when its counter would reach 2^64 - 1.
                 if let Some(eventfd) = &mut self.eventfd {
                     drop(eventfd.write_all(&1u64.to_ne_bytes()));
                 }
@@ -189,8 +190,8 @@ impl UringDisk {
         }
     }
 
-    /// Puts a request into the ring, unless it closes a file that others work on: these name it by its descriptor at each of
-    /// their parts, and the system gives that away again at once.
+    /// Pushes a request to the ring, but defers a close while other requests use the file. Those requests refer to the
+    /// descriptor in each of their steps, and the kernel can reuse a descriptor as soon as it is closed.
     fn begin(&mut self, place: usize, request: Request) {
         let others = |file| self.requests.iter().flatten().any(|other| other.file() == Some(file));
         if request.closes().is_some_and(others) {
@@ -201,16 +202,16 @@ impl UringDisk {
         }
     }
 
-    /// Puts the next part of a request into the ring.
+    /// Pushes the next step of a request to the ring.
     fn push(&mut self, place: usize, mut request: Request) {
         let entries = request.entries(place as u64);
-        // The request keeps the memory its entries point to; it is stored before the kernel can see them.
+        // The request owns the memory that its SQEs point to, so store it before the kernel can see them.
         let request = self.requests[place].insert(request);
         for entry in entries.into_iter().flatten() {
-            // SAFETY: what the entry points to (buffer, names) lies on the heap and is owned by the request stored in
-            // `requests`, which is removed only when the completion of its last entry was seen; `Drop` waits for these. The
-            // descriptor stays open for as long: `files` and `directories` outlive what is in flight, and `begin` lets a close
-            // wait for it.
+            // SAFETY: the buffer and the names that the SQE points to are on the heap and are owned by the request in
+            // `requests`. The request is removed only after its last completion has been reaped, and `Drop` waits for
+            // all completions. The descriptor stays open for as long, because `files` and `directories` outlive the
+            // requests in flight and `begin` defers a close until they have completed.
             request.pushed(unsafe { self.queue.push(&entry) });
         }
     }
@@ -225,7 +226,7 @@ impl UringDisk {
         }
     }
 
-    /// The request for an operation, or its outcome where it is had at once.
+    /// Returns the request for an operation, or the operation's output if it completes immediately.
     fn try_request(&mut self, owner: Owner, op: IoOp) -> io::Result<Result<Request, IoOutput>> {
         let operation = op.name();
         let step = match op {
@@ -267,7 +268,7 @@ impl UringDisk {
         self.files.get(&file).map(AsRawFd::as_raw_fd).ok_or_else(bad_file)
     }
 
-    /// Submits what is in the ring and waits until `want` completions are there.
+    /// Submits the queued SQEs and waits until `want` completions are available.
     fn enter(&mut self, want: usize) -> io::Result<()> {
         if want == 0 && self.queue.ring.submission().is_empty() {
             return Ok(());
@@ -292,8 +293,8 @@ impl UringDisk {
 
     fn complete(&mut self, entry: &cqueue::Entry) {
         let (place, part) = request::place_and_part(entry.user_data());
-        let slot = self.requests.get_mut(place).expect("the kernel gives back the number it was given");
-        let mut request = slot.take().expect("a completion belongs to what is in flight");
+        let slot = self.requests.get_mut(place).expect("the kernel returns the user data unchanged");
+        let mut request = slot.take().expect("a completion belongs to a request in flight");
         if !request.handle(part, entry.result()) {
             *slot = Some(request);
             return;
@@ -310,7 +311,7 @@ impl UringDisk {
                 let result = outcome.map(|outcome| self.output(outcome));
                 self.deliver(owner, result);
                 for place in std::mem::take(&mut self.closing) {
-                    let close = self.requests[place].take().expect("it is in flight until it was in the ring");
+                    let close = self.requests[place].take().expect("a deferred close keeps its slot");
                     self.begin(place, close);
                 }
             }
@@ -336,7 +337,7 @@ impl UringDisk {
         match owner {
             Owner::Caller(id) => self.ready.push_back((id, result)),
             Owner::Blocking(call) if call == self.blocking_calls => self.blocking = Some(result),
-            // A call that gave up because the ring failed.
+            // The call that waited for this result has already returned, because the ring failed.
             Owner::Blocking(_) => {}
         }
     }
@@ -363,7 +364,8 @@ impl Disk for UringDisk {
         }
     }
 
-    /// What is free where least is, of the directories opened so far: a log's may be on a filesystem of its own.
+    /// Returns the minimum free space of the directories opened so far. A log's directory may be on a separate
+    /// filesystem.
     fn free_bytes(&mut self) -> Option<u64> {
         self.directories.open.values().filter_map(|directory| filesystem::status(directory).ok()?.free_bytes).min()
     }
@@ -375,11 +377,11 @@ impl Drop for UringDisk {
         while self.in_flight > 0 {
             if let Err(error) = self.enter(1) {
                 tracing::error!(%error, "cannot drain io_uring; leaking the buffers that are still in flight");
-                // The kernel may still write to these; memory that is never freed is the safe answer.
+                // The kernel may still write to these buffers, so leaking them is the only safe option.
                 std::mem::forget(std::mem::take(&mut self.requests));
                 return;
             }
-            // Parts that would follow (a long zeroing) are not worth waiting for, but cost little.
+            // This also runs the remaining steps of a long zero-fill. They are unnecessary but cheap.
             self.reap();
         }
     }
@@ -389,7 +391,8 @@ fn bad_file() -> io::Error {
     io::Error::from_raw_os_error(libc::EBADF)
 }
 
-/// The directories of a node, each opened once and then kept: the ring's operations name files relative to them.
+/// The directories of a node. Each is opened once and kept open, because the ring's operations use paths relative to
+/// them.
 struct Directories {
     root: PathBuf,
     open: BTreeMap<Directory, File>,
@@ -429,7 +432,7 @@ impl Directories {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(self.path(directory))? {
             let entry = entry?;
-            // Names this project does not give are not its business.
+            // Ignore files that Raftyard did not name.
             if let Some(name) = entry.file_name().to_str().and_then(names::parse) {
                 found.push((name, entry.metadata()?.len()));
             }

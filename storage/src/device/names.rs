@@ -1,4 +1,4 @@
-//! File names as text, both ways.
+//! Converts file names to and from text.
 
 use crate::io::{FileName, SegmentNumber};
 use std::ffi::CString;
@@ -7,7 +7,7 @@ pub(super) fn c_name(name: FileName) -> CString {
     CString::new(name.to_string()).expect("names are made of letters, digits, dots and dashes")
 }
 
-/// The name this text is, if it is exactly one that this project gives.
+/// Parses a file name. Returns `None` unless the text is exactly a name that Raftyard generates.
 pub(super) fn parse(text: &str) -> Option<FileName> {
     let number = |prefix: &str| {
         let digits = text.strip_prefix(prefix)?.strip_suffix(".wal")?;
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_and_others_do_not() {
+    fn own_file_names_round_trip_and_other_names_are_rejected() {
         let known = [
             FileName::Manifest,
             FileName::ManifestNew,

@@ -1,4 +1,4 @@
-//! Whether io_uring works here, asked once at a node's start, so that its absence is one clear line and no surprise.
+//! Checks once at startup whether io_uring works, so that a host without it gets one clear error message.
 
 use io_uring::{IoUring, opcode};
 use std::io;
@@ -87,14 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ring_without_memory_names_the_limit() {
+    fn out_of_memory_error_names_the_locked_memory_limit() {
         let said = |errno| explain_ring_error(io::Error::from_raw_os_error(errno)).to_string();
         assert!(said(libc::ENOMEM).contains("bytes; raise it with ulimit -l"));
         assert!(!said(libc::EMFILE).contains("ulimit -l"));
     }
 
     #[test]
-    fn refusals_are_told_apart() {
+    fn ring_setup_errors_are_classified_by_errno() {
         let classified = |errno| classify(io::Error::from_raw_os_error(errno));
         assert!(matches!(classified(libc::EPERM), ProbeError::Blocked(_)));
         assert!(matches!(classified(libc::ENOSYS), ProbeError::Blocked(_)));

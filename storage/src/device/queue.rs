@@ -1,28 +1,30 @@
-//! A ring and what waits in it for the kernel: all of it is handed over, in as many system calls as that takes.
+//! A ring and its submission queue. All queued SQEs are submitted, using as many system calls as necessary.
 //!
-//! The kernel may take a part of a submission, where it is short of memory, and links do not reach from one submission to the
-//! next: a sync that was left behind runs beside its write, not after it. So whoever links entries is told where each
-//! submission ended.
+//! When the kernel is short of memory, it may consume only part of a submission. Links do not span submissions, so an
+//! fsync that was left behind runs concurrently with its write instead of after it. The queue therefore notifies its
+//! caller of where each partial submission ended.
 
 use io_uring::{IoUring, squeue};
 use std::io;
 use std::time::Duration;
 
-/// How often a submission is tried again while the kernel is short of something: for ten seconds, and some.
+/// The maximum number of attempts to submit while the kernel is short of resources. They take a little over ten
+/// seconds.
 const SUBMIT_ATTEMPTS_MAX: usize = 10_000;
-/// So often at once; then with a pause, in which others may give back what is short.
+/// The number of attempts that are retried immediately. Later attempts pause, so that other processes can release
+/// resources.
 const HASTY_ATTEMPTS_MAX: usize = 100;
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Names an entry by how many were pushed before it.
+/// Identifies an SQE by the number of SQEs that were pushed before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct EntryNumber(u64);
 
-/// The ring, and how much was ever pushed into it.
+/// The ring, and the total number of SQEs that were pushed to it.
 pub(super) struct Queue {
     pub(super) ring: IoUring,
     next: EntryNumber,
-    /// The kernel gets no more than this at the next submission.
+    /// Limits the number of SQEs that the next submission passes to the kernel.
     #[cfg(test)]
     pub(super) taken_max: Option<u32>,
 }
@@ -37,24 +39,24 @@ impl Queue {
         }
     }
 
-    /// Adds an entry for the next submission.
+    /// Adds an SQE to the next submission.
     ///
     /// # Panics
-    /// If there is no place left.
+    /// Panics if the submission queue is full.
     ///
     /// # Safety
-    /// What the entry points to, and its descriptor, must stay as they are until its completion was seen.
+    /// The memory that the SQE points to and its descriptor must stay valid until its completion has been reaped.
     pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) -> EntryNumber {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller upholds this function's safety contract.
         let pushed = unsafe { self.ring.submission().push(entry) };
-        assert!(pushed.is_ok(), "whoever pushes bounds what is in flight by the ring's entries");
+        assert!(pushed.is_ok(), "the caller keeps the SQEs in flight within the ring's capacity");
         let number = self.next;
         self.next.0 += 1;
         number
     }
 
-    /// Submits everything and waits until `want` completions are there. `left_behind` is told the first entry that was not
-    /// taken, each time that the kernel took a part.
+    /// Submits all SQEs and waits until `want` completions are available. After each partial submission, calls
+    /// `left_behind` with the first SQE that the kernel did not consume.
     pub(super) fn enter(&mut self, want: usize, mut left_behind: impl FnMut(EntryNumber)) -> io::Result<()> {
         for attempt in 0..SUBMIT_ATTEMPTS_MAX {
             let submitted = self.submit(want);
@@ -76,7 +78,7 @@ impl Queue {
     fn submit(&mut self, want: usize) -> io::Result<usize> {
         #[cfg(test)]
         if let Some(most) = self.taken_max.take() {
-            // SAFETY: no argument is handed over.
+            // SAFETY: the call passes no extra argument to the kernel.
             return unsafe { self.ring.submitter().enter::<libc::sigset_t>(most, 0, 0, None) };
         }
         self.ring.submit_and_wait(want)
@@ -93,13 +95,16 @@ mod tests {
     use crate::device::UringDisk;
     use crate::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, WriteMode};
 
-    /// How many entries two writes with a linked sync take, each, if the kernel takes that many at first.
+    /// Returns the total number of SQEs that two writes with a linked fsync need, if the kernel consumes only `taken`
+    /// SQEs in the first submission.
     fn entries_of_two_writes(taken: Option<u32>) -> u64 {
         let program = std::env::current_exe().unwrap();
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let mut disk = UringDisk::open(dir.path().to_owned(), 8).unwrap();
         let path = FilePath { directory: Directory::Root, name: FileName::Manifest };
-        let Ok(IoOutput::File { file, .. }) = disk.execute(IoOp::Create(path)) else { panic!("nothing is there yet") };
+        let Ok(IoOutput::File { file, .. }) = disk.execute(IoOp::Create(path)) else {
+            panic!("cannot create the file")
+        };
         let before = disk.queue.next.0;
         for block in 0..2 {
             let buffer = AlignedBuf::zeroed(BLOCK_BYTES);
@@ -115,16 +120,16 @@ mod tests {
         disk.queue.next.0 - before
     }
 
-    /// The kernel took a write, and its sync only with the next submission: that one may have ended before the write did.
+    /// If a write and its fsync end up in different submissions, the fsync may complete before the write does.
     #[test]
-    fn a_sync_that_was_left_behind_is_done_again_after_its_write() {
+    fn a_sync_that_was_left_behind_is_repeated_after_its_write() {
         let taken = [None, Some(1), Some(2), Some(3), Some(4)];
         assert_eq!(taken.map(entries_of_two_writes), [4, 5, 4, 5, 4]);
         #[cfg(raftyard_planted)]
         {
             use raftyard_raft::planted::{Bug, plant};
             plant(Some(Bug::PartedSyncCounts));
-            assert_eq!(entries_of_two_writes(Some(1)), 4, "the bug is there, and was found above");
+            assert_eq!(entries_of_two_writes(Some(1)), 4, "the planted bug skips the second fsync");
             plant(None);
         }
     }

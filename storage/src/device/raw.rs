@@ -1,8 +1,8 @@
-//! The device alone: writes of one size, so many at a time, with no log above them. What a log's latency is compared
-//! with, and what tells which way of writing suits a machine.
+//! Measures the raw device, with writes of a fixed size and queue depth and without a log. The results are the baseline
+//! for a log's latency, and show which write mode suits a host.
 //!
-//! Owns a file without a name, so that nothing of it can stay behind, however the process ends. A tool calls it; no node
-//! does.
+//! The file is unlinked, so nothing is left behind regardless of how the process exits. Only tools use this module. A
+//! node does not.
 
 use super::directory::{DirectoryError, check_log_directory};
 use super::queue::{EntryNumber, Queue};
@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of writes in flight.
 pub const RAW_DEPTH_MAX: usize = 64;
-/// The file is zero-filled in pieces of this many bytes.
+/// The chunk size for zero-filling the file.
 const ZERO_PIECE_BYTES: usize = 1 << 20;
-/// Marks the completion of a linked sync; the rest of the user data is the write's place.
+/// Marks the completion of a linked fsync. The rest of the user data is the write's slot.
 const PART_SYNC: u64 = 1 << 63;
 
 /// The parameters of a write measurement.
@@ -56,7 +56,10 @@ impl RawFile {
     /// # Errors
     /// Returns a [`RawFileError`] if the directory is not writable or is unsuitable for a log.
     pub fn create(dir: &Path, bytes: u64) -> Result<RawFile, RawFileError> {
-        assert!(bytes > 0 && bytes.is_multiple_of(ZERO_PIECE_BYTES as u64), "filled in whole pieces");
+        assert!(
+            bytes > 0 && bytes.is_multiple_of(ZERO_PIECE_BYTES as u64),
+            "the length must be a whole number of chunks"
+        );
         check_log_directory(dir)?;
         let path = dir.join(format!("raftyard-raw-{}", std::process::id()));
         let file = OpenOptions::new()
@@ -87,7 +90,7 @@ impl RawFile {
     pub fn write(&self, how: RawWrites, mut each: impl FnMut(Duration) -> ControlFlow<()>) -> io::Result<()> {
         assert!(how.bytes > 0 && how.bytes.is_multiple_of(BLOCK_BYTES), "direct I/O works on whole blocks");
         assert!((how.bytes * how.depth) as u64 <= self.bytes, "writes in flight never overlap");
-        assert!((1..=RAW_DEPTH_MAX).contains(&how.depth), "the depth has a limit");
+        assert!((1..=RAW_DEPTH_MAX).contains(&how.depth), "the depth is out of range");
         let mut writer = Writer::new(self, how)?;
         for place in 0..how.depth {
             writer.begin(place);
@@ -107,12 +110,12 @@ impl RawFile {
 }
 
 struct Writer<'a> {
-    /// Invariant: dropped before nothing that it works on; see `Drop`.
+    /// Invariant: the memory and the file that the ring uses outlive its operations. See `Drop`.
     queue: Queue,
     file: &'a RawFile,
     how: RawWrites,
     places: Vec<InFlight>,
-    /// Writes that began and were not completed.
+    /// The number of writes in flight.
     in_flight: usize,
     offset: u64,
 }
@@ -121,17 +124,17 @@ struct InFlight {
     buffer: AlignedBuf,
     began: Instant,
     parts_left: u32,
-    /// The first error of its parts.
+    /// The first error from the write or its fsync.
     error: Option<i32>,
-    /// Its last entry in the ring.
+    /// The last SQE that was pushed for this write.
     last: EntryNumber,
-    /// Its sync was not submitted with it, so another has to follow.
+    /// Whether the fsync was submitted separately from the write, so that another fsync has to follow.
     parted: bool,
 }
 
 impl Writer<'_> {
     fn new(file: &RawFile, how: RawWrites) -> io::Result<Writer<'_>> {
-        // As the log's device: no flags.
+        // Use no setup flags, like the log's device.
         let ring = IoUring::new((2 * RAW_DEPTH_MAX) as u32)?;
         let places = (0..how.depth).map(|_| InFlight::new(how.bytes)).collect::<Vec<_>>();
         if how.registered {
@@ -141,7 +144,8 @@ impl Writer<'_> {
                 iov_len: place.buffer.len(),
             };
             let memory = places.iter().map(memory).collect::<Vec<_>>();
-            // SAFETY: the buffers are neither moved nor freed before the ring: `Drop` leaks them where it can't wait.
+            // SAFETY: the buffers are neither moved nor freed while the ring uses them. `Drop` leaks them if it cannot
+            // wait.
             unsafe { ring.submitter().register_buffers(&memory)? };
         }
         Ok(Writer { queue: Queue::new(ring), file, how, places, in_flight: 0, offset: 0 })
@@ -168,8 +172,8 @@ impl Writer<'_> {
     }
 
     fn push(&mut self, place: usize, entry: &squeue::Entry) {
-        // SAFETY: the entry points to a buffer of `places`, which `Drop` keeps until nothing is in flight; the file is
-        // borrowed for as long.
+        // SAFETY: the SQE points to a buffer in `places`, which `Drop` keeps alive until no write is in flight. The
+        // file is borrowed for at least as long.
         let number = unsafe { self.queue.push(entry) };
         let place = &mut self.places[place];
         place.last = number;
@@ -181,7 +185,7 @@ impl Writer<'_> {
         let len = u32::try_from(buffer.len()).expect("a write is smaller than 4 GiB");
         let flags = if matches!(self.how.mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
         if self.how.registered {
-            let index = u16::try_from(place).expect("a place is below the largest depth");
+            let index = u16::try_from(place).expect("a slot is below the maximum depth");
             let write = opcode::WriteFixed::new(types::Fixed(0), buffer.as_ptr(), len, index);
             return write.offset(offset).rw_flags(flags).build();
         }
@@ -218,7 +222,7 @@ impl Writer<'_> {
         })
     }
 
-    /// The next write that is durable, and how long it took.
+    /// Returns the slot and the latency of the next write that has become durable.
     fn completed(&mut self) -> io::Result<Option<(usize, Duration)>> {
         loop {
             let Some(entry) = self.queue.ring.completion().next() else { return Ok(None) };
@@ -232,10 +236,10 @@ impl Writer<'_> {
         }
     }
 
-    /// Takes one completion; the place, if it was the last of its write.
+    /// Handles one completion. Returns the write's slot if the write has no further completions.
     fn complete(&mut self, entry: &cqueue::Entry) -> Option<usize> {
-        let number = usize::try_from(entry.user_data() & !PART_SYNC).expect("a place in a vector");
-        let place = self.places.get_mut(number).expect("the kernel gives back the number it was given");
+        let number = usize::try_from(entry.user_data() & !PART_SYNC).expect("the user data is a vector index");
+        let place = self.places.get_mut(number).expect("the kernel returns the user data unchanged");
         let (sync, result) = (entry.user_data() & PART_SYNC != 0, entry.result());
         let errno = if result < 0 {
             Some(-result)
@@ -262,7 +266,7 @@ impl Drop for Writer<'_> {
     fn drop(&mut self) {
         while self.in_flight > 0 {
             if self.submit(1).is_err() {
-                // The kernel may still read these; memory that is never freed is the safe answer.
+                // The kernel may still read these buffers, so leaking them is the only safe option.
                 std::mem::forget(std::mem::take(&mut self.places));
                 return;
             }
@@ -277,7 +281,7 @@ impl Drop for Writer<'_> {
 impl InFlight {
     fn new(bytes: usize) -> InFlight {
         let mut buffer = AlignedBuf::zeroed(bytes);
-        // Not zeroes: some disks don't write these.
+        // Use non-zero data, because some disks skip writing zeroes.
         buffer.iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251) as u8);
         InFlight {
             buffer,
@@ -295,8 +299,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_of_writing_reaches_the_file() {
-        // Beside this program is a real file system, while the system's temporary directory is often memory.
+    fn every_write_mode_writes_to_the_file() {
+        // The test binary's directory is on a real filesystem, whereas the temporary directory is often in memory.
         let program = std::env::current_exe().unwrap();
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let file = RawFile::create(dir.path(), 1 << 20).unwrap();
@@ -316,7 +320,7 @@ mod tests {
                 if writes < 10 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             };
             file.write(how, each).unwrap();
-            // The first ten were told of; what was in flight by then is finished all the same.
+            // Only the first ten writes are reported, but the writes that were in flight at that point still complete.
             assert_eq!(writes, 10, "{how:?}");
             let mut read = AlignedBuf::zeroed(1 << 20);
             file.file.read_exact_at(&mut read, 0).unwrap();
@@ -326,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_whose_sync_was_left_behind_waits_for_another() {
+    fn write_gets_a_second_fsync_after_a_partial_submission() {
         let program = std::env::current_exe().unwrap();
         let file = RawFile::create(program.parent().unwrap(), 1 << 20).unwrap();
         for (taken, syncs) in [(1, 2), (2, 1)] {
@@ -349,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_fails_is_told_and_nothing_stays_in_flight() {
+    fn failed_write_returns_an_error() {
         let path = std::env::current_exe().unwrap();
         let file = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(path).unwrap();
         let file = RawFile { file, bytes: 1 << 20 };

@@ -1,8 +1,8 @@
-//! A disk that only looks: for tools, on a directory whose node may be running.
+//! A read-only disk for tools that examine the directory of a possibly running node.
 //!
-//! It lists directories, and opens, reads and closes files; whatever would change something is refused. It takes no lock,
-//! makes nothing durable, and needs no io_uring. Reads go past the page cache where the file system can, so that they
-//! tell what the disk holds and leave a running node its cache.
+//! It lists directories, and opens, reads and closes files. It rejects every operation that would modify the directory.
+//! It takes no lock, fsyncs nothing and does not need io_uring. Reads bypass the page cache if the filesystem allows
+//! it, so they return the data on disk and do not evict a running node's cached pages.
 
 use super::names;
 use crate::io::{Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, IoResult};
@@ -54,7 +54,7 @@ impl ReadOnlyDisk {
         let name = self.path(path.directory).join(path.name.to_string());
         let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&name);
         let file = match direct {
-            // This file system has no direct reads.
+            // This filesystem does not support direct I/O.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => File::open(&name)?,
             opened => opened?,
         };
@@ -71,7 +71,8 @@ impl ReadOnlyDisk {
         while done < buffer.len() {
             match file.read_at(&mut buffer[done..], offset + done as u64) {
                 Ok(0) => break,
-                // A direct read that falls short of a block is at the file's end, and its rest can't be asked for.
+                // A direct read that returns a partial block has reached the end of the file. The next read is then
+                // unaligned and may fail with EINVAL.
                 Ok(read) => done += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if done > 0 && error.raw_os_error() == Some(libc::EINVAL) => break,
@@ -126,10 +127,10 @@ mod tests {
     }
 
     #[test]
-    fn it_reads_what_is_there_and_changes_nothing() {
+    fn reads_succeed_and_modifications_are_rejected() {
         let root = tempfile::tempdir_in(".").unwrap();
         std::fs::create_dir(root.path().join("wal-0")).unwrap();
-        // The end of a file need not be that of a block.
+        // The file's length is not a multiple of the block size.
         let bytes = vec![7; BLOCK_BYTES + 100];
         std::fs::write(root.path().join(path(1).to_string()), &bytes).unwrap();
         std::fs::write(root.path().join("wal-0/other"), b"").unwrap();

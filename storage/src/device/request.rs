@@ -1,4 +1,4 @@
-//! One operation in flight: what it hands to the ring, what it keeps alive meanwhile, and what its completions mean.
+//! One operation in flight: its SQEs, the memory that it keeps alive, and the interpretation of its completions.
 
 use super::Owner;
 use super::queue::EntryNumber;
@@ -13,13 +13,13 @@ use std::os::fd::{FromRawFd, IntoRawFd, OwnedFd, RawFd};
 use std::sync::LazyLock;
 use std::time::Instant;
 
-/// Zeroes are written in pieces of at most this many bytes.
+/// The maximum number of bytes that one write zero-fills.
 const ZERO_PIECE_BYTES: usize = 4 << 20;
-/// They all come from here. It is only ever read, so that it takes no memory beside the kernel's page of zeroes.
+/// The source buffer for all zero-filling. It is never written, so it can be backed by the kernel's zero page.
 static ZEROES: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::zeroed(ZERO_PIECE_BYTES));
-/// How often an operation that was interrupted is tried again.
+/// The maximum number of retries of an interrupted operation.
 const ATTEMPTS_MAX: u16 = 1000;
-/// Marks the completion of a linked sync; the rest of the user data is the request's place.
+/// Marks the completion of a linked fsync. The rest of the user data is the request's slot.
 const PART_SYNC: u64 = 1 << 63;
 
 /// An operation in flight.
@@ -31,14 +31,14 @@ pub(super) struct Request {
     attempts: u16,
     main: i32,
     sync: i32,
-    /// Its last entry in the ring.
+    /// The last SQE that was pushed for this request.
     last: EntryNumber,
-    /// Invariant: set from when the kernel took a write without the sync linked to it until another sync began after the write
-    /// had ended. What the first one says of durability means nothing.
+    /// Set if the kernel consumed a write without its linked fsync. That fsync proves nothing about durability, so the
+    /// flag stays set until another fsync is started after the write has completed.
     parted: bool,
 }
 
-/// What is to be done, and the memory the kernel works on until it is done.
+/// The operation to perform, and the memory that the kernel uses until the operation completes.
 pub(super) enum RequestStep {
     Open {
         directory: RawFd,
@@ -48,7 +48,8 @@ pub(super) enum RequestStep {
     Close {
         fd: RawFd,
     },
-    /// `place`: that of the buffer in the ring's table, if it has one. Another may have it when a second part begins.
+    /// `place` is the buffer's slot in the ring's table, if it is registered. Only the first step uses the slot,
+    /// because it may be reassigned before a second step starts.
     Write {
         fd: RawFd,
         offset: u64,
@@ -85,7 +86,7 @@ pub(super) enum RequestStep {
     },
 }
 
-/// What a finished operation leaves.
+/// The output of a completed operation.
 pub(super) enum Outcome {
     Done,
     Buffer(AlignedBuf),
@@ -93,9 +94,9 @@ pub(super) enum Outcome {
     File { file: File, len: u64 },
 }
 
-/// The request a completion belongs to, and whether it is that of a linked sync.
+/// Returns the slot of the request that a completion belongs to, and whether the completion is for a linked fsync.
 pub(super) fn place_and_part(user_data: u64) -> (usize, bool) {
-    let place = usize::try_from(user_data & !PART_SYNC).expect("a place in a vector");
+    let place = usize::try_from(user_data & !PART_SYNC).expect("the user data is a vector index");
     (place, user_data & PART_SYNC != 0)
 }
 
@@ -142,7 +143,7 @@ impl RequestStep {
     }
 }
 
-/// Bytes of the next piece where so many zeroes are left.
+/// Returns the length of the next chunk when `left` bytes remain to be zero-filled.
 fn zero_piece(left: u64) -> usize {
     usize::try_from(left).unwrap_or(usize::MAX).min(ZERO_PIECE_BYTES)
 }
@@ -167,7 +168,7 @@ impl Request {
         }
     }
 
-    /// The ring entries of the next part.
+    /// Returns the SQEs for the next step.
     pub(super) fn entries(&mut self, place: u64) -> [Option<squeue::Entry>; 2] {
         if let (true, RequestStep::Write { fd, .. }) = (self.parted, &self.step) {
             (self.parted, self.parts_left) = (false, 1);
@@ -181,7 +182,7 @@ impl Request {
                 self.parts_left = 1;
                 return [Some(write), None];
             }
-            // Linked: the sync starts when the write ended, and is cancelled if that failed or fell short.
+            // A linked fsync starts when the write has completed, and is cancelled if the write fails or is short.
             let sync = sync_entry(*fd, true).user_data(place | PART_SYNC);
             self.parts_left = 2;
             return [Some(write.flags(Flags::IO_LINK)), Some(sync)];
@@ -193,7 +194,7 @@ impl Request {
                 opcode::OpenAt::new(types::Fd(*directory), name.as_ptr()).flags(flags).mode(0o600).build()
             }
             RequestStep::Close { fd } => opcode::Close::new(types::Fd(*fd)).build(),
-            RequestStep::Write { .. } => unreachable!("taken above"),
+            RequestStep::Write { .. } => unreachable!("writes are handled above"),
             RequestStep::Read { fd, offset, buffer, done } => {
                 let (at, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 opcode::Read::new(types::Fd(*fd), rest.as_mut_ptr(), io_len(rest.len())).offset(at).build()
@@ -214,17 +215,18 @@ impl Request {
         [Some(entry.user_data(place)), None]
     }
 
-    /// The next of its entries is in the ring.
+    /// Notes that one of the request's SQEs was pushed.
     pub(super) fn pushed(&mut self, entry: EntryNumber) {
         self.last = entry;
     }
 
-    /// A submission ended before this entry: if that is between a write and its sync, they are no pair.
+    /// Notes that a partial submission ended before `first_left`. If that separates a write from its fsync, their link
+    /// is broken.
     pub(super) fn part(&mut self, first_left: EntryNumber) {
         self.parted |= self.parts_left == 2 && self.last == first_left;
     }
 
-    /// The open file that it works on. A close is the end of one, and works on none.
+    /// Returns the open file that the request uses. A close request does not count as using its file.
     pub(super) fn file(&self) -> Option<RawFd> {
         match &self.step {
             RequestStep::Write { fd, .. }
@@ -235,7 +237,7 @@ impl Request {
         }
     }
 
-    /// The file that it closes.
+    /// Returns the file that the request closes.
     pub(super) fn closes(&self) -> Option<RawFd> {
         match &self.step {
             RequestStep::Close { fd } => Some(*fd),
@@ -243,7 +245,7 @@ impl Request {
         }
     }
 
-    /// How it writes, and since when, if it does.
+    /// Returns the mode and the start time, if the request is a write.
     pub(super) fn write(&self) -> Option<(WriteMode, Instant)> {
         match &self.step {
             RequestStep::Write { mode, began, .. } => Some((*mode, *began)),
@@ -251,7 +253,7 @@ impl Request {
         }
     }
 
-    /// Bytes the part in flight moves if it succeeds.
+    /// Returns the number of bytes that the current step should write.
     fn expected(&self) -> usize {
         match &self.step {
             RequestStep::Write { buffer, done, .. } => buffer.len() - done,
@@ -260,7 +262,7 @@ impl Request {
         }
     }
 
-    /// Takes one completion. True when it was the last of this part.
+    /// Handles one completion. Returns true if it was the last completion of the current step.
     pub(super) fn handle(&mut self, sync_part: bool, result: i32) -> bool {
         if sync_part {
             self.sync = result;
@@ -271,23 +273,24 @@ impl Request {
         self.parts_left == 0
     }
 
-    /// The outcome, or `Err` with the request itself if it has to go on.
-    #[expect(clippy::result_large_err, reason = "it is no error, and goes back to where it came from")]
+    /// Returns the outcome, or `Err` with the request itself if it needs another step.
+    #[expect(clippy::result_large_err, reason = "`Err` returns the request for its next step")]
     pub(super) fn finish(mut self) -> Result<(Owner, Result<Outcome, IoError>), Request> {
         let (owner, operation) = (self.owner, self.operation);
-        // A sync that was parted from its write ran beside it, whatever became of that.
+        // An fsync that was separated from its write runs even if the write fails, so its error takes precedence.
         let sync_failed = self.sync < 0 && self.sync != -libc::ECANCELED;
         let errno = match (self.main, self.sync) {
             (_, sync) if sync_failed => -sync,
             (main, _) if main < 0 => -main,
             (main, _) if self.is_stuck(main) => libc::EIO,
-            // The next part has a sync of its own.
+            // The write was short, and the next step has a new fsync.
             (main, sync) if sync == -libc::ECANCELED && self.falls_short(main) => 0,
             (_, sync) if sync < 0 => -sync,
             _ => 0,
         };
-        // A close that was interrupted has closed the file all the same; a second one could hit another. A sync is never
-        // tried again, its own or the one linked to a write: the first may have dropped what it could not write.
+        // A close is never retried: an interrupted close has still closed the file, and a second close could hit
+        // another file. An fsync, linked or not, is never retried either, because the first attempt may have dropped
+        // the data that it could not write.
         let repeatable =
             self.main < 0 && !sync_failed && !matches!(self.step, RequestStep::Close { .. } | RequestStep::Sync { .. });
         if matches!(errno, libc::EINTR | libc::EAGAIN) && repeatable && self.attempts < ATTEMPTS_MAX {
@@ -316,19 +319,19 @@ impl Request {
         Ok((owner, outcome))
     }
 
-    /// A short write is no error yet: on a disk that gets full it is the next one that says so.
+    /// Returns whether a write was short. That is not an error yet. If the disk is full, the next write reports it.
     fn falls_short(&self, moved: i32) -> bool {
         matches!(self.step, RequestStep::Write { .. } | RequestStep::Zero { .. }) && (moved as usize) < self.expected()
     }
 
-    /// It would begin again where it began.
+    /// Returns whether a short write completed no whole block, so that retrying would make no progress.
     fn is_stuck(&self, moved: i32) -> bool {
         self.falls_short(moved) && moved < BLOCK_BYTES as i32
     }
 
-    /// Notes what a part did. True if there is more to do.
+    /// Records the progress of the completed step. Returns true if another step is needed.
     fn goes_on(&mut self) -> bool {
-        let moved = usize::try_from(self.main).expect("errors were taken before");
+        let moved = usize::try_from(self.main).expect("errors were handled earlier");
         let whole_blocks = moved - moved % BLOCK_BYTES;
         match &mut self.step {
             RequestStep::Write { buffer, done, .. } => {
@@ -343,7 +346,7 @@ impl Request {
             }
             RequestStep::Read { buffer, done, .. } => {
                 *done += moved;
-                // A read ends at the file's end only when it says so, by nothing or by part of a block.
+                // A short read means the end of the file only if it returns no bytes or a partial block.
                 *done < buffer.len() && moved > 0 && moved.is_multiple_of(BLOCK_BYTES)
             }
             _ => false,
@@ -354,7 +357,7 @@ impl Request {
 fn outcome(step: RequestStep, result: i32) -> Result<Outcome, i32> {
     match step {
         RequestStep::Open { .. } => {
-            // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
+            // SAFETY: the kernel has just created this descriptor for this request, and nothing else owns it.
             let file = File::from(unsafe { OwnedFd::from_raw_fd(result) });
             let len = file.metadata().map_err(|error| error.raw_os_error().unwrap_or(libc::EIO))?.len();
             Ok(Outcome::File { file, len })
@@ -395,8 +398,9 @@ mod tests {
     const BLOCK: i32 = BLOCK_BYTES as i32;
     const OWNER: Owner = Owner::Caller(IoId(1));
 
-    /// What becomes of an operation whose parts end so, each with the result of its write and that of the linked sync: the
-    /// bytes at which its next part begins, or the error it ends with, 0 for none.
+    /// Runs an operation whose steps complete with the given results, as pairs of write result and linked fsync result.
+    /// Returns `Ok` with the final errno (0 for success), or `Err` with the byte offset at which the next step would
+    /// start.
     fn ends(step: RequestStep, parts: &[(i32, i32)]) -> Result<i32, u64> {
         let mut request = Request::new(OWNER, "write", step);
         for (place, (main, sync)) in parts.iter().enumerate() {
@@ -421,7 +425,7 @@ mod tests {
         Err(match request.step {
             RequestStep::Write { done, .. } => done as u64,
             RequestStep::Zero { offset, .. } => offset,
-            _ => panic!("only these were begun"),
+            _ => panic!("only writes and zero-fills are tested"),
         })
     }
 
@@ -430,24 +434,24 @@ mod tests {
     }
 
     #[test]
-    fn a_linked_pair_is_judged_link_by_link() {
+    fn linked_write_and_fsync_results_are_both_checked() {
         let (all, linked) = (BLOCKS * BLOCK, || write(WriteMode::LinkedSync));
         assert_eq!(ends(linked(), &[(all, 0)]), Ok(0));
         assert_eq!(ends(linked(), &[(all, -libc::EIO)]), Ok(libc::EIO));
         assert_eq!(ends(linked(), &[(-libc::EIO, -libc::ECANCELED)]), Ok(libc::EIO));
-        // A write that did not begin begins again with its sync; a sync is never tried again.
+        // An interrupted write is retried together with its fsync. An fsync is never retried.
         assert_eq!(ends(linked(), &[(-libc::EAGAIN, -libc::ECANCELED), (all, 0)]), Ok(0));
         assert_eq!(ends(linked(), &[(all, -libc::EAGAIN)]), Ok(libc::EAGAIN));
-        // What fell short cancelled its sync.
+        // A short write cancels its fsync.
         assert_eq!(ends(linked(), &[(BLOCK, -libc::ECANCELED), (all - BLOCK, 0)]), Ok(0));
         assert_eq!(ends(linked(), &[(BLOCK, -libc::EIO)]), Ok(libc::EIO));
-        // One that was parted from its write ran all the same, and says once only what the disk lost.
+        // An fsync that was separated from its write still runs, and its error is reported only this once.
         assert_eq!(ends(linked(), &[(-libc::EAGAIN, -libc::EIO)]), Ok(libc::EIO));
     }
 
-    /// Where a disk gets full a write may come back short, and only the next one says why.
+    /// When a disk fills up, a write may be short, and only the next write reports the error.
     #[test]
-    fn what_falls_short_goes_on_and_finds_out_why() {
+    fn short_write_is_continued_until_it_completes_or_fails() {
         for step in [
             || write(WriteMode::Dsync),
             || write(WriteMode::LinkedSync),
@@ -457,7 +461,7 @@ mod tests {
             assert_eq!(ends(step(), &[(BLOCK + 512, cancelled)]), Err(BLOCK as u64), "by whole blocks");
             assert_eq!(ends(step(), &[(BLOCK, cancelled), (-libc::ENOSPC, cancelled)]), Ok(libc::ENOSPC));
             assert_eq!(ends(step(), &[(BLOCK, cancelled), (2 * BLOCK, cancelled), (BLOCK, 0)]), Ok(0));
-            assert_eq!(ends(step(), &[(512, cancelled)]), Ok(libc::EIO), "it would never end");
+            assert_eq!(ends(step(), &[(512, cancelled)]), Ok(libc::EIO), "a write without progress fails");
         }
     }
 }

@@ -76,7 +76,7 @@ pub fn seal(batch: &mut [u8], mut header: BatchHeader, seed: ChecksumSeed, offse
     assert_eq!(seed.version(), FORMAT_VERSION, "only this version is written");
     let seed = seed.at(offset);
     assert!(batch.len().is_multiple_of(BLOCK_BYTES), "a batch is padded to blocks");
-    assert_eq!(header.padded_bytes(), batch.len() as u64, "the lengths name all of the batch and nothing else");
+    assert_eq!(header.padded_bytes(), batch.len() as u64, "the lengths must match the size of the batch");
     batch[..BATCH_HEADER_BYTES].fill(0);
     put(batch, 0, BATCH_MAGIC);
     put(batch, 4, FORMAT_VERSION.to_le_bytes());
@@ -127,7 +127,8 @@ pub fn decode(batch: &[u8], seed: ChecksumSeed, offset: u64) -> Result<Batch<'_>
     let records_at = BATCH_HEADER_BYTES + header.echo_len as usize;
     let records_end = records_at + header.records_len as usize;
     let padding = &batch[records_end..];
-    // None above the highest can have been reached by counting, and there must be some left for what follows.
+    // A sequence number above the maximum cannot have been reached by counting, and would leave no numbers for later
+    // batches.
     let numbers_hold = header.sequence > header.durable_upto && header.sequence <= BatchSeq::MAX;
     let known = version == seed.version() && flags & !flags_known == 0;
     if !known || !is_zero(reserved) || !is_zero(padding) || !numbers_hold {
@@ -137,7 +138,7 @@ pub fn decode(batch: &[u8], seed: ChecksumSeed, offset: u64) -> Result<Batch<'_>
     Ok(Batch { header, echo, records, records_at })
 }
 
-/// Version, flags and fields of a header whose own checksum holds.
+/// Returns the version, flags and fields of a header, if the header checksum is valid.
 fn raw(block: &[u8], seed: u32) -> Option<(u16, u16, BatchHeader)> {
     let mut fields = Fields::new(block.get(..BATCH_HEADER_BYTES)?.strip_prefix(&BATCH_MAGIC)?);
     let version = fields.u16()?;
@@ -160,7 +161,7 @@ fn raw(block: &[u8], seed: u32) -> Option<(u16, u16, BatchHeader)> {
     holds.then_some((version, flags, BatchHeader { first_segment, ..header }))
 }
 
-/// CRC32C of the header of `block` as if both checksums in it were zero, started from `seed`.
+/// Returns the CRC32C of the header in `block`, seeded with `seed` and with both checksum fields set to zero.
 fn header_checksum(seed: u32, block: &[u8]) -> u32 {
     let mut header = [0; BATCH_HEADER_BYTES];
     header.copy_from_slice(&block[..BATCH_HEADER_BYTES]);

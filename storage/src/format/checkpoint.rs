@@ -12,7 +12,7 @@ use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use std::time::Duration;
 
-/// Bytes of an item beside its body.
+/// The size of an item excluding its body.
 const ITEM_HEADER_BYTES: usize = 8;
 const TAG_GROUP: u32 = 1;
 const TAG_REMOVED: u32 = 2;
@@ -281,7 +281,8 @@ impl GroupItem {
             return None;
         }
         let state = read_state(fields, has_snapshot, flags & FLAG_IDENTITY != 0)?;
-        // A count is trusted only as far as there are bytes for it, so that a wrong one allocates nothing.
+        // Limit each allocation by the number of remaining bytes, so that a corrupt count cannot allocate excessive
+        // memory.
         let bounded = |count: u32, each: usize| (count as usize).min(fields.peek().len() / each + 1);
         let mut item = GroupItem {
             terms: Vec::with_capacity(bounded(terms, 16)),
@@ -317,7 +318,8 @@ impl GroupItem {
         item.holds().then_some(item)
     }
 
-    /// Whether runs and terms make the log from base to last. A limited replica's log may end before what it once held.
+    /// Returns whether the entry runs and the term runs cover exactly the log from `base` to `last`. A restricted
+    /// replica's log may end before its bound.
     fn holds(&self) -> bool {
         let (base, last) = (self.state.base.index.0, self.state.last.index.0);
         let entries: u64 = self.runs.iter().map(|run| u64::from(run.count)).sum();

@@ -7,15 +7,15 @@ use raftyard_raft::{DiskLoss, GroupId, HardState, LogIndex, LogPosition, Replica
 
 /// The size of one echo, in bytes.
 pub const ECHO_BYTES: usize = 48;
-/// In the place of the term, which no replica gets to: the replica was removed.
+/// A marker in the term field, above any real term: the replica was removed.
 const REMOVED: u64 = u64::MAX;
-/// In the place of the term: the log of the replica is unknown.
+/// A marker in the term field: the replica's log is unknown.
 const AMNESIA: u64 = u64::MAX - 1;
-/// In the place of the term: the replica moved to another log of this node.
+/// A marker in the term field: the replica moved to another log of this node.
 const MOVED: u64 = u64::MAX - 2;
-/// Beside the index: the replica is limited.
+/// A bit in the index field: the replica is restricted after data loss.
 const LIMITED: u64 = 1 << 63;
-/// Beside the term of the newest position: the replica is a copy that has not moved in yet.
+/// A bit in the term of the newest position: the replica is a copy that has not moved in yet.
 const ARRIVING: u64 = 1 << 63;
 
 const _: () = assert!(Term::MAX.0 < MOVED && LogIndex::MAX.0 < LIMITED && Term::MAX.0 < ARRIVING);
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_echo_reads_as_it_was_written() {
+    fn echo_round_trips() {
         let hard_state = HardState { term: Term(7), vote: Some(ReplicaId(2)) };
         let last = LogPosition { index: LogIndex(9), term: Term(6) };
         let state = EchoState::There { hard_state, claim: last, limited: false };
@@ -140,7 +140,7 @@ mod tests {
         let section = all.map(|echo| echo.encode()).concat();
         assert_eq!(decode_all(&section).unwrap().collect::<Vec<_>>(), all);
         assert!(decode_all(&section[1..]).is_none());
-        // Behind a mark all fields are zero.
+        // All fields after a marker must be zero.
         for at in [24, 32, 40] {
             let mut echo = gone.encode();
             echo[at] = 1;

@@ -1,6 +1,6 @@
-//! Fixed-width little-endian fields: reading with a bound, writing at a place.
+//! Helpers for fixed-width little-endian fields: bounds-checked reads, and writes at a given offset.
 
-/// Takes fields from the front of a slice; `None` where it is too short.
+/// Reads fields from the front of a slice. Each method returns `None` if too few bytes remain.
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
     rest: &'a [u8],
@@ -15,12 +15,12 @@ impl<'a> Fields<'a> {
         self.rest.is_empty()
     }
 
-    /// Everything that is left, without taking it.
+    /// Returns the remaining bytes without consuming them.
     pub(crate) fn peek(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Takes everything that is left.
+    /// Consumes the remaining bytes.
     pub(crate) fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
@@ -37,7 +37,7 @@ impl<'a> Fields<'a> {
         Some(*head)
     }
 
-    /// Takes `N` bytes that must be zero: reserved ones.
+    /// Consumes `N` reserved bytes, which must be zero.
     pub(crate) fn zeroes<const N: usize>(&mut self) -> Option<()> {
         (self.array::<N>()? == [0; N]).then_some(())
     }
@@ -68,14 +68,14 @@ pub(crate) fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) {
     bytes[at..at + N].copy_from_slice(&value);
 }
 
-/// CRC32C of `bytes` as if the four at `at` were zero: those are where the checksum itself stands.
+/// Returns the CRC32C of `bytes`, treating the four-byte checksum field at `at` as zero.
 pub(crate) fn checksum_around(seed: u32, bytes: &[u8], at: usize) -> u32 {
     let crc = crc32c::crc32c_append(seed, &bytes[..at]);
     let crc = crc32c::crc32c_append(crc, &[0; 4]);
     crc32c::crc32c_append(crc, &bytes[at + 4..])
 }
 
-/// Whether all bytes are zero. Looks at a run of bytes at once: recovery asks this of whole segments.
+/// Returns whether all bytes are zero. It checks many bytes at a time, because recovery calls it on large ranges.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(256).all(|run| run.iter().fold(0, |any, byte| any | byte) == 0)
 }

@@ -86,7 +86,7 @@ impl Writer {
         bytes
     }
 
-    /// `None` if what this version leaves zero isn't.
+    /// Returns `None` if the reserved bytes are not zero.
     pub(crate) fn read(fields: &mut field::Fields<'_>) -> Option<Writer> {
         let bytes = fields.array()?;
         (bytes[6..] == [0; 2]).then(|| Writer::from_bytes(bytes))

@@ -32,7 +32,7 @@ const STATE_BYTES: usize = 120;
 /// The size of a chunk record excluding its data, in bytes.
 pub const CHUNK_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 40;
 
-// Room in a batch is counted in `Entry::cost`, which must not be less than what is written.
+// Space in a batch is accounted for with `Entry::cost`, which must not be less than an entry's encoded size.
 const _: () = assert!(ENTRY_OVERHEAD_BYTES <= size_of::<Entry>());
 const _: () = assert!(RECORD_OVERHEAD_BYTES_MAX >= RECORD_HEADER_BYTES + 16 + 24 + 16 * Configuration::MEMBERS_MAX);
 
@@ -333,7 +333,8 @@ impl<'a> EntriesIn<'a> {
         let mut fields = Fields::new(self.bytes);
         let mut index = self.first;
         std::iter::from_fn(move || {
-            let entry = (!fields.is_empty()).then(|| read_entry(&mut fields, index).expect("checked when made"));
+            let entry = (!fields.is_empty())
+                .then(|| read_entry(&mut fields, index).expect("the constructor validated the entries"));
             index = index.next();
             entry
         })
@@ -499,7 +500,7 @@ pub(super) fn read_position(fields: &mut Fields<'_>) -> Option<LogPosition> {
     Some(LogPosition { index: LogIndex(fields.u64()?), term: Term(fields.u64()?) })
 }
 
-/// The body of a state record. What the limit or the lack of a snapshot leaves without meaning must be zero.
+/// Decodes the body of a state record. Unused fields for the bound and the snapshot must be zero.
 pub(super) fn read_state(fields: &mut Fields<'_>, has_snapshot: bool, has_identity: bool) -> Option<State> {
     let (group, replica) = (GroupId(fields.u64()?), ReplicaId(fields.u64()?));
     let hard_state = read_hard_state(fields)?;
@@ -586,9 +587,9 @@ mod tests {
     }
 
     #[test]
-    fn a_creation_says_who_is_to_lead() {
+    fn creation_record_stores_the_preferred_leader() {
         let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
-        // Voters are written first, learners behind them; places are counted by replica.
+        // Voters are encoded before learners, but the preferred leader's position counts all members by replica id.
         let members = Configuration::with_learners(vec![member(2), member(3)], vec![member(1)]).expect("three members");
         let at = RECORD_HEADER_BYTES + 20;
         for (configuration, place) in [(members.clone(), 0), (members.preferring(NodeId(3)), 3)] {
@@ -602,11 +603,11 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_meaning_must_be_zero() {
+    fn unused_record_fields_must_be_zero() {
         let mut removal = AlignedBuf::new();
         encode_removal(&mut removal, GroupId(1), ReplicaId(2));
         assert_eq!(decode_one(2, &removal), Ok(Record::Removal { group: GroupId(1), replica: ReplicaId(2) }));
-        // Flags, reserved bytes, and a count where nothing is counted.
+        // Set the flags, the reserved bytes, and the count of a kind that has no count.
         let field = Some(RecordFault::Field);
         assert_eq!(faults_with(&removal, &[(5, 1), (6, 1), (7, 1), (12, 1)]), vec![field; 4]);
 
@@ -631,7 +632,7 @@ mod tests {
         assert_eq!(decode_one(2, &longer), Ok(Record::State(Box::new(identified))));
         encode_state(&mut recorded, &state);
         assert_eq!(decode_one(2, &recorded), Ok(Record::State(Box::new(state))));
-        // A kind of limit that there isn't, a bound without that limit, a snapshot without its flag.
+        // An unknown kind of limit, a bound without the matching kind, and snapshot fields without the snapshot flag.
         let at = |body: usize| RECORD_HEADER_BYTES + body;
         let changes = [(at(72), 3), (at(80), 1), (at(88), 1), (at(96), 1), (at(104), 1), (at(112), 1)];
         assert_eq!(faults_with(&recorded, &changes), vec![field; 6]);

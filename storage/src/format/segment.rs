@@ -64,7 +64,7 @@ impl BatchPlace {
         bytes
     }
 
-    /// `Some(None)` for zeroes: no such batch.
+    /// Returns `Some(None)` if all fields are zero, which means no batch, and `None` if the address is invalid.
     pub(crate) fn read(fields: &mut Fields<'_>) -> Option<Option<BatchPlace>> {
         let (segment, offset, sequence) = (fields.u64()?, fields.u64()?, fields.u64()?);
         match (segment, offset, sequence) {
@@ -146,8 +146,8 @@ impl SegmentHeader {
         if checksum != checksum_around(0, block, CHECKSUM_AT) {
             return Err(HeaderFault::Invalid);
         }
-        // Only a whole header is trusted when it names another version: magic, version and checksum keep their
-        // places in all versions.
+        // Trust an unknown version only if the checksum is valid. The magic, the version and the checksum have the same
+        // offsets in all versions.
         if !(FORMAT_VERSION_OLDEST..=FORMAT_VERSION).contains(&version) {
             let writer = block[WRITER_AT..].first_chunk().map_or_else(Writer::default, |b| Writer::from_bytes(*b));
             return Err(HeaderFault::UnknownVersion { version, writer });
@@ -166,7 +166,7 @@ impl SegmentHeader {
         let durable_upto = BatchSeq(fields.u64()?);
         let previous = match (previous_number.0, previous_end) {
             (0, 0) => None,
-            // An end in no segment.
+            // An end offset without a previous segment is invalid.
             (0, _) => return None,
             _ => Some(PreviousSegment { number: previous_number, end: previous_end }),
         };
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn either_copy_will_do_and_the_higher_number_wins() {
+    fn either_header_copy_suffices_and_the_higher_number_wins() {
         let mut blocks = vec![0; 2 * BLOCK_BYTES];
         header(9).encode(&mut blocks);
         assert_eq!(decode_header(&blocks), Ok(header(9)));
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_version_leaves_zero_must_be_zero() {
+    fn reserved_and_unused_fields_must_be_zero() {
         for (at, number) in [(RESERVED_AT - 1, 9), (RESERVED_AT, 9), (BLOCK_BYTES - 1, 9), (56, 4)] {
             let mut block = vec![0; BLOCK_BYTES];
             let previous = None;
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn unknown_version_is_reported_with_its_writer() {
         let mut block = vec![0; BLOCK_BYTES];
         header(9).encode_block(&mut block);
         put(&mut block, 8, 3u16.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Records of version 1, which are only read any more.
+//! Decodes version 1 records. This version is no longer written.
 
 use super::StoreId;
 use super::field::Fields;
@@ -6,7 +6,7 @@ use super::record::{EntriesIn, GroupRecord, Record, RecordFault, decode_members}
 use raftyard_raft::{Configuration, GroupId, HardState, LogIndex, NodeId, ReplicaId, Term};
 use std::time::Duration;
 
-/// Bytes of a record before its body: length, kind, three zeroes.
+/// The size of a record header: length, kind and three reserved bytes.
 const RECORD_HEADER_BYTES: usize = 8;
 const KIND_CREATION: u8 = 1;
 const KIND_GROUP: u8 = 2;
@@ -14,7 +14,7 @@ const KIND_PEER: u8 = 3;
 const KIND_PROMISE: u8 = 4;
 const FLAG_HARD_STATE: u32 = 1;
 
-/// The next record, and its bytes.
+/// Decodes the next record, and returns it with its length in bytes.
 pub(super) fn decode<'a>(fields: &mut Fields<'a>) -> Result<(Record<'a>, usize), RecordFault> {
     let len = fields.u32().ok_or(RecordFault::Length)? as usize;
     let kind = fields.u8().ok_or(RecordFault::Length)?;

@@ -1,4 +1,4 @@
-//! The content of one simulated file: what a reader sees, what is durable, and the writes between the two.
+//! The contents of one simulated file: the visible data, the durable data, and the writes that are not durable yet.
 
 use super::SECTOR_BYTES;
 use super::image::Image;
@@ -8,21 +8,21 @@ use std::ops::Range;
 /// One file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SimFile {
-    /// Equal to what is durable but for what is pending.
+    /// The durable data with the pending writes applied.
     visible: Image,
     durable: Image,
-    /// Written and not known to be durable, in the order of writing.
+    /// The writes that are not known to be durable, oldest first.
     pending: Vec<Pending>,
     /// Sectors that can't be read until they are written again.
     unreadable: BTreeSet<usize>,
 }
 
-/// Sectors that follow each other.
+/// A write of consecutive sectors.
 #[derive(Clone, Debug)]
 struct Pending {
     offset: usize,
     bytes: Bytes,
-    /// A sync of it failed, or its write did: no later sync makes it durable.
+    /// Whether the write or an fsync of it failed. A later fsync then does not make it durable.
     doomed: bool,
 }
 
@@ -42,7 +42,7 @@ impl SimFile {
         self.visible.len() as u64
     }
 
-    /// Reads what is there; `None` if a sector of it can't be read.
+    /// Reads into `buffer` and returns the number of bytes read, or `None` if any sector in the range is unreadable.
     pub(super) fn read(&self, offset: u64, buffer: &mut [u8]) -> Option<usize> {
         let start = usize::try_from(offset).map_or(self.visible.len(), |o| o.min(self.visible.len()));
         let len = buffer.len().min(self.visible.len() - start);
@@ -75,7 +75,7 @@ impl SimFile {
         self.pending.push(pending);
     }
 
-    /// A write that failed: a reader may or may not see it after a crash, until then it doesn't.
+    /// Records a failed write. It is invisible for now, but may appear after a crash.
     pub(super) fn write_doomed(&mut self, offset: u64, bytes: &[u8]) {
         self.pending.push(Pending { offset: in_memory(offset), bytes: Bytes::Data(bytes.to_vec()), doomed: true });
     }
@@ -90,7 +90,7 @@ impl SimFile {
         });
     }
 
-    /// Makes one range durable, as a write with RWF_DSYNC does for itself alone.
+    /// Makes one range durable, as a write with `RWF_DSYNC` does for its own data.
     pub(super) fn sync_range(&mut self, offset: u64, len: usize) {
         let (start, end) = (in_memory(offset), in_memory(offset) + len);
         for pending in std::mem::take(&mut self.pending) {
@@ -147,7 +147,7 @@ impl Pending {
         self.apply_part(0..self.len(), image);
     }
 
-    /// Writes a part of it, counted from its own beginning.
+    /// Applies part of this write. `part` is relative to the start of the write.
     fn apply_part(&self, part: Range<usize>, image: &mut Image) {
         match &self.bytes {
             Bytes::Zero(_) => image.write_zeroes(self.offset + part.start..self.offset + part.end),
@@ -155,7 +155,7 @@ impl Pending {
         }
     }
 
-    /// What of it lies before that place in the file, and what from there on.
+    /// Splits the write into the parts before and after the file offset `at`.
     fn split(mut self, at: usize) -> (Option<Pending>, Option<Pending>) {
         if at <= self.offset {
             return (None, Some(self));

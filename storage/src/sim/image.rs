@@ -1,17 +1,17 @@
-//! The bytes of a simulated file. Whole blocks of zeroes take no memory and no time: logs fill their segments with them.
+//! The bytes of a simulated file. Blocks of zeroes are stored sparsely, because logs zero-fill their segments.
 
 use std::cell::OnceCell;
 use std::ops::Range;
 
 const CHUNK_BYTES: usize = 4096;
 
-/// Bytes from the beginning of a file on.
+/// The contents of a file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     len: usize,
-    /// `None`: zeroes, as is what lies behind the last of them.
+    /// A `None` chunk is all zeroes, and so is everything after the last chunk.
     chunks: Vec<Option<Box<[u8; CHUNK_BYTES]>>>,
-    /// All of them in a row, if somebody asked since the last change.
+    /// A contiguous copy of the contents, built on demand and discarded on every change.
     flat: OnceCell<Vec<u8>>,
 }
 
@@ -35,7 +35,7 @@ impl Image {
         self.write(0, &bytes);
     }
 
-    /// All of `buffer` lies within the file.
+    /// Fills `buffer`. The whole range must lie within the file.
     pub(super) fn read(&self, offset: usize, buffer: &mut [u8]) {
         let mut rest = buffer;
         for (chunk, part) in parts(offset..offset + rest.len()) {
@@ -73,7 +73,7 @@ impl Image {
         }
     }
 
-    /// Makes it as long as `other`, and equal to it in `range`.
+    /// Copies the length of `other`, and its contents in `range`.
     pub(super) fn restore(&mut self, range: Range<usize>, other: &Image) {
         if other.len < self.len {
             self.write_zeroes(other.len..self.len);
@@ -92,7 +92,7 @@ impl Image {
     }
 }
 
-/// Which chunks a range touches, and what of each.
+/// Returns each chunk that a range overlaps, with the overlapping range within that chunk.
 fn parts(range: Range<usize>) -> impl Iterator<Item = (usize, Range<usize>)> {
     let end = if range.is_empty() { 0 } else { range.end.div_ceil(CHUNK_BYTES) };
     (range.start / CHUNK_BYTES..end).map(move |chunk| {

@@ -1,13 +1,13 @@
-//! Writes that outlive their process. The kernel finishes what it has begun: a direct write that waits in the queue of a disk
-//! when its process is killed lands when its turn comes, while the next process runs on the same files.
+//! Simulates writes that outlive their process. If a process is killed while a direct write is in the disk's queue, the
+//! kernel still completes the write, possibly while the next process is using the same files.
 
 use super::{Inode, SECTOR_BYTES, SimDisk};
 
-/// What is left of a write.
+/// The part of a write that has not reached the file yet.
 #[derive(Debug)]
 pub(super) struct LateWrite {
     pub(super) inode: Inode,
-    /// By offset in bytes.
+    /// The byte offset and data of each remaining sector.
     sectors: Vec<(u64, Box<[u8]>)>,
 }
 
@@ -36,7 +36,7 @@ impl SimDisk {
         self.land(&late);
     }
 
-    /// A power failure finds them at any point of their way.
+    /// Applies all late writes before a power failure, which then keeps or drops each of their sectors.
     pub(super) fn land_all_late_writes(&mut self) {
         for late in std::mem::take(&mut self.late) {
             self.land(&late);
@@ -53,7 +53,7 @@ impl SimDisk {
         }
     }
 
-    /// What a killed process was writing: all of it has landed, as is usual, or of its sectors some.
+    /// Applies a write of a killed process, either completely or only for some of its sectors.
     pub(super) fn write_some(&mut self, inode: Inode, offset: u64, bytes: &[u8], keep: &mut impl FnMut() -> bool) {
         let is_late = self.late_allowed && keep();
         let is_whole = keep();

@@ -48,9 +48,9 @@ pub struct SimDisk {
     next_file: u32,
     executed: u64,
     faults: Vec<Fault>,
-    /// Bytes of all files together, at most.
+    /// The maximum total size of all files.
     capacity: Option<u64>,
-    /// Whether a write needs room beside what it replaces.
+    /// Whether overwriting needs free space (copy-on-write).
     copies: bool,
     late: Vec<LateWrite>,
     late_allowed: bool,
@@ -70,14 +70,14 @@ pub struct Struck {
     pub parted: u64,
 }
 
-/// Names a file's content, whatever its name.
+/// Identifies a file independently of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Inode(u64);
 
 #[derive(Clone, Copy, Debug)]
 struct Fault {
     target: FaultTarget,
-    /// How many operations that match are still let through.
+    /// The number of matching operations that still succeed before the fault occurs.
     after: u64,
     errno: i32,
 }
@@ -149,7 +149,7 @@ impl SimDisk {
     /// Panics if no operation with that id is in flight.
     pub fn complete(&mut self, id: IoId) -> IoResult {
         let place = self.in_flight.iter().position(|(known, _)| *known == id);
-        let (_, op) = self.in_flight.remove(place.expect("only what is in flight completes"));
+        let (_, op) = self.in_flight.remove(place.expect("the operation must be in flight"));
         self.run(op)
     }
 
@@ -290,7 +290,7 @@ impl SimDisk {
         }
     }
 
-    /// The effect of an operation that began and never ended: nothing of it is durable.
+    /// Applies an operation that started but never completed. None of its effects are durable.
     fn begin(&mut self, op: IoOp) {
         match op {
             IoOp::Write { file, offset, buffer, .. } => {

@@ -1,4 +1,4 @@
-//! The directories of a simulated disk: the names a reader sees, the durable ones, and the changes between the two.
+//! The directories of a simulated disk: the visible names, the durable names, and the changes that are not durable yet.
 
 use super::Inode;
 use crate::io::{Directory, FileName, FilePath};
@@ -8,7 +8,7 @@ const ENOENT: i32 = 2;
 const EEXIST: i32 = 17;
 const EINVAL: i32 = 22;
 
-/// All names of a disk. The root always exists; the entry of any other directory is the root's to sync.
+/// All names on a disk. The root always exists. Any other directory becomes durable when the root is fsynced.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Names {
     root: Entries,

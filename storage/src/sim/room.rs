@@ -1,4 +1,4 @@
-//! How much a simulated disk holds, and what finds no room on it.
+//! The capacity of a simulated disk, and the operations that fail when it is full.
 
 use super::{ENOSPC, Inode, SimDisk};
 
@@ -26,7 +26,7 @@ impl SimDisk {
         counted.iter().filter_map(|inode| self.files.get(inode)).map(|file| file.len()).sum()
     }
 
-    /// Whether so many bytes may be written there.
+    /// Checks that there is space to write `len` bytes at `offset`.
     pub(super) fn make_room(&mut self, inode: Inode, offset: u64, len: usize) -> Result<(), i32> {
         let Some(capacity) = self.capacity else { return Ok(()) };
         let (used, held) = (self.used(), self.files.get(&inode).map_or(0, |file| file.len()));
@@ -42,7 +42,7 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Whether a file may be made.
+    /// Checks that there is space to create a file.
     pub(super) fn make_room_for_file(&mut self) -> Result<(), i32> {
         if self.capacity.is_none_or(|capacity| self.used() < capacity) {
             return Ok(());

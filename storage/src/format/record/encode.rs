@@ -1,4 +1,4 @@
-//! Records as bytes: the other half of what `record` reads.
+//! Encodes records. The parent module decodes them.
 
 use super::{
     CHECKSUM_AT, Chunk, ENTRY_OVERHEAD_BYTES, EntryIn, FLAG_IDENTITY, FLAG_LIMITED, FLAG_RESET, FLAG_SNAPSHOT,
@@ -27,7 +27,7 @@ pub(crate) fn encode_creation(out: &mut AlignedBuf, group: GroupId, replica: Rep
     finish(out, start);
 }
 
-/// What a group record says beside its entries.
+/// The fields of a group record other than its entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GroupHead {
     pub(crate) group: GroupId,
@@ -44,7 +44,7 @@ impl GroupHead {
     }
 }
 
-/// The hottest of them all: its length is known before, so that every field is written to its place at once.
+/// Encodes a group record. This is the hot path, so the length is computed first and every field is written in place.
 pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entries<'_>) {
     const WITH_LAST: usize = RECORD_HEADER_BYTES + 56;
     const WITHOUT: usize = RECORD_HEADER_BYTES + 40;
@@ -74,7 +74,7 @@ pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entri
     sign(record);
 }
 
-/// Entries moved from other places: those with these indexes, in order.
+/// Encodes a record of relocated entries. `entries` must yield exactly the entries in `indexes`, in order.
 pub(crate) fn encode_relocated<'a>(
     out: &mut AlignedBuf,
     head: GroupHead,
@@ -92,7 +92,7 @@ pub(crate) fn encode_relocated<'a>(
         out.extend_from_slice(entry.data);
         next = next.next();
     }
-    assert_eq!(next, last.next(), "a record holds what it says");
+    assert_eq!(next, last.next(), "the entries must cover the given indexes");
     finish(out, start);
 }
 
@@ -203,7 +203,7 @@ pub(crate) fn encode_checkpoint(out: &mut AlignedBuf, flags: u8, groups: u32, bo
     finish(out, start);
 }
 
-/// Bytes `encode_group` will write.
+/// Returns an upper bound on the number of bytes that `encode_group` writes.
 pub(crate) fn group_bytes(entries: Entries<'_>) -> usize {
     let data = |run: &[Entry]| run.iter().map(|e| e.data.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
     RECORD_HEADER_BYTES + 56 + data(entries.0) + data(entries.1)
@@ -230,7 +230,7 @@ fn finish(out: &mut AlignedBuf, start: usize) {
     sign(record);
 }
 
-/// Puts the checksum into a record that is complete but for it, so that the field is zero.
+/// Computes and stores the checksum of an otherwise complete record. The checksum field must be zero.
 fn sign(record: &mut [u8]) {
     let checksum = crc32c::crc32c(record);
     put(record, CHECKSUM_AT, checksum.to_le_bytes());
