@@ -1,4 +1,5 @@
-//! Checkpoints among other records: what a start begins with is all that was recorded.
+//! Checkpoints are interleaved with other records. Recovery from a checkpoint must still produce everything that was
+//! recorded.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -9,10 +10,11 @@ use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StateChange, Wal, WalConfig};
 use rig::{Model, Random, config, settle};
 
-/// An item of a checkpoint that is longer than a batch ends in a later one. Logs were written in which records of its group stand
-/// between the two: a start with another number of cores did so. They count on top of the item, wherever it ends.
+/// A checkpoint item that is longer than a batch ends in a later batch. Existing logs can have records of the item's
+/// group between the parts, because a startup with a different number of cores used to write them. Recovery must apply
+/// those records on top of the item.
 #[test]
-fn what_is_recorded_while_an_item_is_cut_counts() {
+fn records_between_the_parts_of_a_split_item_are_recovered() {
     let mut amid = 0;
     for seed in 0..60 {
         let mut disk = SimDisk::new();
@@ -20,7 +22,7 @@ fn what_is_recorded_while_an_item_is_cut_counts() {
         let (mut wal, _) = Wal::open(&mut disk, small, 1).unwrap();
         let (mut model, mut random) = (Model { churns: true, ..Model::default() }, Random(seed));
         for _ in 0..150 {
-            // Nobody asks whether there is room.
+            // Record without checking whether the batch has space.
             amid += u64::from(wal.is_idle() && !wal.has_room());
             let step = model.next_step(&mut random, 300);
             model.record(&mut wal, step);
@@ -37,8 +39,9 @@ fn what_is_recorded_while_an_item_is_cut_counts() {
     assert!(amid > 500, "{amid}");
 }
 
-/// Disks serve several writes at once, and one of them may take longer than all that was begun behind it. The power fails then: the
-/// log ends before that write, and neither a checkpoint behind it may count, nor may the newest segment name none but such.
+/// A disk serves several writes at once, and one write may take longer than all later writes. If the power fails at
+/// that point, the log ends before the slow write. Recovery must not use a checkpoint after that write, and the newest
+/// segment header must not refer only to such checkpoints.
 fn linger(seed: u64) {
     let mut disk = SimDisk::new();
     let eager = WalConfig { depth: 3, checkpoint_bytes: 4 << 10, spare_segments: 0, ..config(false) };
@@ -74,15 +77,15 @@ fn linger(seed: u64) {
         let result = disk.complete(done);
         wal.handle_io(done, result);
     }
-    assert!(wal.failure().is_none() && wal.usage().segments < 30 * rig::SEGMENT_BYTES, "old segments are given up");
+    assert!(wal.failure().is_none() && wal.usage().segments < 30 * rig::SEGMENT_BYTES, "old segments are freed");
 }
 
 #[test]
-fn a_checkpoint_does_not_pass_over_a_write_that_may_be_lost() {
+fn checkpoint_after_a_lost_write_is_not_used() {
     (0..4).for_each(linger);
 }
 
-/// The planted bugs must be found: otherwise the test above proves nothing. Others must not run beside it.
+/// Checks that the test above detects the planted bugs. No other test may run concurrently.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_of_checkpoints_is_found() {
@@ -97,7 +100,7 @@ fn each_planted_bug_of_checkpoints_is_found() {
 }
 
 #[test]
-fn the_identity_of_a_replica_is_recovered_from_a_checkpoint() {
+fn replica_identity_is_recovered_from_a_checkpoint() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, WalConfig { checkpoint_bytes: 20 << 10, ..config(false) }, 1).unwrap();
     let (idle, busy, replica) = (GroupId(1), GroupId(2), ReplicaId(1));

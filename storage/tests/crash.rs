@@ -1,7 +1,8 @@
-//! Power failures and killed processes at any operation, of opening and of running, with any part of what was not
-//! synced: what was released is there, and what comes back is the log up to some batch.
+//! Injects power failures and process kills at every operation, both while a log is opening and while it is running.
+//! Any subset of the unsynced data may survive. Every released batch must be recovered, and the recovered log must be a
+//! prefix of the written log.
 //!
-//! Each way of forgetting a sync is planted too, and must be found: otherwise these tests prove nothing.
+//! To show that these tests are effective, each kind of missing fsync is also planted and must be detected.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -18,9 +19,9 @@ use std::collections::BTreeSet;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plant {
     None,
-    /// Names of segments are not synced.
+    /// The log's directory is not fsynced, so segment names are not durable.
     NoDirectorySync,
-    /// The entry of the log's directory is not synced.
+    /// The root directory is not fsynced, so the log's directory is not durable.
     NoRootSync,
     /// A new segment's zeroes and length are not synced before its header.
     NoSegmentSync,
@@ -28,33 +29,33 @@ enum Plant {
     NoKeptSync,
     /// Batches are written without being made durable.
     NoDurableWrite,
-    /// A batch counts as durable when its write is handed out.
+    /// A batch counts as durable as soon as its write is submitted.
     EarlyRelease,
 }
 
-/// The node between its disk and its end.
+/// A simulated node and its disk, across several crashes.
 struct Life {
     disk: SimDisk,
     plant: Plant,
     random: Random,
     depth: usize,
-    /// What is recorded in a round, at most.
+    /// The maximum number of steps that are recorded per round.
     steps: u64,
-    /// Whether old segments are emptied as soon as can be.
+    /// Whether old segments are collected as early as possible.
     tidies: bool,
     /// Whether the power never fails.
     only_killed: bool,
     model: Model,
     released: BatchSeq,
     initialised: bool,
-    /// Files opened, not created: those that recovery keeps.
+    /// The files that were opened and not created, which are the files that recovery keeps.
     kept: BTreeSet<FileId>,
-    /// Operations until the end of this round.
+    /// The number of operations until the crash that ends this round.
     left: u64,
     seen: Seen,
 }
 
-/// What lives went through, so that a test can tell that it tests something.
+/// Counts the situations that the runs encountered, so that a test can check its own coverage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     checkpoints: u64,
@@ -70,7 +71,7 @@ impl Disk for Life {
             return ended;
         }
         if self.left == 0 {
-            // Begun and never ended; whether it was effective is the crash's to decide.
+            // The operation starts but never completes. The crash decides whether it takes effect.
             self.disk.submit(IoId(u64::MAX), op);
             self.left = u64::MAX;
             return ended;
@@ -107,7 +108,7 @@ impl Life {
         }
     }
 
-    /// The operation as the planted bug leaves it; `None` if it is left out.
+    /// Applies the planted bug to an operation. Returns `None` if the bug skips the operation.
     fn spoil(&self, op: IoOp) -> Option<IoOp> {
         let left_out = match (&op, self.plant) {
             (IoOp::SyncDirectory(Directory::Wal(_)), Plant::NoDirectorySync) => true,
@@ -125,7 +126,8 @@ impl Life {
         }
     }
 
-    /// One start, some work, and an end after `operations`, if it lives that long. An error is a broken promise.
+    /// Opens the log, does some work, and crashes after at most `operations` operations. An error means that a
+    /// guarantee was violated.
     fn round(&mut self, operations: u64) -> Result<(), String> {
         self.left = operations;
         let mut config = WalConfig { depth: self.depth, ..config(self.initialised) };
@@ -151,8 +153,9 @@ impl Life {
         Ok(())
     }
 
-    /// What came back must be the log up to some batch, not before the last one released. That need not be the batch
-    /// recovery ended at: a start that was itself cut short may have given the numbers of torn batches to its own.
+    /// Checks that the recovered state matches the log up to some batch, at or after the last released batch. This may
+    /// not be recovery's last batch, because an interrupted startup may have reused the sequence numbers of torn
+    /// batches.
     fn judge(&mut self, recovered: &Recovered) -> Result<(), String> {
         let mut candidates = self.released.0..=recovered.stats.last.0;
         let (held, _) = state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
@@ -216,7 +219,8 @@ impl Life {
         let mut coins = self.random.clone();
         self.random.next();
         let mut coin = || coins.next();
-        // What processes before this one had under way lands at the worst moment: when this one can't write over it any more.
+        // Apply the late writes of earlier processes at the worst moment, when this process can no longer overwrite
+        // them.
         while self.disk.late_writes() > 0 && coin() & 3 > 0 {
             self.disk.land_late_write(0);
         }
@@ -240,7 +244,7 @@ fn live(plant: Plant, seed: u64, first_end: u64) -> Result<(), String> {
 }
 
 #[test]
-fn an_end_at_every_operation_loses_nothing_that_was_released() {
+fn crash_at_any_operation_loses_no_released_batch() {
     for first_end in 0..150 {
         for seed in 0..6 {
             let lived = live(Plant::None, 1000 * seed + first_end, first_end);
@@ -250,7 +254,7 @@ fn an_end_at_every_operation_loses_nothing_that_was_released() {
 }
 
 #[test]
-fn each_forgotten_durability_rule_is_found() {
+fn every_missing_fsync_is_detected() {
     let plants = [
         Plant::NoDirectorySync,
         Plant::NoRootSync,
@@ -265,10 +269,10 @@ fn each_forgotten_durability_rule_is_found() {
     }
 }
 
-/// Three writes are in flight. The first is torn, and those behind it hold a whole checkpoint, which knows of its entry: wherever in a
-/// segment that happens, and however often checkpoints are made.
+/// Three writes are in flight. The first write is torn, and the later writes contain a complete checkpoint that
+/// includes the torn entry. The test varies the position in the segment and the checkpoint interval.
 #[test]
-fn a_checkpoint_does_not_speak_for_a_batch_that_is_lost() {
+fn checkpoint_does_not_restore_an_entry_from_a_torn_batch() {
     for (seed, before) in (0..100).flat_map(|seed| (0..24).map(move |before| (seed, before))) {
         let mut disk = SimDisk::new();
         let config = WalConfig { depth: 3, checkpoint_bytes: (1 + seed) << 12, ..config(false) };
@@ -299,10 +303,10 @@ fn a_checkpoint_does_not_speak_for_a_batch_that_is_lost() {
     }
 }
 
-/// Long lives: old segments are emptied, given up and used again, groups are compacted and removed, and the end comes
-/// anywhere in that. `RAFTYARD_LIVES` makes it more.
+/// In these long runs, old segments are rewritten, freed and recycled, and groups are compacted and removed. A crash
+/// can occur at any point. `RAFTYARD_LIVES` sets the number of runs.
 #[test]
-fn an_end_while_room_is_made_loses_nothing_that_was_released() {
+fn crash_during_garbage_collection_loses_no_released_batch() {
     let lives = std::env::var("RAFTYARD_LIVES").ok().and_then(|lives| lives.parse().ok()).unwrap_or(40);
     let mut seen = Seen::default();
     for seed in 0..lives {
@@ -323,10 +327,10 @@ fn an_end_while_room_is_made_loses_nothing_that_was_released() {
     assert!(seen.checkpoints > 0 && seen.clean > 0 && seen.given_up > 0 && seen.tears > 0, "{seen:?}");
 }
 
-/// The kernel finishes what it has begun: a write of a killed process lands when its turn comes, while a later process uses the
-/// same directory. It must not hit what that one has written.
+/// The kernel can complete a write of a killed process while a later process is using the same directory. That write
+/// must not overwrite the later process's data.
 #[test]
-fn what_a_killed_process_was_writing_hits_nobody_else() {
+fn late_write_of_a_killed_process_does_not_corrupt_the_log() {
     let mut late = 0;
     for seed in 0..200 {
         let mut life = Life::new(Plant::None, seed);
@@ -343,7 +347,7 @@ fn what_a_killed_process_was_writing_hits_nobody_else() {
     assert!(late > 0);
 }
 
-/// Each planted bug of the log's own must be found by lives of some length: otherwise these tests prove nothing.
+/// Checks that long runs detect each bug that is planted in the log.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {

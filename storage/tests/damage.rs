@@ -1,7 +1,8 @@
-//! Rot, misdirected and torn writes, files cut short: whatever part of a small log is not what was written, what was
-//! acknowledged is still there or its group is limited, nothing else is, and nothing panics.
+//! Corrupts small logs with bit rot, misdirected writes, torn writes and truncated files. Acknowledged data must either
+//! be recovered or cause its group to be restricted. No other group may be restricted, and nothing may panic.
 //!
-//! Logs in memory, damaged by the million and judged by what was recorded in them (`rig/judge.rs`).
+//! The logs are held in memory, so millions of cases can run. `rig/judge.rs` checks each result against the recorded
+//! data.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -19,7 +20,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Every case with optimisation; without, a part, so that the tests stay quick.
+/// Optimised builds run every case. Debug builds run a sample, so that the tests stay fast.
 const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
 
 /// A log that is being written.
@@ -28,9 +29,9 @@ struct Writer {
     model: Model,
     config: WalConfig,
     wal: Option<Wal>,
-    /// Batches that are on the disk, which the log does not know yet.
+    /// Completed batch writes that have not been reported to the log yet.
     unknown: Vec<(IoId, IoResult)>,
-    /// What is not done: it makes the next segment.
+    /// The held-back operations that would prepare the next segment.
     held: Vec<(IoId, IoOp)>,
 }
 
@@ -46,7 +47,7 @@ impl Writer {
         }
     }
 
-    /// Another start after an end that was not clean.
+    /// Opens the log again without a clean shutdown.
     fn start(&mut self) {
         self.held.clear();
         self.unknown.clear();
@@ -54,14 +55,14 @@ impl Writer {
         self.wal = Some(Wal::open(&mut self.disk, self.config.clone(), 7).unwrap().0);
     }
 
-    /// A batch with these records; the next segment is not made, so that only starts make segments.
+    /// Writes a batch with these records. The next segment is not prepared, so only restarts create segments.
     fn batch(&mut self, steps: &[Step]) {
         self.write(steps);
         self.tell();
         assert!(self.wal.as_ref().unwrap().is_idle());
     }
 
-    /// The same, and the log is not told that it is durable.
+    /// Like `batch`, but does not report the write's completion to the log.
     fn write(&mut self, steps: &[Step]) {
         let wal = self.wal.as_mut().unwrap();
         steps.iter().for_each(|step| self.model.record(wal, step.clone()));
@@ -79,7 +80,7 @@ impl Writer {
         self.unknown.drain(..).for_each(|(id, result)| wal.handle_io(id, result));
     }
 
-    /// A batch with these records, and everything that the log does besides.
+    /// Writes a batch with these records, and also runs all of the log's background work.
     fn settle(&mut self, steps: &[Step]) {
         let wal = self.wal.as_mut().unwrap();
         self.unknown.drain(..).for_each(|(id, result)| wal.handle_io(id, result));
@@ -138,7 +139,7 @@ fn position(term: u64, index: u64) -> LogPosition {
     LogPosition { index: LogIndex(index), term: Term(term) }
 }
 
-/// Three starts, and a bit of everything that can be recorded.
+/// Builds a log with three startups and a variety of records.
 fn small() -> Image {
     let mut log = Writer::new(config(false));
     let group = GroupId;
@@ -168,8 +169,8 @@ fn small() -> Image {
     log.image()
 }
 
-/// A log whose front was given up: with checkpoints, records that were moved, files that were segments before; a clean stop
-/// and a start after another. Also the blocks that stood in its files at earlier times.
+/// Builds a log whose oldest segments were freed. It has checkpoints, relocated records, recycled files, a clean
+/// shutdown and an unclean restart. Also returns the earlier contents of its blocks.
 fn long() -> (Image, Vec<Change>) {
     let small = WalConfig { checkpoint_bytes: 100 << 10, spare_segments: 1, reserve_segments: 1, ..config(false) };
     let mut log = Writer::new(small);
@@ -211,7 +212,7 @@ fn long() -> (Image, Vec<Change>) {
     (image, earlier)
 }
 
-/// Some starts with whatever comes.
+/// Builds a log with several startups and random records.
 fn random(seed: u64) -> Image {
     let mut random = Random(seed);
     let mut log = Writer::new(WalConfig { depth: 1 + (seed % 3) as usize, ..config(false) });
@@ -226,7 +227,7 @@ fn random(seed: u64) -> Image {
     log.image()
 }
 
-/// Runs cases on all processors, each with a disk of its own, and counts them.
+/// Runs the cases on several threads, each with a separate copy of the disk, and prints statistics.
 fn run<C: Send + Sync>(name: &str, image: &Image, cases: &[C], changes: impl Fn(&C) -> Vec<Change> + Sync) {
     let next = AtomicUsize::new(0);
     let [holes, limited, refused] = [0, 0, 0].map(AtomicUsize::new);
@@ -239,7 +240,7 @@ fn run<C: Send + Sync>(name: &str, image: &Image, cases: &[C], changes: impl Fn(
                 let changes = changes(case);
                 let hit = image.hit(&changes);
                 let undo = change(&mut disk, &changes);
-                // Whoever loses the same reads the same, so entries are read now and then.
+                // Cases that lose the same batch give the same result, so load the entries only for a sample.
                 let verdict = judge(image, &mut disk, &hit, changes.len() > 1 || place % 64 == 0);
                 change(&mut disk, &undo);
                 let verdict = match verdict {
@@ -271,7 +272,7 @@ fn run<C: Send + Sync>(name: &str, image: &Image, cases: &[C], changes: impl Fn(
     println!("{name}: {} cases, with damage {holes:?}, with limits {limited:?}, refused {refused:?}", cases.len());
 }
 
-/// Each batch, and each two of them, are gone.
+/// Erases each single batch and each pair of batches.
 fn every_pair_of_batches(name: &str, image: &Image) {
     let count = image.batches.len();
     let pairs: Vec<(usize, usize)> = (0..count).flat_map(|a| (a..count).map(move |b| (a, b))).collect();
@@ -279,19 +280,19 @@ fn every_pair_of_batches(name: &str, image: &Image) {
 }
 
 #[test]
-fn every_pair_of_lost_batches_is_made_good_or_limits_who_lost_something() {
+fn lost_batch_pairs_in_a_small_log_restrict_only_affected_groups() {
     every_pair_of_batches("pairs, small", &small());
 }
 
 #[test]
-fn whatever_is_lost_of_any_log_is_made_good_or_limits_who_lost_something() {
+fn lost_batch_pairs_in_random_logs_restrict_only_affected_groups() {
     for seed in 0..400 / STRIDE as u64 {
         every_pair_of_batches(&format!("pairs, seed {seed}"), &random(seed));
     }
 }
 
 #[test]
-fn every_pair_of_lost_batches_of_a_long_log_is_made_good_or_limits_who_lost_something() {
+fn lost_batch_pairs_in_a_long_log_restrict_only_affected_groups() {
     every_pair_of_batches("pairs, long", &long().0);
 }
 
@@ -301,9 +302,9 @@ fn flip(image: &Image, file: FilePath, bit: usize) -> Vec<Change> {
 }
 
 #[test]
-fn every_flipped_bit_of_a_small_log_is_made_good_or_limits_who_lost_something() {
+fn flipped_bits_in_a_small_log_restrict_only_affected_groups() {
     let image = small();
-    // One block behind the last batch of each file stands for all the zeroes after it.
+    // The block after the last batch of each file represents all of the trailing zeroes.
     let mut blocks = image.blocks();
     let last = |file| image.blocks().iter().filter(|(known, _)| *known == file).map(|(_, at)| *at).max();
     blocks.extend(image.headers.iter().map(|(file, _)| (*file, last(*file).unwrap() + BLOCK_BYTES)));
@@ -313,16 +314,16 @@ fn every_flipped_bit_of_a_small_log_is_made_good_or_limits_who_lost_something() 
 }
 
 #[test]
-fn flipped_bits_of_a_long_log_are_made_good_or_limit_who_lost_something() {
+fn flipped_bits_in_a_long_log_restrict_only_affected_groups() {
     let image = long().0;
-    // The headers and some of each block.
+    // Flip every bit of the first 64 bytes of each block, and a sample of the other bits.
     let some = |at: usize| (8 * at..8 * at + 512).chain((8 * at + 512..8 * (at + BLOCK_BYTES)).step_by(509));
     let bits = image.blocks().into_iter().flat_map(|(file, at)| some(at).map(move |bit| (file, bit)));
     let bits: Vec<(FilePath, usize)> = bits.step_by(STRIDE).collect();
     run("bits, long", &image, &bits, |(file, bit)| flip(&image, *file, *bit));
 }
 
-/// Every place of `unit` bytes is zeroes, or what stands at each other place, or what stood there earlier.
+/// Overwrites each range of `unit` bytes with the contents of every other range, and with zeroes.
 fn misdirect(name: &str, image: &Image, unit: usize, stride: usize) {
     let places: Vec<(FilePath, usize)> = image
         .blocks()
@@ -340,7 +341,7 @@ fn misdirect(name: &str, image: &Image, unit: usize, stride: usize) {
 }
 
 #[test]
-fn misdirected_writes_are_made_good_or_limit_who_lost_something() {
+fn misdirected_writes_restrict_only_affected_groups() {
     let image = small();
     misdirect("blocks, small", &image, BLOCK_BYTES, 1);
     misdirect("sectors, small", &image, SECTOR_BYTES, 1);
@@ -349,7 +350,7 @@ fn misdirected_writes_are_made_good_or_limit_who_lost_something() {
     misdirect("sectors, long", &image, SECTOR_BYTES, 31);
     assert!(earlier.len() > 100, "{}", earlier.len());
     run("earlier blocks, long", &image, &earlier, |change| vec![change.clone()]);
-    // Any run of the sectors of a block is what stood there earlier.
+    // Revert each range of sectors in a block to its earlier contents.
     let runs = (0..8).flat_map(|from| (from + 1..9).map(move |to| SECTOR_BYTES * from..SECTOR_BYTES * to));
     let runs: Vec<(Range<usize>, &Change)> =
         runs.flat_map(|run| earlier.iter().map(move |change| (run.clone(), change))).step_by(STRIDE).collect();
@@ -358,9 +359,9 @@ fn misdirected_writes_are_made_good_or_limit_who_lost_something() {
     });
 }
 
-/// Of each batch only some first or last sectors are there, also of two that follow each other.
+/// Only the first or the last sectors of a batch survive. This also happens to two nearby batches at once.
 #[test]
-fn torn_batches_are_made_good_or_limit_who_lost_something() {
+fn torn_batches_restrict_only_affected_groups() {
     for (name, image) in [("torn, small", small()), ("torn, long", long().0)] {
         let mut torn = Vec::new();
         for batch in &image.batches {
@@ -377,7 +378,7 @@ fn torn_batches_are_made_good_or_limit_who_lost_something() {
     }
 }
 
-/// All ways in which twelve sectors are kept, dropped, or torn in their middle: for each a number to the base of three.
+/// Tries every combination of twelve sectors being kept, dropped or torn in the middle. Each case is a ternary number.
 fn subsets(name: &str, image: &Image, sectors: &[(FilePath, usize)]) {
     assert_eq!(sectors.len(), 12);
     for (file, at) in sectors {
@@ -393,7 +394,8 @@ fn subsets(name: &str, image: &Image, sectors: &[(FilePath, usize)]) {
     });
 }
 
-/// A log whose last batches are `writes`, of so many bytes, in flight at once.
+/// Builds a log whose last batches are in flight together. Each batch has one entry with the corresponding size in
+/// `bytes`.
 fn in_flight(bytes: &[usize]) -> Image {
     let mut log = Writer::new(WalConfig { depth: bytes.len(), ..config(false) });
     log.start();
@@ -415,7 +417,7 @@ fn last_sectors(image: &Image) -> Vec<(FilePath, usize)> {
 }
 
 #[test]
-fn every_part_of_the_last_sectors_missing_is_a_tear() {
+fn losing_any_subset_of_the_last_sectors_is_a_torn_write() {
     let one = in_flight(&[6600]);
     subsets("last sectors, one write in flight", &one, &last_sectors(&one));
     let two = in_flight(&[3800, 3800]);
@@ -423,7 +425,7 @@ fn every_part_of_the_last_sectors_missing_is_a_tear() {
 }
 
 #[test]
-fn every_cut_of_a_file_is_refused_or_harmless() {
+fn truncated_segment_is_rejected_unless_recovery_does_not_need_it() {
     for (image, stride) in [(small(), 1), (long().0, 37)] {
         let mut cases = 0;
         for (file, header) in &image.headers {
@@ -433,7 +435,7 @@ fn every_cut_of_a_file_is_refused_or_harmless() {
                 disk.bytes(*file).truncate(len as usize);
                 cases += 1;
                 match read(&mut disk, rig::WAL) {
-                    // Zeroes and length were durable before the file became a segment: no crash cuts it.
+                    // A segment's full length is durable before it is renamed, so a crash cannot shorten it.
                     Err(WalError::Length { file: named, bytes, .. }) => assert_eq!((named, bytes), (*file, len)),
                     Err(WalError::HeaderDamaged { file: named }) => assert!(named == *file && len < 4096, "{len}"),
                     Ok(reading) => {
@@ -447,16 +449,16 @@ fn every_cut_of_a_file_is_refused_or_harmless() {
                     Err(error) => panic!("{file} at {len}: {error}"),
                 }
             }
-            // One byte too many.
+            // The file is one byte too long.
             *disk.bytes(*file) = image.disk.files[file].to_vec();
             disk.bytes(*file).push(0);
             assert_eq!(matches!(read(&mut disk, rig::WAL), Err(WalError::Length { .. })), needed);
-            // None at all.
+            // The file is missing.
             disk.files.remove(file);
             let newest = header.number == image.headers.last().unwrap().1.number;
             match read(&mut disk, rig::WAL) {
                 Err(WalError::SegmentMissing { file: missing, .. }) => assert!(missing == *file && needed && !newest),
-                // Nothing names the newest one; the log up to it is what it was then.
+                // Nothing refers to the newest segment, so without it the log looks as it did before that segment.
                 found => assert!(found.is_ok() && (newest || !needed), "{file}: {found:?}"),
             }
         }
@@ -464,8 +466,8 @@ fn every_cut_of_a_file_is_refused_or_harmless() {
     }
 }
 
-/// A start on a damaged log, some work, and starts after that: who was limited stays so, and nothing that was cut comes
-/// back, not even when what was damaged reads well again.
+/// Opens a corrupt log, writes to it, and recovers it again. Restrictions must persist, and truncated entries must not
+/// come back, even if the corrupt data becomes readable again.
 fn go_on(image: &Image, changes: &[Change]) -> Result<(), String> {
     let mut disk = image.disk.clone();
     let undo = change(&mut disk, changes);
@@ -521,7 +523,8 @@ fn limits(groups: &[RecoveredGroup]) -> Vec<Short> {
     groups.iter().map(|g| (g.group, g.replica, g.limit, g.last, g.hard_state)).collect()
 }
 
-/// Each group is what it was, and who was not limited has one entry more.
+/// Checks that each group kept its restriction and recorded the new term, and that each unrestricted group has `more`
+/// additional entries.
 fn same(before: &[Short], after: &[RecoveredGroup], more: u64) -> Result<(), String> {
     for short @ (group, replica, limit, last, hard_state) in before {
         let Some(now) = after.iter().find(|now| now.group == *group) else { return Err(format!("{group} is gone")) };
@@ -536,7 +539,7 @@ fn same(before: &[Short], after: &[RecoveredGroup], more: u64) -> Result<(), Str
 }
 
 #[test]
-fn limits_outlive_starts_and_what_was_cut_stays_cut() {
+fn restrictions_and_truncations_survive_restarts() {
     let logs = [("small", small()), ("long", long().0)].map(|(name, image)| (name.to_string(), image));
     let random = (0..120 / STRIDE as u64).map(|seed| (format!("seed {seed}"), random(seed)));
     for (name, image) in logs.into_iter().chain(random) {
@@ -561,8 +564,8 @@ fn limits_outlive_starts_and_what_was_cut_stays_cut() {
     }
 }
 
-/// Each planted bug of what reads a log must be found: otherwise these tests prove nothing. The others must not run beside
-/// it: `cargo test --release -p raftyard-storage --test damage planted` with `--cfg raftyard_planted`.
+/// Checks that these tests detect each bug that is planted in recovery. No other test may run concurrently. Run
+/// `cargo test --release -p raftyard-storage --test damage planted` with `--cfg raftyard_planted`.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {

@@ -1,4 +1,4 @@
-//! The real device, on the file system below the target directory: the log runs on it and comes back.
+//! Tests the real device, and a log on top of it, on the filesystem of the target directory.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::os::fd::{AsFd as _, FromRawFd as _};
 
-/// Not /tmp: that may be a file system without direct I/O.
+/// Avoids /tmp, which may be on a filesystem without direct I/O.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
 }
@@ -33,12 +33,12 @@ fn file(output: IoOutput) -> raftyard_storage::io::FileId {
 }
 
 #[test]
-fn io_uring_works_here() {
+fn io_uring_probe_succeeds() {
     probe().unwrap();
 }
 
 #[test]
-fn every_operation_does_what_the_simulated_disk_does() {
+fn real_and_simulated_disks_return_the_same_results() {
     let directory = directory();
     let mut disks: [Box<dyn Disk>; 2] = [Box::new(device(&directory)), Box::new(raftyard_storage::sim::SimDisk::new())];
     let answers: Vec<Vec<String>> = disks.iter_mut().map(|disk| script(disk.as_mut())).collect();
@@ -49,9 +49,9 @@ fn every_operation_does_what_the_simulated_disk_does() {
 }
 
 #[test]
-fn it_tells_how_much_room_there_is() {
+fn device_reports_its_free_space() {
     let directory = directory();
-    let free = device(&directory).free_bytes().expect("a file system on a disk tells");
+    let free = device(&directory).free_bytes().expect("a disk filesystem reports its free space");
     assert!(free > 1 << 20 && free < 1 << 50, "{free}");
 }
 
@@ -102,7 +102,7 @@ fn script(disk: &mut dyn Disk) -> Vec<String> {
 }
 
 #[test]
-fn a_log_comes_back_in_every_write_mode() {
+fn log_is_recovered_in_every_write_mode() {
     for (mode, depth) in [(WriteMode::Dsync, 1), (WriteMode::LinkedSync, 2), (WriteMode::Volatile, 4)] {
         let directory = directory();
         let config = |initialised| WalConfig { mode, depth, ..config(initialised) };
@@ -128,7 +128,8 @@ fn a_log_comes_back_in_every_write_mode() {
     }
 }
 
-/// One turn as a core makes it: submit, hand out, take what completed; or on until all is released.
+/// Runs one turn as a core does: submits the batch, issues the operations and handles completions. With `to_the_end`,
+/// repeats until all batches are released.
 fn run(wal: &mut Wal, disk: &mut UringDisk, to_the_end: bool) {
     loop {
         wal.submit();
@@ -145,10 +146,10 @@ fn run(wal: &mut Wal, disk: &mut UringDisk, to_the_end: bool) {
 }
 
 #[test]
-fn more_operations_than_the_ring_holds_all_complete_once_and_wake_the_eventfd() {
+fn operations_beyond_the_ring_capacity_complete_once_and_signal_the_eventfd() {
     let directory = directory();
     let mut disk = device(&directory);
-    // SAFETY: eventfd makes a descriptor or returns -1; nobody else owns it.
+    // SAFETY: `eventfd` returns either -1 or a new descriptor that nothing else owns.
     let eventfd = unsafe { std::os::fd::OwnedFd::from_raw_fd(libc::eventfd(0, libc::EFD_CLOEXEC)) };
     disk.register_eventfd(eventfd.as_fd()).unwrap();
     let spare = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
@@ -175,7 +176,7 @@ fn more_operations_than_the_ring_holds_all_complete_once_and_wake_the_eventfd() 
 }
 
 #[test]
-fn dropping_the_device_waits_for_what_is_in_flight() {
+fn dropping_the_device_waits_for_operations_in_flight() {
     let directory = directory();
     let spare = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
     let mut disk = device(&directory);
@@ -191,7 +192,7 @@ fn dropping_the_device_waits_for_what_is_in_flight() {
 }
 
 #[test]
-fn the_manifest_comes_back() {
+fn manifest_round_trips() {
     let directory = directory();
     let manifest = Manifest {
         node: raftyard_raft::NodeId(1),
@@ -208,7 +209,7 @@ fn the_manifest_comes_back() {
 }
 
 #[test]
-fn a_huge_entry_comes_back() {
+fn entry_of_the_maximum_size_is_recovered() {
     let directory = directory();
     let mut disk = device(&directory);
     let config = WalConfig::new(rig::WAL);
@@ -222,10 +223,10 @@ fn a_huge_entry_comes_back() {
     assert_eq!(wal.load(&mut disk).unwrap()[&GroupId(1)], entries);
 }
 
-/// The kernel remembers the memory of buffers that it has seen. What is written must be what is in them now, whatever became of
-/// them in between: grown, dropped, more of them than it remembers, or on their way to another device.
+/// The device registers reused buffers with the kernel. A write must use a buffer's current contents even if the buffer
+/// was grown, replaced, evicted from the table or passed to another device.
 #[test]
-fn a_buffer_that_is_used_again_is_written_as_it_is() {
+fn reused_buffer_is_written_with_its_current_contents() {
     let directories = [directory(), directory()];
     let mut disks = directories.each_ref().map(device);
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
@@ -253,7 +254,7 @@ fn a_buffer_that_is_used_again_is_written_as_it_is() {
     }
 }
 
-/// Hands out operations in one submission; their outcomes, in the same order.
+/// Submits the operations together, and returns their results in the same order.
 fn run_together(disk: &mut UringDisk, ops: Vec<IoOp>) -> Vec<IoResult> {
     let mut ended = BTreeMap::new();
     for (number, op) in ops.into_iter().enumerate() {
@@ -266,10 +267,10 @@ fn run_together(disk: &mut UringDisk, ops: Vec<IoOp>) -> Vec<IoResult> {
     ended.into_values().collect()
 }
 
-/// The kernel remembers the memory of a few buffers. One that it learns takes the place of another, which may be about to be
-/// written, in the same submission.
+/// Only a few buffers can be registered. Registering a buffer evicts another buffer, which a queued write in the same
+/// submission may still refer to.
 #[test]
-fn a_buffer_that_waits_to_be_written_keeps_its_place() {
+fn registered_buffer_is_not_evicted_while_its_write_is_queued() {
     let directory = directory();
     let mut disk = device(&directory);
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
@@ -290,10 +291,10 @@ fn a_buffer_that_waits_to_be_written_keeps_its_place() {
     }
 }
 
-/// A descriptor's number is given away again as soon as it is closed, while operations of several parts name it at each of
-/// them: the rest of what is written would go to another file, and a sync would speak for that one.
+/// The kernel reuses a descriptor as soon as it is closed, but a multi-step operation uses its descriptor in every
+/// step. After an early close, the remaining writes and the fsync would go to another file.
 #[test]
-fn a_file_is_closed_when_nothing_is_in_flight_on_it() {
+fn close_waits_for_operations_in_flight_on_the_file() {
     let directory = directory();
     let mut disk = device(&directory);
     let path = |n| FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(n)) };

@@ -1,5 +1,5 @@
-//! Disks that fail or are full under a log that runs: what failed latches and nothing is released after it, what was
-//! released is there at the next start; a full disk is waited out.
+//! Tests a running log on a failing or full disk. A failure is permanent, and no batch is released after it. All
+//! batches that were released are recovered at the next startup. On a full disk, the log waits for space.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -19,7 +19,7 @@ fn small(initialised: bool) -> WalConfig {
     WalConfig { checkpoint_bytes: 60 << 10, spare_segments: 1, reserve_segments: 1, ..config(initialised) }
 }
 
-/// A log's life: two starts, some work with checkpoints and relocation, a clean stop each.
+/// A scenario with two startups. Each does some work with checkpoints and relocation, and then shuts down cleanly.
 #[derive(Default)]
 struct Life {
     disk: SimDisk,
@@ -31,7 +31,7 @@ struct Life {
 }
 
 impl Life {
-    /// Lives until the log fails or all is done. Says whether it failed.
+    /// Runs the scenario until it finishes or the log fails. Returns whether the log failed.
     fn live(&mut self) -> bool {
         for start in 0..2 {
             let Ok((mut wal, _)) = Wal::open(&mut self.disk, small(self.initialised), 3 + start) else { return true };
@@ -88,7 +88,7 @@ impl Life {
         }
         settle(wal, &mut self.disk);
         while let Some((group, _)) = wal.poll_lost() {
-            // Whoever owns it limits it.
+            // Restrict the replica, as the core would.
             let bound = self.model.now.groups.iter().find(|held| held.group == group).unwrap().last();
             self.lost.insert(group);
             self.model.record(wal, Step::DiskLoss(group, DiskLoss::Bound(bound)));
@@ -107,7 +107,7 @@ impl Life {
         wal.failure().is_none()
     }
 
-    /// Whatever is tried, nothing more is written or released.
+    /// Checks that a failed log neither writes nor releases anything more.
     fn stays_failed(&mut self, wal: &mut Wal) {
         let released = wal.released();
         wal.record_peer(NodeId(1), StoreId(1));
@@ -148,7 +148,7 @@ fn write(group: u64, term: u64, index: u64, bytes: usize) -> Step {
 }
 
 #[test]
-fn an_operation_that_fails_latches_and_everything_released_is_there() {
+fn failed_operation_stops_the_log_and_released_batches_survive() {
     let mut whole = Life::default();
     assert!(!whole.live());
     whole.judge();
@@ -166,12 +166,12 @@ fn an_operation_that_fails_latches_and_everything_released_is_there() {
         }
     }
     println!("{operations} operations, {failed} failed the log, {lost} lost something of a group");
-    assert!(failed > 0 && lost == 0, "what can be read the second time is not lost");
+    assert!(failed > 0 && lost == 0, "a transient read error must not lose data");
 }
 
-/// One sector that can't be read costs the batch that it is in, and those alone who were in that; not the start.
+/// An unreadable sector loses only its batch, and affects only the groups in that batch. Startup still succeeds.
 #[test]
-fn a_sector_that_cannot_be_read_costs_its_batch_alone() {
+fn unreadable_sector_loses_only_its_batch() {
     let mut disk = SimDisk::new();
     let mut model = Model::default();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
@@ -185,7 +185,7 @@ fn a_sector_that_cannot_be_read_costs_its_batch_alone() {
         settle(&mut wal, &mut disk);
     }
     drop(wal);
-    // The opening batch, the creations, the entry of group 1; each begins on a block of its own.
+    // The sector is in the batch of group 2, after the opening batch, the creations and the entry of group 1.
     disk.make_unreadable(rig::segment(1), 6 * 4096 + 1000, 1);
     let (_, recovered) = Wal::open(&mut disk, small(true), 2).unwrap();
     assert!(recovered.damage.len() == 1 && recovered.damage[0].explained, "{:?}", recovered.damage);
@@ -194,9 +194,9 @@ fn a_sector_that_cannot_be_read_costs_its_batch_alone() {
     assert_eq!(limits, [DiskLoss::None, bound, DiskLoss::None]);
 }
 
-/// The batch that said that a replica is limited is lost, and nothing was said of it since: it must not be taken for whole.
+/// The batch that restricted a replica is lost, and the replica has no later record. It must not be treated as healthy.
 #[test]
-fn a_limit_outlives_the_batch_that_told_of_it() {
+fn restriction_survives_the_loss_of_the_batch_that_recorded_it() {
     let mut disk = SimDisk::new();
     let mut model = Model::default();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
@@ -208,16 +208,16 @@ fn a_limit_outlives_the_batch_that_told_of_it() {
     wal.record_peer(NodeId(1), StoreId(1));
     settle(&mut wal, &mut disk);
     drop(wal);
-    // The opening batch, the creation, the entry, the limit: a block each, behind two of the header.
+    // After the two header blocks, the opening batch, the creation, the entry and the restriction take one block each.
     disk.make_unreadable(rig::segment(1), 5 * 4096, 1);
     let (_, recovered) = Wal::open(&mut disk, small(true), 2).unwrap();
     assert!(recovered.damage.len() == 1 && recovered.groups[0].limit == DiskLoss::Amnesia, "{recovered:?}");
 }
 
-/// The disk takes so many segments and no more. What is dead is given up, what counts is moved into the reserve, and the log
-/// goes on by itself.
+/// The disk has space for only a few segments. The log frees garbage, copies live records into the reserve, and resumes
+/// automatically.
 #[test]
-fn a_full_disk_is_emptied_into_the_reserve_and_service_goes_on() {
+fn full_disk_is_garbage_collected_using_the_reserve() {
     for segments in 4..7 {
         let mut disk = SimDisk::new();
         let mut model = Model::default();
@@ -227,7 +227,7 @@ fn a_full_disk_is_emptied_into_the_reserve_and_service_goes_on() {
             model.record(&mut wal, Step::Create(GroupId(group)));
         }
         settle(&mut wal, &mut disk);
-        // Beside these a small file is kept for a start.
+        // Allow one extra segment for the small file that is reserved for startup.
         let capacity = (segments + 1) * rig::SEGMENT_BYTES;
         disk.set_capacity(capacity);
         let (mut full, mut again) = (0, 0);
@@ -241,7 +241,7 @@ fn a_full_disk_is_emptied_into_the_reserve_and_service_goes_on() {
                 while !wal.has_room() {
                     settle(&mut wal, &mut disk);
                     waits += 1;
-                    assert!(waits < 100, "{segments} segments, entry {index}: no room any more, {:?}", wal.usage());
+                    assert!(waits < 100, "{segments} segments, entry {index}: out of space, {:?}", wal.usage());
                 }
                 model.record(&mut wal, step);
             }
@@ -260,10 +260,10 @@ fn a_full_disk_is_emptied_into_the_reserve_and_service_goes_on() {
     }
 }
 
-/// No room for the very first step of a segment, or in the middle of its zeroes: what was begun is taken back, and made
-/// when there is room.
+/// The disk fills up either when a segment's file is created or while it is zero-filled. The partial file is removed,
+/// and the segment is created once space is available.
 #[test]
-fn room_is_looked_for_again_when_asked_to() {
+fn retry_creates_the_segment_once_space_is_available() {
     for beyond in [0, 100 << 10] {
         let mut disk = SimDisk::new();
         let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
@@ -280,10 +280,10 @@ fn room_is_looked_for_again_when_asked_to() {
         assert!(wal.is_full() && wal.failure().is_none());
         let spares = disk.paths(Directory::Wal(rig::WAL)).into_iter();
         let spares = spares.filter(|path| matches!(path.name, FileName::Spare(_))).count();
-        assert_eq!(spares, 0, "what was begun is taken back");
+        assert_eq!(spares, 0, "the partial file is removed");
         wal.retry();
         settle(&mut wal, &mut disk);
-        assert!(wal.is_full() && !wal.is_idle(), "there is no more room than before");
+        assert!(wal.is_full() && !wal.is_idle(), "the disk is still full");
         disk.set_capacity(u64::MAX);
         wal.retry();
         settle(&mut wal, &mut disk);
@@ -292,9 +292,9 @@ fn room_is_looked_for_again_when_asked_to() {
     }
 }
 
-/// Who carries groups from log to log, before any core runs, waits for every batch. Room won't come while it waits.
+/// Moving groups before the cores run blocks on every batch. Nothing can free space in the meantime.
 #[test]
-fn a_blocking_caller_without_room_gets_an_error() {
+fn blocking_call_fails_on_a_full_disk() {
     let mut disk = SimDisk::new();
     let mut model = Model::default();
     let (mut from, _) = Wal::open(&mut disk, small(false), 1).unwrap();
@@ -311,7 +311,7 @@ fn a_blocking_caller_without_room_gets_an_error() {
 }
 
 #[test]
-fn creating_without_room_is_no_failure() {
+fn enospc_while_creating_a_segment_does_not_fail_the_log() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     // The next operation is the creation of the next segment's file.
@@ -324,24 +324,24 @@ fn creating_without_room_is_no_failure() {
 }
 
 #[test]
-fn after_a_clean_stop_only_the_checkpoint_is_read() {
+fn startup_after_a_clean_shutdown_reads_only_the_checkpoint() {
     let mut life = Life::default();
     assert!(!life.live());
     let (wal, recovered) = Wal::open(&mut life.disk, small(true), 5).unwrap();
     let stats = recovered.stats;
     assert!(stats.clean && stats.checkpoint.is_some(), "{stats:?}");
     assert!(stats.batches <= 8 && stats.segments <= 2, "only the checkpoint is read: {stats:?}");
-    // Not closed now.
+    // This time, the log is not shut down cleanly.
     drop(wal);
     let (_, recovered) = Wal::open(&mut life.disk, small(true), 6).unwrap();
     assert!(!recovered.stats.clean);
     life.judge();
 }
 
-/// Nothing stands behind the mark of a clean stop, and still no start goes on there: the start before it may have been killed
-/// with its first batch on the way, and have left no trace of it.
+/// Nothing follows the batch that marks a clean shutdown, but startup still must not append there. Another process may
+/// have been killed in the meantime with its first batch in flight, and left no trace.
 #[test]
-fn after_a_clean_stop_a_start_has_a_file_of_its_own() {
+fn startup_after_a_clean_shutdown_uses_a_new_file() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -349,7 +349,7 @@ fn after_a_clean_stop_a_start_has_a_file_of_its_own() {
     while !wal.is_closed() {
         wal.submit();
         while let Some((id, op)) = wal.poll_io() {
-            // No segment is made ahead.
+            // Do not let the log prepare the next segment.
             if matches!(op, IoOp::Write { .. }) {
                 let result = disk.execute(op);
                 wal.handle_io(id, result);
@@ -363,7 +363,7 @@ fn after_a_clean_stop_a_start_has_a_file_of_its_own() {
     assert_eq!(state(&mut disk).unwrap().0.groups.len(), 1);
 }
 
-/// Submits, and completes in the background, until nothing more happens.
+/// Submits batches and completes operations asynchronously until no operation remains.
 fn go_on(wal: &mut Wal, disk: &mut SimDisk) {
     loop {
         wal.submit();
@@ -374,10 +374,10 @@ fn go_on(wal: &mut Wal, disk: &mut SimDisk) {
     }
 }
 
-/// Large entries are recorded until there is no room for more; then small ones go on for long, and the log can end. Nothing of
-/// that is lost, and a start on the same disk finds room for itself, however often.
+/// Large entries are recorded until the disk is full. The log must still accept many votes and shut down. Nothing is
+/// lost, and repeated startups on the same disk find enough space.
 #[test]
-fn a_full_log_votes_on_ends_and_starts_again() {
+fn full_log_can_record_votes_shut_down_and_restart() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -388,7 +388,7 @@ fn a_full_log_votes_on_ends_and_starts_again() {
         index += 1;
         wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 60_000])], &[]));
         go_on(&mut wal, &mut disk);
-        assert!(wal.is_idle() && index < 100, "what was taken is written");
+        assert!(wal.is_idle() && index < 100, "every accepted record is written");
     }
     assert!(wal.is_full() && wal.is_cramped() && !wal.awaits_room() && wal.failure().is_none());
     let vote = |wal: &mut Wal, disk: &mut SimDisk, term| {
@@ -405,7 +405,7 @@ fn a_full_log_votes_on_ends_and_starts_again() {
         assert!(wal.is_closed() && wal.failure().is_none());
         wal = Wal::open(&mut disk, small(true), 1 + start).unwrap().0;
         go_on(&mut wal, &mut disk);
-        assert!(wal.is_full(), "there is no more room than before");
+        assert!(wal.is_full(), "the disk is still full");
         wal.retry();
         go_on(&mut wal, &mut disk);
         vote(&mut wal, &mut disk, 10 * start);
@@ -418,7 +418,8 @@ fn a_full_log_votes_on_ends_and_starts_again() {
     assert!(!wal.is_full() && wal.has_room());
 }
 
-/// As [`go_on`], with the batches that only prove others; panics if that takes more operations than any of these tests needs.
+/// Like [`go_on`], but also writes seals. Panics if the log does not become idle within a generous number of
+/// operations.
 fn come_to_rest(wal: &mut Wal, disk: &mut SimDisk) {
     for _ in 0..20_000 {
         wal.submit();
@@ -427,10 +428,10 @@ fn come_to_rest(wal: &mut Wal, disk: &mut SimDisk) {
         let result = disk.execute(op);
         wal.handle_io(id, result);
     }
-    panic!("it writes for ever, {:?}", wal.usage());
+    panic!("the log never becomes idle, {:?}", wal.usage());
 }
 
-/// Two groups on a disk that takes so many segments, the first of which gives something up only later.
+/// Fills a disk that has space for `segments` more segments with the entries of two groups. Nothing is compacted yet.
 fn fill_disk(segments: u64, kept: usize) -> (SimDisk, Model, Wal, LogIndex) {
     let (mut disk, mut model) = (SimDisk::new(), Model::default());
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
@@ -448,9 +449,9 @@ fn fill_disk(segments: u64, kept: usize) -> (SimDisk, Model, Wal, LogIndex) {
     (disk, model, wal, LogIndex(index))
 }
 
-/// A log that is full of what counts is left alone: moving it from segment to segment makes no room.
+/// Rewriting a log that has only live records frees no space, so the log must not try.
 #[test]
-fn a_full_log_without_anything_dead_comes_to_rest() {
+fn full_log_without_garbage_becomes_idle() {
     for segments in 1..6 {
         let (mut disk, model, mut wal, _) = fill_disk(segments, 100);
         let before = disk.executed();
@@ -464,10 +465,10 @@ fn a_full_log_without_anything_dead_comes_to_rest() {
     }
 }
 
-/// After a start on a full disk hardly anything fits the present segment. What a group gives up then makes room all the same: what
-/// still counts beside it is moved as far as there is room for it.
+/// After a startup on a full disk, the active segment has very little space. Compaction must still free space, by
+/// rewriting the remaining live records as far as they fit.
 #[test]
-fn a_full_log_is_emptied_when_its_entries_are_given_up() {
+fn compaction_frees_space_after_a_startup_on_a_full_disk() {
     let mut full = 0;
     for (segments, kept) in [(2, 100), (2, 3000), (3, 100), (3, 3000), (5, 100), (5, 3000)] {
         let (mut disk, mut model, _, index) = fill_disk(segments, kept);
@@ -481,16 +482,17 @@ fn a_full_log_is_emptied_when_its_entries_are_given_up() {
             come_to_rest(&mut wal, &mut disk);
             wal.retry();
             looked += 1;
-            assert!(looked < 50, "{segments} segments, {kept} bytes of each: still no room, {:?}", wal.usage());
+            assert!(looked < 50, "{segments} segments, {kept} bytes per entry: still full, {:?}", wal.usage());
         }
         model.check(&mut disk, wal.released());
     }
     assert!(full > 0);
 }
 
-/// What is kept for a start on a full disk was being made when the power failed: it may be of any length, and a segment must not be.
+/// The power failed while the reserve file for startup was being written. The file may have any length, but a segment
+/// must consist of whole blocks.
 #[test]
-fn a_start_on_a_full_disk_takes_whole_blocks_of_its_reserve() {
+fn startup_on_a_full_disk_uses_whole_blocks_of_the_reserve() {
     let (mut disk, model, wal, _) = fill_disk(3, 100);
     disk.kill(&mut || 0);
     let files = disk.paths(Directory::Wal(rig::WAL)).into_iter();
@@ -504,10 +506,10 @@ fn a_start_on_a_full_disk_takes_whole_blocks_of_its_reserve() {
     Wal::open(&mut disk, small(true), 3).unwrap();
 }
 
-/// A disk that copies on write has no room for a batch, although its blocks are there. That is no failure: the batch is written when
-/// there is room, and nothing is released before.
+/// On a copy-on-write filesystem, a batch can run out of space although its blocks are allocated. This does not fail
+/// the log. The batch is written when space is available, and is not released before then.
 #[test]
-fn a_batch_without_room_is_written_when_there_is_some() {
+fn batch_is_written_again_once_space_is_available() {
     for depth in [1, 3] {
         let mut disk = SimDisk::new();
         disk.copy_on_write();
@@ -517,7 +519,7 @@ fn a_batch_without_room_is_written_when_there_is_some() {
         go_on(&mut wal, &mut disk);
         let mut others = 0;
         for index in 1..=40 {
-            // Somebody else takes all there is, and gives it back.
+            // Another program uses up all free space and later releases it.
             disk.set_capacity(disk.used() + 4096);
             wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 20_000])], &[]));
             let filling = wal.filling();
@@ -527,7 +529,7 @@ fn a_batch_without_room_is_written_when_there_is_some() {
                 assert!(wal.is_full() && wal.released() < filling && wal.failure().is_none());
                 wal.retry();
                 go_on(&mut wal, &mut disk);
-                assert!(wal.released() < filling, "there is no more room than before");
+                assert!(wal.released() < filling, "the disk is still full");
             }
             disk.set_capacity(u64::MAX);
             wal.retry();
@@ -539,9 +541,10 @@ fn a_batch_without_room_is_written_when_there_is_some() {
     }
 }
 
-/// A start that limits many replicas needs no more room for that than their records take: on a full disk there is hardly any.
+/// A startup that restricts many replicas must need only the space for their records, because a full disk has little
+/// more.
 #[test]
-fn a_start_on_a_full_disk_has_room_for_the_limits_of_many() {
+fn startup_on_a_full_disk_can_restrict_many_replicas() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     (1..=150).for_each(|group| _ = wal.record_creation(GroupId(group), ReplicaId(1), &rig::configuration()));
@@ -561,9 +564,9 @@ fn a_start_on_a_full_disk_has_room_for_the_limits_of_many() {
     assert_eq!((recovered.damage.len(), limited), (1, 150));
 }
 
-/// Where no more files can be open, the log can't have another segment either, and a stop does not wait for one.
+/// Without a free file descriptor, the log cannot create another segment. A shutdown must not wait for that segment.
 #[test]
-fn a_stop_waits_for_no_descriptor() {
+fn shutdown_does_not_wait_for_a_file_descriptor() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());

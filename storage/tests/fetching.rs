@@ -1,4 +1,4 @@
-//! Reading back while the log runs: what was asked for and nothing else, and what is lost is named.
+//! Tests fetches from a running log. A fetch returns exactly the requested data, and reports data that is lost.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -19,7 +19,7 @@ struct Log {
 }
 
 impl Log {
-    /// A log with entries 1 to `count` of one group, `bytes` each, every one in a batch of its own.
+    /// Builds a log with entries 1 to `count` of one group. Each entry has `bytes` bytes and is in a separate batch.
     fn new(count: u64, bytes: usize) -> Log {
         let mut disk = SimDisk::new();
         let config = WalConfig { checkpoint_bytes: 60 << 10, spare_segments: 1, reserve_segments: 1, ..config(false) };
@@ -61,7 +61,7 @@ impl Log {
         self.model.now.groups.iter().find(|held| held.group == GROUP).unwrap().entries.clone()
     }
 
-    /// Fills segments with what is dead at once.
+    /// Fills segments with entries that are compacted immediately.
     fn fill(&mut self, rounds: u64) {
         for _ in 0..rounds {
             let last = self.model.now.groups.iter().find(|held| held.group == FILLER).unwrap().last().index.0;
@@ -70,7 +70,7 @@ impl Log {
         }
     }
 
-    /// Spoils the record with an entry, wherever it stands in a segment.
+    /// Flips a bit in every occurrence of `data` in the segments, and returns the number of occurrences.
     fn rot(&mut self, data: &[u8]) -> usize {
         self.spoil(data, |disk, path, at| disk.damage(path, |bytes| bytes[at] ^= 1))
     }
@@ -99,13 +99,13 @@ fn unique(term: u64, index: u64) -> Vec<u8> {
 }
 
 #[test]
-fn entries_come_back_from_the_first_asked_for_on() {
+fn fetch_returns_entries_starting_at_the_requested_index() {
     let mut log = Log::new(30, 200);
     let held = log.held();
     assert_eq!(log.fetch(1, 30, usize::MAX / 2).unwrap(), held);
     assert_eq!(log.fetch(7, 11, usize::MAX / 2).unwrap(), held[6..11]);
-    assert_eq!(log.fetch(29, 99, usize::MAX / 2).unwrap(), held[28..], "no more than there are");
-    // One at least, however little is allowed; and about as much as is allowed.
+    assert_eq!(log.fetch(29, 99, usize::MAX / 2).unwrap(), held[28..], "the result ends at the last entry");
+    // A fetch returns at least one entry regardless of the byte limit, and otherwise stays within the limit.
     assert_eq!(log.fetch(5, 30, 0).unwrap(), held[4..5]);
     let some = log.fetch(5, 30, 2000).unwrap();
     assert!((2..=10).contains(&some.len()) && some == held[4..4 + some.len()], "{}", some.len());
@@ -117,7 +117,7 @@ fn entries_come_back_from_the_first_asked_for_on() {
 }
 
 #[test]
-fn what_lies_close_is_read_at_once() {
+fn nearby_records_are_fetched_with_one_read() {
     let mut log = Log::new(20, 200);
     log.wal.fetch(GROUP, LogIndex(1), LogIndex(20), 1 << 20);
     let ops: Vec<(IoId, IoOp)> = std::iter::from_fn(|| log.wal.poll_io()).collect();
@@ -131,9 +131,9 @@ fn what_lies_close_is_read_at_once() {
     assert_eq!(entries, log.held());
 }
 
-/// Reads are begun, and before they end the log changes.
+/// The log changes while the reads are in flight.
 #[test]
-fn what_was_replaced_compacted_or_removed_meanwhile_is_gone() {
+fn fetch_omits_entries_that_were_dropped_while_it_was_in_flight() {
     let changes: [(&str, Vec<Step>, Option<usize>); 4] = [
         ("replaced behind the first", vec![write(GROUP, 2, 5, 100)], Some(2)),
         ("compacted", vec![Step::Compact(GROUP, LogIndex(4))], None),
@@ -158,7 +158,7 @@ fn what_was_replaced_compacted_or_removed_meanwhile_is_gone() {
             (found, _) => panic!("{what}: {found:?}"),
         }
     }
-    // What stands elsewhere by now is read there.
+    // If the first entry has a new location, the fetch reads it from there.
     let mut log = Log::new(8, 100);
     log.wal.fetch(GROUP, LogIndex(3), LogIndex(8), 1 << 20);
     let reads: Vec<(IoId, IoOp)> = std::iter::from_fn(|| log.wal.poll_io()).collect();
@@ -176,15 +176,15 @@ fn what_was_replaced_compacted_or_removed_meanwhile_is_gone() {
 }
 
 #[test]
-fn what_is_not_released_yet_is_waited_for() {
+fn fetch_waits_until_the_batch_is_released() {
     let mut log = Log::new(3, 100);
     log.record(write(GROUP, 1, 4, 100));
     let held = log.held();
     log.wal.fetch(GROUP, LogIndex(4), LogIndex(4), 1000);
-    assert!(log.wal.poll_fetched().is_none() && log.wal.poll_io().is_none(), "it fills");
+    assert!(log.wal.poll_fetched().is_none() && log.wal.poll_io().is_none(), "the batch is still active");
     log.wal.submit();
     let ops: Vec<(IoId, IoOp)> = std::iter::from_fn(|| log.wal.poll_io()).collect();
-    assert!(!ops.iter().any(|(_, op)| matches!(op, IoOp::Read { .. })), "it is written: {ops:?}");
+    assert!(!ops.iter().any(|(_, op)| matches!(op, IoOp::Read { .. })), "the batch is still being written: {ops:?}");
     for (id, op) in ops {
         let result = log.disk.execute(op);
         log.wal.handle_io(id, result);
@@ -195,7 +195,7 @@ fn what_is_not_released_yet_is_waited_for() {
 }
 
 #[test]
-fn a_segment_is_not_given_up_while_it_is_read() {
+fn segment_is_not_freed_while_it_is_being_read() {
     let mut log = Log::new(3, 100);
     let held = log.held();
     let oldest = rig::segment(1);
@@ -220,24 +220,25 @@ fn a_segment_is_not_given_up_while_it_is_read() {
     let FetchedData::Entries(entries) = log.wal.poll_fetched().unwrap().result.unwrap() else { panic!() };
     assert_eq!(entries, held);
     log.fill(30);
-    assert!(!log.disk.paths(Directory::Wal(rig::WAL)).contains(&oldest), "nobody reads it any more");
-    assert_eq!(log.fetch(1, 3, 1 << 20).unwrap(), held, "what counts was moved");
+    assert!(!log.disk.paths(Directory::Wal(rig::WAL)).contains(&oldest), "the segment is freed after the read");
+    assert_eq!(log.fetch(1, 3, 1 << 20).unwrap(), held, "the live entries were relocated");
 }
 
 #[test]
-fn a_rotten_record_is_named_and_others_are_read() {
+fn corrupt_record_is_reported_and_other_records_stay_readable() {
     let mut log = Log::new(10, 100);
     let held = log.held();
     assert_eq!(log.rot(&unique(1, 6)), 1);
-    assert_eq!(log.fetch(1, 10, 1 << 20).unwrap(), held[..5], "up to there");
+    assert_eq!(log.fetch(1, 10, 1 << 20).unwrap(), held[..5], "the entries before the corrupt record");
     assert_eq!(log.fetch(6, 10, 1 << 20), Err(FetchError::Lost { first: LogIndex(6) }));
     assert_eq!(log.fetch(7, 10, 1 << 20).unwrap(), held[6..]);
 }
 
-/// Rot in an old segment, or a sector that can't be read, found when that is emptied: the group is named, before anything of
-/// the segment is given up; the others are moved. Once it is limited and that is durable, the next start knows it.
+/// Garbage collection finds bit rot or an unreadable sector in an old segment. The affected group is reported before
+/// the segment is freed, and the other groups are relocated. Once the group's restriction is durable, recovery finds
+/// it.
 #[test]
-fn rot_that_is_found_when_a_segment_is_emptied_is_told() {
+fn corruption_found_by_garbage_collection_is_reported() {
     loss_when_emptied(|disk, path, at| disk.damage(path, |bytes| bytes[at] ^= 1));
     loss_when_emptied(|disk, path, at| disk.make_unreadable(path, at as u64, 1));
 }
@@ -264,12 +265,12 @@ fn loss_when_emptied(how: impl Fn(&mut SimDisk, FilePath, usize)) {
     let groups = &reading.recovered.groups;
     let limits: Vec<_> = groups.iter().map(|group| (group.group.0, group.limit)).collect();
     assert_eq!(limits, [(1, DiskLoss::Bound(bound)), (2, DiskLoss::None), (9, DiskLoss::None)]);
-    assert_eq!(groups[0].last.index, LogIndex(2), "up to what is lost");
+    assert_eq!(groups[0].last.index, LogIndex(2), "the log ends before the lost entry");
     assert_eq!(reading.load(&mut log.disk, rig::WAL).unwrap()[&GroupId(2)].len(), 1);
 }
 
 #[test]
-fn a_snapshot_comes_back_piece_by_piece() {
+fn snapshot_is_fetched_chunk_by_chunk() {
     let mut log = Log::new(3, 100);
     log.step(Step::Snapshot(GROUP, LogIndex(2), (0..200).flat_map(|n: u8| [n; 9]).collect()));
     let mut bytes = Vec::new();
@@ -289,9 +290,9 @@ fn a_snapshot_comes_back_piece_by_piece() {
     assert!(matches!(log.wal.poll_fetched().unwrap().result, Err(FetchError::Lost { .. })));
 }
 
-/// A file that something cut short, in the middle of a block: what it held is told as lost, and the log goes on.
+/// A file was truncated in the middle of a block. Its missing records are reported as lost, and the log keeps running.
 #[test]
-fn a_segment_that_was_cut_short_is_emptied_all_the_same() {
+fn garbage_collection_reports_the_records_of_a_truncated_segment_as_lost() {
     let mut log = Log::new(4, 100);
     log.disk.damage(rig::segment(1), |bytes| bytes.truncate(4 * 4096 + 10));
     let lost = (0..60).find_map(|_| {

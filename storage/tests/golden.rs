@@ -1,6 +1,6 @@
-//! The bytes on disk, fixed for ever: what FORMAT.md says is what is written, and what was written can be read.
+//! Golden files for format version 1. They must match FORMAT.md and must stay readable permanently.
 //!
-//! A change here is a new format version, not a new golden file.
+//! Never update a golden file. A change to these bytes requires a new format version.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -17,7 +17,7 @@ use rig::{entry, open, segment};
 use std::time::Duration;
 
 const V1_SEGMENT: &[u8] = include_bytes!("golden/v1-segment.bin");
-/// What came later within version 1: other creations, configurations in the log, promises.
+/// Later additions to version 1: more kinds of creation records, configuration entries and promises.
 const V1_MEMBERS: &[u8] = include_bytes!("golden/v1-members.bin");
 const V1_MANIFEST: &[u8] = include_bytes!("golden/v1-manifest.bin");
 
@@ -48,7 +48,7 @@ fn manifest() -> Manifest {
     }
 }
 
-/// A log as version 1 wrote it: one segment.
+/// Builds a version 1 log with one segment.
 fn log_of_version_1(written: &[u8]) -> SimDisk {
     let mut disk = SimDisk::new();
     drop(open(&mut disk, false).unwrap());
@@ -64,7 +64,7 @@ fn log_of_version_1(written: &[u8]) -> SimDisk {
 }
 
 #[test]
-fn what_version_1_wrote_is_read_and_gone_on_with() {
+fn version_1_log_can_be_read_and_continued() {
     let mut disk = log_of_version_1(V1_SEGMENT);
     let (held, recovered) = rig::state(&mut disk).unwrap();
     assert_eq!((recovered.stats.batches, recovered.stats.records), (2, 4));
@@ -95,9 +95,9 @@ fn what_version_1_wrote_is_read_and_gone_on_with() {
     assert_eq!(Manifest::decode(V1_MANIFEST), Ok(manifest()));
 }
 
-/// The fields of the golden files at the places FORMAT.md gives, read without the crate's own decoder.
+/// Checks the fields of the golden files at the offsets in FORMAT.md, without using the crate's decoder.
 #[test]
-fn fields_of_version_1_stand_where_the_format_says() {
+fn version_1_fields_match_the_documented_offsets() {
     let number =
         |at: usize, len: usize| V1_SEGMENT[at..at + len].iter().rev().fold(0u64, |n, b| n << 8 | u64::from(*b));
     assert_eq!(&V1_SEGMENT[..8], b"RYSEGMNT");

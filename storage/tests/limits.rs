@@ -1,4 +1,5 @@
-//! Limits and what is in a log: the largest batch fits its segment, and what was allowed once is kept under whatever limits come.
+//! Tests size limits. The largest batch must fit in a segment, and existing data must survive when the limits are
+//! lowered.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -15,7 +16,7 @@ use std::collections::BTreeSet;
 const REPLICA: ReplicaId = ReplicaId(1);
 const LARGE: GroupId = GroupId(1);
 
-/// The same limits with the largest entry that is allowed beside them.
+/// Returns `config` with the largest `entry_bytes_max` that its other limits allow.
 fn with_largest_entry(config: WalConfig) -> WalConfig {
     let largest =
         (1..1 << 20).rev().find(|bytes| WalConfig { entry_bytes_max: *bytes, ..config.clone() }.check().is_ok());
@@ -37,10 +38,10 @@ fn longest_segment(disk: &SimDisk) -> u64 {
     files.iter().map(|file| disk.content(*file).unwrap().len() as u64).max().unwrap()
 }
 
-/// Whatever gets into a batch beside what others bring (the echo of many groups, parts of a checkpoint, peers): it leaves room for the
-/// largest entry that a full batch may get.
+/// The log adds echoes, checkpoint parts and peers to a batch. An almost full batch must still have space for the
+/// largest entry.
 #[test]
-fn the_largest_batches_fit_usual_segments() {
+fn largest_batches_fit_in_segments_of_the_configured_length() {
     let mut disk = SimDisk::new();
     let config = with_largest_entry(WalConfig { checkpoint_bytes: 4096, reserve_segments: 0, ..config(false) });
     let (mut wal, _) = Wal::open(&mut disk, config.clone(), 1).unwrap();
@@ -70,15 +71,16 @@ fn the_largest_batches_fit_usual_segments() {
     assert_eq!(wal.load(&mut disk).unwrap()[&LARGE].len() as u64, index);
 }
 
-/// A batch that waits for its segment is handed in again at every turn. It takes no more of a checkpoint each time.
+/// A batch that is waiting for a segment is submitted again in every turn. It must not gain a checkpoint part each
+/// time.
 #[test]
-fn a_batch_that_waits_stays_as_it_is() {
+fn batch_does_not_grow_while_it_waits_for_a_segment() {
     let written = |turns: usize| {
         let mut disk = SimDisk::new();
         let (mut wal, _) = Wal::open(&mut disk, WalConfig { checkpoint_bytes: 400 << 10, ..config(false) }, 1).unwrap();
         create(&mut wal, &mut disk, 1..=800);
         let (mut held, mut index) = (Vec::new(), 0);
-        // The next segment is not made before the batch has waited.
+        // Hold back the preparation of the next segment until a batch has to wait for it.
         while held.is_empty() || wal.is_idle() {
             index += 1;
             wal.record_group(LARGE, REPLICA, None, (&[entry(1, index, &[7; 20_000])], &[]));
@@ -104,13 +106,14 @@ fn a_batch_that_waits_stays_as_it_is() {
         wal.submit();
         match wal.poll_io() {
             Some((_, IoOp::Write { buffer, .. })) => buffer.len(),
-            other => panic!("it is written now, and not {other:?}"),
+            other => panic!("expected the batch's write, got {other:?}"),
         }
     };
     assert_eq!(written(1), written(50));
 }
 
-/// The largest entry, a large piece of a snapshot and a group in very many pieces, of a time with larger limits.
+/// Writes a log with large limits. It has an entry and a snapshot chunk of the maximum size, and a group with many
+/// records.
 fn large(disk: &mut SimDisk, config: WalConfig) -> Wal {
     let (mut wal, _) = Wal::open(disk, config.clone(), 1).unwrap();
     create(&mut wal, disk, 1..=3);
@@ -134,9 +137,9 @@ fn assert_large(wal: &Wal, disk: &mut SimDisk, bytes: usize) {
     assert_eq!(wal.load_snapshot(disk, GroupId(2)).unwrap(), vec![2; bytes]);
 }
 
-/// Old segments are emptied under the limits of today. What no usual segment has room for gets one that is long enough.
+/// Old segments are rewritten under the current limits. A record that fits in no normal segment gets a longer segment.
 #[test]
-fn what_was_allowed_once_outlives_smaller_limits() {
+fn oversized_records_survive_garbage_collection_with_smaller_limits() {
     let mut disk = SimDisk::new();
     let once = with_largest_entry(WalConfig { batch_bytes_max: 1000, segment_bytes: 1 << 20, ..config(false) });
     let bytes = once.entry_bytes_max;
@@ -159,13 +162,13 @@ fn what_was_allowed_once_outlives_smaller_limits() {
         drop(wal);
         disk.crash(&mut || 0);
         let first = rig::state(&mut disk).unwrap().1.stats.first_segment;
-        assert!(first.0 > before.0 + 2, "segments are given up: {before:?} {first:?}");
+        assert!(first.0 > before.0 + 2, "segments are freed: {before:?} {first:?}");
     }
 }
 
-/// The same where groups move to a log with smaller limits.
+/// A record that fits in no normal segment of the target log gets a longer segment.
 #[test]
-fn what_was_allowed_once_moves_to_a_log_with_smaller_limits() {
+fn oversized_records_can_move_to_a_log_with_smaller_limits() {
     let mut disk = SimDisk::new();
     let once = with_largest_entry(WalConfig { segment_bytes: 1 << 20, ..config(false) });
     let bytes = once.entry_bytes_max;
@@ -179,9 +182,9 @@ fn what_was_allowed_once_moves_to_a_log_with_smaller_limits() {
     assert_large(&to, &mut disk, bytes);
 }
 
-/// The first batch of a start repeats whom the last one touched, and these were more than a batch may hold now.
+/// The opening batch echoes the groups of the last batch, which touched more groups than the current limits allow.
 #[test]
-fn a_start_has_room_for_the_echo_of_larger_batches() {
+fn opening_batch_can_echo_more_groups_than_the_current_limit() {
     let mut disk = SimDisk::new();
     let once =
         WalConfig { segment_bytes: 4 << 20, batch_bytes_max: 2 << 20, batch_groups_max: 10_000, ..config(false) };
@@ -194,9 +197,9 @@ fn a_start_has_room_for_the_echo_of_larger_batches() {
     }
 }
 
-/// Until this was so a batch could be written beyond the end of its segment, whose file is longer than its header says.
+/// Older builds could write a batch past the end of its segment, so the file is longer than its header specifies.
 #[test]
-fn a_segment_whose_last_batch_stands_beyond_its_end_is_read() {
+fn batch_past_the_stated_end_of_its_segment_is_recovered() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, config(false), 1).unwrap();
     create(&mut wal, &mut disk, 1..=1);

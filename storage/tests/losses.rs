@@ -1,5 +1,5 @@
-//! What a log has to say of a loss: a start is told of lost batches until somebody wrote that down elsewhere, however many
-//! starts that takes, and whatever the log writes meanwhile.
+//! Tests how a log reports lost batches. Every startup must report the loss until the caller has recorded it elsewhere,
+//! regardless of what the log writes in the meantime.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -13,12 +13,12 @@ use std::time::Duration;
 
 const REPLICA: ReplicaId = ReplicaId(1);
 
-/// Checkpoints are due all the time.
+/// Returns settings with very frequent checkpoints.
 fn eager(initialised: bool) -> WalConfig {
     WalConfig { checkpoint_bytes: 8 << 10, ..config(initialised) }
 }
 
-/// A log that lost two batches in a row, so that nothing says whom they touched: the creations of groups 4 and 5.
+/// Builds a log with an unexplained loss of two consecutive batches, which held the creations of groups 4 and 5.
 fn damaged() -> SimDisk {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, config(false), 1).unwrap();
@@ -26,15 +26,15 @@ fn damaged() -> SimDisk {
         wal.record_creation(GroupId(group), REPLICA, &configuration());
         settle(&mut wal, &mut disk);
     }
-    // The opening batch and three others stand before them.
+    // They follow the opening batch and three other batches.
     disk.damage(rig::segment(1), |bytes| bytes[6 * 4096..8 * 4096].fill(0));
     disk
 }
 
-/// A start that goes on with the log, whether or not it was told of a loss; and whether it was.
+/// Opens the log, and returns it together with whether recovery reported an unexplained loss.
 fn start(disk: &mut SimDisk, seed: u64) -> (Wal, bool) {
     let (wal, recovered) = Wal::open(disk, eager(true), seed).unwrap();
-    assert_eq!(recovered.groups.len(), 8, "the batch behind them names group 5, nobody group 4");
+    assert_eq!(recovered.groups.len(), 8, "an echo restores group 5, but group 4 is lost");
     (wal, recovered.damage.iter().any(|damage| !damage.explained))
 }
 
@@ -46,14 +46,14 @@ fn work(wal: &mut Wal, disk: &mut SimDisk, from: u64) {
     assert_eq!(wal.failure(), None);
 }
 
-/// Opening a damaged log made a checkpoint behind the damage, if one was due. A node that was killed before it had written into
-/// its manifest that it may have forgotten groups was not told again, and founded them anew.
+/// A checkpoint after the gap would hide the loss. If the node were then killed before its manifest recorded that it
+/// may have lost groups, the next startup would bootstrap those groups again.
 #[test]
-fn a_loss_is_told_until_it_is_written_down() {
+fn loss_is_reported_until_the_caller_has_recorded_it() {
     let mut disk = damaged();
     for round in 0..4 {
         let (mut wal, told) = start(&mut disk, 2 + round);
-        assert!(told, "start {round} is told");
+        assert!(told, "startup {round} reports the loss");
         work(&mut wal, &mut disk, 1 + 30 * round);
         if round % 2 == 0 {
             wal.close();
@@ -65,20 +65,20 @@ fn a_loss_is_told_until_it_is_written_down() {
     assert!(told);
     wal.note_loss();
     work(&mut wal, &mut disk, 121);
-    assert!(!start(&mut disk, 8).1, "it was written down, and the log need not be read from there for ever");
+    assert!(!start(&mut disk, 8).1, "a recorded loss is no longer reported");
 }
 
-/// A loss of which the batch behind it tells whom it touched is durable in the limits of those groups when the log is open. So is
-/// how long promises are kept.
+/// Once the log is open, an explained loss is durably recorded in the restrictions of the affected groups. The promise
+/// duration is durable too.
 #[test]
-fn a_loss_that_is_explained_needs_no_note() {
+fn explained_loss_does_not_suspend_checkpoints() {
     let mut disk = damaged();
     let (mut wal, _) = start(&mut disk, 2);
     wal.note_loss();
     work(&mut wal, &mut disk, 1);
     let file = wal.segment();
     let mut lost = None;
-    // The last but one of two more batches.
+    // Write two more batches, and erase the first of them.
     for node in 1..=2 {
         wal.record_group(GroupId(1 + node), REPLICA, None, (&[entry(1, 1, &[9; 100])], &[]));
         wal.submit();
@@ -96,7 +96,7 @@ fn a_loss_that_is_explained_needs_no_note() {
     assert!(recovered.damage.len() == 1 && recovered.damage[0].explained, "{:?}", recovered.damage);
     work(&mut wal, &mut disk, 31);
     let (_, recovered) = Wal::open(&mut disk, eager(true), 4).unwrap();
-    assert_eq!(recovered.damage, [], "a checkpoint is behind it");
+    assert_eq!(recovered.damage, [], "a checkpoint follows the loss");
 }
 
 /// The lost batches may have contained the only promise record, and a leader's lease may rely on that promise.
@@ -107,13 +107,13 @@ fn replicas_keep_the_configured_promise_after_a_loss() {
     assert_eq!(recovered.promise, promise);
 }
 
-/// The planted bug must be found: otherwise the test above proves nothing. Others must not run beside it.
+/// Checks that the tests above detect the planted bug. No other test may run concurrently.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_of_losses_is_found() {
     use raftyard_raft::planted::{Bug, plant};
     plant(Some(Bug::LossForgotten));
-    let found = std::panic::catch_unwind(a_loss_is_told_until_it_is_written_down).is_err();
+    let found = std::panic::catch_unwind(loss_is_reported_until_the_caller_has_recorded_it).is_err();
     plant(None);
     assert!(found, "LossForgotten was not found");
 }

@@ -1,5 +1,6 @@
-//! Groups move between the three logs of a node, are removed and created again, and the node ends at any operation of that: after
-//! the next start each group is whole in one of the logs, with everything that was acknowledged, and no removed one is back.
+//! Groups move between the three logs of a node, and are removed and created again. The node crashes at random
+//! operations. After the next startup, each group must be complete in exactly one log, with all acknowledged data, and
+//! no removed group may come back.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -11,7 +12,7 @@ use raftyard_storage::wal::{Recovered, Settled, StateChange, Wal, WalConfig, Wal
 use rig::{Random, config, configuration, entry};
 use std::collections::BTreeMap;
 
-/// A disk that ends after so many operations.
+/// A disk that stops working after `left` operations, to simulate a crash.
 struct Ending {
     disk: SimDisk,
     left: u64,
@@ -24,7 +25,7 @@ impl Disk for Ending {
         }
         self.left -= 1;
         if self.left == 0 {
-            // Begun and never ended; whether it was effective is the crash's to decide.
+            // The operation starts but never completes. The crash decides whether it takes effect.
             self.disk.submit(IoId(u64::MAX), op);
             return Err(IoError { operation: "after the end", errno: 5 });
         }
@@ -32,13 +33,13 @@ impl Disk for Ending {
     }
 }
 
-/// What a group was told, and what of it was acknowledged.
+/// The data that was recorded for a group, and how much of it was acknowledged.
 #[derive(Clone, Debug, Default)]
 struct Told {
     replica: ReplicaId,
-    /// It is being removed, and nobody knows yet whether it was.
+    /// Whether a removal is in progress and may or may not be durable.
     leaves: bool,
-    /// Its last replica was removed.
+    /// Whether the group's last replica was removed.
     gone: bool,
     entries: Vec<Entry>,
     acknowledged: usize,
@@ -52,7 +53,7 @@ struct Node {
     random: Random,
     groups: BTreeMap<GroupId, Told>,
     moved: u64,
-    /// Moves that a start had to complete or take back.
+    /// The number of times that startup had to complete or roll back a move.
     interrupted: u64,
 }
 
@@ -101,7 +102,7 @@ impl Node {
         Ok(logs.into_iter().map(|(wal, _)| wal).collect())
     }
 
-    /// Each group is in one log, with all that was acknowledged.
+    /// Checks that each group is in exactly one log and has all acknowledged data.
     fn check(&mut self, logs: &[(Wal, Recovered)]) -> Result<(), WalError> {
         let loaded = logs.iter().map(|(wal, _)| wal.load(&mut self.disk)).collect::<Result<Vec<_>, _>>()?;
         for (group, told) in &mut self.groups {
@@ -130,13 +131,13 @@ impl Node {
         Ok(())
     }
 
-    /// Groups are written to, compacted and moved until the disk ends, or for `steps`.
+    /// Writes, compacts and moves groups for `steps` steps or until the crash.
     fn live(&mut self, steps: u64) -> Result<(), WalError> {
         let mut wals = self.open()?;
         for _ in 0..steps {
             let group = GroupId(1 + self.random.below(4));
             let Some(at) = wals.iter().position(|wal| wal.describe(group).is_some()) else {
-                // A group is created where it was last.
+                // Create the group in the log that last held it.
                 let replica = self.groups.get(&group).map_or(ReplicaId(3), |told| ReplicaId(told.replica.0 + 1));
                 let at = wals.iter().position(|wal| wal.removed().any(|removed| removed == group)).unwrap_or_default();
                 self.groups.insert(group, Told { replica, ..Told::default() });
@@ -210,7 +211,7 @@ fn node(seed: u64) -> Node {
     }
 }
 
-/// One node with several ends. Says how many moves it saw, and how many starts found one interrupted.
+/// Runs one node through several crashes. Returns the number of moves, and how often startup found an interrupted move.
 fn live(seed: u64) -> (u64, u64) {
     let mut node = node(1 + seed);
     for _ in 0..12 {
@@ -227,17 +228,17 @@ fn live(seed: u64) -> (u64, u64) {
 }
 
 #[test]
-fn a_node_that_ends_at_any_step_of_a_move_has_each_group_once() {
+fn crash_during_a_move_leaves_each_group_in_exactly_one_log() {
     let lives = std::env::var("RAFTYARD_LIVES").ok().and_then(|lives| lives.parse().ok()).unwrap_or(150);
     let (moved, interrupted) = (0..lives).map(live).fold((0, 0), |sum, seen| (sum.0 + seen.0, sum.1 + seen.1));
     println!("{moved} moves, {interrupted} starts found one interrupted");
     assert!(moved > lives && interrupted > lives / 4);
 }
 
-/// 0.1.0 recorded of a copy that never moved in that the group moved on with that copy's epoch. That isn't true, and must not count:
-/// neither as a proof that another copy is whole, nor as one that a disk lost a group that was removed.
+/// When release 0.1.0 discarded a copy that had never moved in, it recorded a move with that copy's epoch. Such a
+/// record is wrong. It must prove neither that another copy is complete nor that a disk lost a group that was removed.
 #[test]
-fn what_an_earlier_version_said_of_interrupted_moves_costs_nothing() {
+fn wrong_epochs_from_release_0_1_0_are_harmless() {
     for removed in [false, true] {
         let mut node = node(7);
         node.disk.left = u64::MAX;
@@ -268,7 +269,7 @@ fn what_an_earlier_version_said_of_interrupted_moves_costs_nothing() {
     }
 }
 
-/// A start that may find damage: of each log what it holds, and which groups it has lost.
+/// Opens and settles logs that may be corrupt. Returns each log with its contents and the groups that it has lost.
 fn start(disk: &mut Ending) -> Result<Vec<(Wal, Recovered, Vec<GroupId>)>, WalError> {
     start_of(disk, LOGS)
 }
@@ -287,7 +288,7 @@ fn start_of(disk: &mut Ending, logs: u16) -> Result<Vec<(Wal, Recovered, Vec<Gro
 const GROUP: GroupId = GroupId(1);
 const REPLICA: ReplicaId = ReplicaId(3);
 
-/// A node whose log `at` has a group with one entry.
+/// Builds a node whose log `at` has a group with one entry.
 fn founded(at: usize) -> (Node, Vec<Wal>) {
     let mut node = node(7);
     node.disk.left = u64::MAX;
@@ -298,7 +299,7 @@ fn founded(at: usize) -> (Node, Vec<Wal>) {
     (node, wals)
 }
 
-/// The same, moved to the second log, which has lost its end since.
+/// Builds a node whose group moved to the second log. That log has since lost all records of the move.
 fn missing() -> Node {
     let (mut node, mut wals) = founded(0);
     let segment = wals[1].segment();
@@ -310,9 +311,10 @@ fn missing() -> Node {
     node
 }
 
-/// There were more logs once, and what the others said of the group since is lost: nobody is sent to a core that isn't there.
+/// The node used to have more logs, and the later records about the group are lost. Requests must not be forwarded to a
+/// core that no longer exists.
 #[test]
-fn a_group_is_not_looked_for_in_a_log_that_is_no_more() {
+fn moved_to_ignores_a_log_that_no_longer_exists() {
     let (mut node, mut wals) = founded(0);
     let [first, third] = wals.get_disjoint_mut([0, 2]).unwrap();
     carry(&mut node.disk, first, third, &[GROUP].into()).unwrap();
@@ -323,9 +325,10 @@ fn a_group_is_not_looked_for_in_a_log_that_is_no_more() {
     }
 }
 
-/// Whoever starts the node writes down that it may have forgotten groups; if it ends before that, the next start must hear of it, too.
+/// The caller records in the manifest that the node may have lost groups. If it crashes before doing so, the next
+/// startup must report the loss again.
 #[test]
-fn a_group_that_a_disk_lost_after_its_move_is_missed_at_every_start() {
+fn group_lost_after_its_move_is_reported_at_every_startup() {
     let mut node = missing();
     for _ in 0..3 {
         let logs = start(&mut node.disk).unwrap();
@@ -335,10 +338,10 @@ fn a_group_that_a_disk_lost_after_its_move_is_missed_at_every_start() {
     }
 }
 
-/// A change of the number of cores compares the logs before it copies and after that. What is known of a group that one of them has lost
-/// is cleared away once.
+/// Changing the number of cores compares the logs both before and after copying. The placeholder of a lost group must
+/// be removed only once.
 #[test]
-fn a_group_that_was_missed_and_is_elsewhere_by_now_stays_there() {
+fn placeholder_of_a_lost_group_is_removed_once_another_log_has_the_group() {
     let mut node = missing();
     let mut logs = start(&mut node.disk).unwrap();
     assert_eq!(logs[1].2, [GROUP]);
@@ -351,10 +354,10 @@ fn a_group_that_was_missed_and_is_elsewhere_by_now_stays_there() {
     assert_eq!(logs[1].1.groups, []);
 }
 
-/// The second of those starts recorded that the group had moved from its log to that same log, and then that it is missed there. If
-/// it ended between the two, the group was nowhere.
+/// Regression test: the second startup recorded that the group had moved from its log to the same log, and then
+/// recorded the placeholder. A crash between the two records made the group disappear.
 #[test]
-fn a_group_that_a_disk_lost_is_missed_wherever_a_start_ends() {
+fn lost_group_is_still_reported_after_a_crash_during_startup() {
     for end in 1.. {
         let mut node = missing();
         start(&mut node.disk).unwrap();
@@ -370,14 +373,14 @@ fn a_group_that_a_disk_lost_is_missed_wherever_a_start_ends() {
     }
 }
 
-/// Where the newest batch of a log stands, which is one block.
+/// Returns the location of a log's newest batch, which must be one block long.
 fn newest(disk: &Ending, wal: &Wal) -> (FilePath, usize) {
     let content = disk.disk.content(wal.segment()).unwrap();
     let written = content.chunks(BLOCK_BYTES).rposition(|block| block.iter().any(|byte| *byte != 0));
     (wal.segment(), written.unwrap() * BLOCK_BYTES)
 }
 
-/// The node ends, and its disk loses these batches.
+/// Kills the process and erases these batches.
 fn lose(disk: &mut Ending, batches: &[(FilePath, usize)]) {
     disk.disk.kill(&mut || 0);
     for (file, at) in batches {
@@ -385,10 +388,10 @@ fn lose(disk: &mut Ending, batches: &[(FilePath, usize)]) {
     }
 }
 
-/// The batch is lost that says that a group comes back, and the next one tells that it is there. Its log went on to say that it is
-/// elsewhere: mail for it was sent there, and from there back.
+/// A group moves back, and the batch with its arrival is lost. The next batch shows that the group is present. If the
+/// log still claimed that the group is elsewhere, the two logs would forward its requests to each other.
 #[test]
-fn a_group_that_came_back_is_not_looked_for_elsewhere() {
+fn group_that_moved_back_is_found_even_if_its_arrival_is_lost() {
     let (mut node, mut wals) = founded(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
@@ -411,17 +414,17 @@ fn a_group_that_came_back_is_not_looked_for_elsewhere() {
     assert_eq!(wal.moved_to(GROUP), None);
 }
 
-/// Who has the group, and which replica.
+/// Restarts the node, and returns each log that holds the group together with the replica id.
 fn holders(node: &mut Node) -> Vec<(usize, ReplicaId)> {
     let logs = start(&mut node.disk).unwrap();
     let groups = logs.iter().enumerate().flat_map(|(log, (_, known, _))| known.groups.iter().map(move |g| (log, g)));
     groups.filter(|(_, found)| found.group == GROUP).map(|(log, found)| (log, found.replica)).collect()
 }
 
-/// A log has lost that a group moved out, with the batch behind that, so that nothing tells. The replica was removed where it went, and
-/// the group created anew there: nothing is left in either log that speaks of a move.
+/// A log loses a moved-out record and the batch with its echo. The replica was removed in the target log and the group
+/// was created there again, so neither log has any evidence of the move.
 #[test]
-fn a_replica_of_which_a_log_forgot_that_it_went_does_not_come_back() {
+fn old_replica_does_not_come_back_when_its_moved_out_record_is_lost() {
     let (mut node, mut wals) = founded(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
@@ -439,9 +442,9 @@ fn a_replica_of_which_a_log_forgot_that_it_went_does_not_come_back() {
     assert_eq!(holders(&mut node), [(1, ReplicaId(5))]);
 }
 
-/// A log has lost that a copy began to arrive, with the batch behind that, so that it looks like a group of its own.
+/// A log loses an arrival record and the batch with its echo, so the copy looks like a group that the log owns.
 #[test]
-fn a_copy_of_which_a_log_forgot_that_it_is_one_does_not_count() {
+fn copy_does_not_become_the_owner_when_its_arrival_is_lost() {
     let (mut node, mut wals) = founded(1);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     first.record_arrival(GROUP, REPLICA, 0, WalId(1));
@@ -456,14 +459,14 @@ fn a_copy_of_which_a_log_forgot_that_it_is_one_does_not_count() {
     assert_eq!(holders(&mut node), [(1, REPLICA)]);
 }
 
-/// Otherwise the tests above prove nothing.
+/// Checks that the tests above detect the planted bugs.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_of_moves_is_found() {
     use raftyard_raft::planted::{BUGS_OF_MOVES, plant};
     for &bug in BUGS_OF_MOVES {
         plant(Some(bug));
-        let earlier = what_an_earlier_version_said_of_interrupted_moves_costs_nothing;
+        let earlier = wrong_epochs_from_release_0_1_0_are_harmless;
         let found = (0..500).find(|seed| std::panic::catch_unwind(|| live(*seed)).is_err());
         let found = found.or_else(|| std::panic::catch_unwind(earlier).err().map(|_| 500));
         plant(None);

@@ -24,7 +24,7 @@ struct Log {
     /// An error, and the file offset at which reads fail with it.
     read_error: Option<(i32, u64)>,
     failed_reads: usize,
-    /// For each freed segment, oldest first: the disk after a power failure at the moment when it was freed.
+    /// For each freed segment, oldest first, the disk as it would be after a power failure at the moment of freeing.
     freed: Vec<SimDisk>,
     /// The length of each file at the moment when it became a segment.
     segment_lengths: Vec<u64>,

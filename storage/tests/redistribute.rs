@@ -1,5 +1,5 @@
-//! A data directory gets another number of logs, and the node ends at any operation of that: the next start, with whatever
-//! number, has every group where it belongs, with everything that was acknowledged.
+//! Changes the number of logs in a data directory, and crashes at every operation of the change. The next startup, with
+//! any number of logs, must put every group in its home log with all acknowledged data.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -29,7 +29,7 @@ impl Disk for Ending {
     fn execute(&mut self, op: IoOp) -> IoResult {
         let ended = Err(IoError { operation: "after the end", errno: 5 });
         match self.left {
-            // To end here is to end at the operation before.
+            // A crash during a listing is equivalent to a crash at the previous operation, so do not count listings.
             2.. if matches!(op, IoOp::List(_)) => {}
             0 => return ended,
             1 => {
@@ -58,7 +58,7 @@ fn spread(disk: &mut dyn Disk, logs: u16) -> Result<Manifest, RedistributeError>
     redistribute(disk, &manifest, &plan)
 }
 
-/// A node with `logs` logs; each group has as many entries as its number says, one group was removed.
+/// Builds a node with `logs` logs. Each group has as many entries as its id, and one group was removed.
 fn founded(logs: u16) -> SimDisk {
     let mut disk = SimDisk::new();
     let mut wals: Vec<Wal> = Vec::new();
@@ -96,8 +96,8 @@ fn check(disk: &mut SimDisk, logs: u16) {
             [],
             "nothing is lost"
         );
-        assert!(recovered.peers.contains(&PEER), "whoever was known is known everywhere");
-        assert!(recovered.promise >= PROMISE, "what was promised is kept everywhere");
+        assert!(recovered.peers.contains(&PEER), "every log knows the peer");
+        assert!(recovered.promise >= PROMISE, "every log keeps the promise");
         let mut loaded = wal.load(disk).unwrap();
         for group in &recovered.groups {
             let at = wal.config().wal;
@@ -114,7 +114,7 @@ fn check(disk: &mut SimDisk, logs: u16) {
 }
 
 #[test]
-fn every_group_goes_where_it_belongs_and_back() {
+fn every_group_moves_to_its_home_log() {
     let mut disk = founded(2);
     for logs in [5, 1, 3, 3, 2] {
         spread(&mut disk, logs).unwrap();
@@ -122,9 +122,10 @@ fn every_group_goes_where_it_belongs_and_back() {
     }
 }
 
-/// The cores of a node tell each other whom they have met, and it may end before all of them have that on disk.
+/// The cores of a node share the peer startups that they have seen, but the node may stop before every log has recorded
+/// them.
 #[test]
-fn the_last_start_of_a_peer_that_any_log_knows_is_known_to_all() {
+fn every_log_learns_the_latest_startup_of_a_peer() {
     let met = |number| PeerStart { number, boot: number }.record(PEER.0).unwrap();
     for (logs, next) in [(2, 2), (2, 1), (2, 3), (3, 2)] {
         let mut disk = founded(logs);
@@ -149,7 +150,7 @@ fn the_last_start_of_a_peer_that_any_log_knows_is_known_to_all() {
 }
 
 #[test]
-fn an_end_at_any_step_is_gone_on_with_whatever_number_comes_next() {
+fn interrupted_redistribution_completes_with_any_number_of_logs() {
     let mut random = Random(77);
     for (before, after) in [(1, 3), (3, 1), (2, 3), (4, 2)] {
         for end in 1.. {
@@ -161,7 +162,7 @@ fn an_end_at_any_step_is_gone_on_with_whatever_number_comes_next() {
             disk.disk.crash(&mut || coins.next());
             disk.left = 1 + random.below(400);
             let number = 1 + random.below(4) as u16;
-            // Another end, if it comes to that.
+            // The second attempt may crash too.
             let _ = spread(&mut disk, number);
             disk.disk.crash(&mut || coins.next());
             disk.left = u64::MAX;
@@ -175,10 +176,10 @@ fn an_end_at_any_step_is_gone_on_with_whatever_number_comes_next() {
     }
 }
 
-/// Logs that nobody needs any more were removed, and the sync after that failed. The next start finds them gone, which is not durable
-/// before it sees to that: a power failure would bring a part of them back, and half of a log can't be read.
+/// Obsolete logs were removed, but the directory's fsync failed. The next startup sees no files and must make the
+/// removal durable. Otherwise, a power failure could bring back part of a log, which would be unreadable.
 #[test]
-fn logs_that_were_removed_stay_away_after_a_sync_that_failed() {
+fn removed_logs_do_not_come_back_after_a_failed_fsync() {
     let mut random = Random(5);
     for after in 0.. {
         for _ in 0..8 {
@@ -197,9 +198,9 @@ fn logs_that_were_removed_stay_away_after_a_sync_that_failed() {
     }
 }
 
-/// Whether the disk says beforehand that it has no room for the copies, or only when they are made.
+/// Covers both a disk that reports its free space in advance and a disk that only fails while the copies are written.
 #[test]
-fn without_room_for_the_copies_everything_stays_as_it_was() {
+fn redistribution_without_enough_space_changes_nothing() {
     for (before, after) in [(2, 4), (4, 1)] {
         without_room(before, after);
     }
@@ -229,10 +230,10 @@ fn without_room(before: u16, after: u16) {
     assert!(outcomes.iter().all(|seen| *seen > 0), "{before} to {after}: done, refused, failed: {outcomes:?}");
 }
 
-/// A start with another number was cut short before it changed anything, and left copies in several segments. Half of a log can't be
-/// read: if the next start ended while it removed them, no other one came to an end.
+/// An interrupted redistribution left copies in several segments. If a crash during their removal left an unreadable
+/// partial log, every later startup would fail.
 #[test]
-fn copies_that_were_removed_in_part_stop_no_start() {
+fn partly_removed_copies_do_not_prevent_startup() {
     for end in 1.. {
         let mut disk = Ending { disk: founded(2), left: u64::MAX };
         let manifest = Manifest::load(&mut disk).unwrap().unwrap();
@@ -255,14 +256,14 @@ fn copies_that_were_removed_in_part_stop_no_start() {
     }
 }
 
-/// Otherwise the tests above prove nothing.
+/// Checks that the tests above detect the planted bugs.
 #[cfg(raftyard_planted)]
 #[test]
-fn each_planted_bug_of_other_numbers_of_logs_is_found() {
+fn each_planted_bug_of_redistribution_is_found() {
     use raftyard_raft::planted::{Bug, plant};
     let tests: [(Bug, fn()); 2] = [
-        (Bug::CopiedEarly, an_end_at_any_step_is_gone_on_with_whatever_number_comes_next),
-        (Bug::PeersLeftBehind, the_last_start_of_a_peer_that_any_log_knows_is_known_to_all),
+        (Bug::CopiedEarly, interrupted_redistribution_completes_with_any_number_of_logs),
+        (Bug::PeersLeftBehind, every_log_learns_the_latest_startup_of_a_peer),
     ];
     for (bug, test) in tests {
         plant(Some(bug));
@@ -272,9 +273,9 @@ fn each_planted_bug_of_other_numbers_of_logs_is_found() {
     }
 }
 
-/// A manifest from before there were more logs must not cost the groups in those.
+/// Restoring a manifest from when there were fewer logs must not delete the groups in the newer logs.
 #[test]
-fn a_log_with_groups_that_the_manifest_does_not_name_is_not_touched() {
+fn unlisted_log_with_groups_is_not_removed() {
     let mut disk = founded(2);
     let old = Manifest::load(&mut disk).unwrap().unwrap();
     spread(&mut disk, 4).unwrap();

@@ -1,5 +1,5 @@
-//! Disks that refuse to read for a moment, read elsewhere, or have no descriptor left: what stands on them is not lost by that, and
-//! the log goes on.
+//! Tests transient read errors, misdirected reads and a lack of file descriptors. None of them may lose data or stop
+//! the log.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -17,16 +17,16 @@ const REPLICA: ReplicaId = ReplicaId(1);
 const EIO: i32 = 5;
 const ENOMEM: i32 = 12;
 const EMFILE: i32 = 24;
-/// What the block layer says of a sector that can't be read, where nothing caches it.
+/// The block layer's error for an unreadable sector with direct I/O.
 const ENODATA: i32 = 61;
 
-/// What becomes of the next reads.
+/// The fault to inject into the next reads.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
     Refused(i32),
-    /// Only those that cover this offset.
+    /// Only reads that cover this offset fail.
     RefusedAt(u64),
-    /// The disk reads another place.
+    /// The read returns data from the wrong offset.
     Elsewhere,
 }
 
@@ -38,7 +38,7 @@ impl Fate {
 
 struct Moody {
     disk: SimDisk,
-    /// For so many reads.
+    /// The fault, and the number of reads that it still affects.
     fate: Option<(Fate, u64)>,
     open: BTreeMap<FileId, FilePath>,
     open_max: usize,
@@ -95,7 +95,7 @@ fn small(initialised: bool) -> WalConfig {
     WalConfig { checkpoint_bytes: 60 << 10, spare_segments: 1, reserve_segments: 1, ..config(initialised) }
 }
 
-/// A log with six entries of a group, each in a batch of its own.
+/// Builds a log with six entries of one group, each in a separate batch.
 fn log(disk: &mut Moody, config: WalConfig) -> Wal {
     let (mut wal, _) = Wal::open(disk, config, 1).unwrap();
     for group in [GROUP, FILLER] {
@@ -117,9 +117,9 @@ fn fetch(wal: &mut Wal, disk: &mut Moody, first: u64) -> Result<Vec<u64>, FetchE
     }
 }
 
-/// An entry was called lost at the first error, and whoever owned the group gave up all of its log from there on.
+/// Reporting a loss at the first error would make the core truncate the group's log at that entry.
 #[test]
-fn what_is_refused_for_a_moment_is_not_lost() {
+fn transient_read_error_during_a_fetch_loses_nothing() {
     for (fate, most) in [
         (Fate::Refused(EIO), 12),
         (Fate::Refused(ENODATA), 12),
@@ -144,12 +144,13 @@ fn what_is_refused_for_a_moment_is_not_lost() {
     }
 }
 
-/// Where the disk refuses for good somebody must be told, or the group would wait for ever. What stands beside the bad place is read.
+/// A permanent error must be reported as a loss, or the group would wait forever. The records around the bad sector
+/// stay readable.
 #[test]
-fn what_is_refused_for_good_is_lost_and_nothing_else() {
+fn permanent_read_error_loses_only_the_affected_entry() {
     let mut disk = Moody::new();
     let mut wal = log(&mut disk, small(false));
-    // The opening batch, the creations with the first entry, the second, the third.
+    // The batches are the opening batch, the creations with entry 1, entry 2, and entry 3, which becomes unreadable.
     disk.disk.make_unreadable(rig::segment(1), 5 * 4096, 1);
     assert_eq!(fetch(&mut wal, &mut disk, 1), Ok(vec![1]));
     assert_eq!(fetch(&mut wal, &mut disk, 2), Ok(vec![2]));
@@ -159,7 +160,7 @@ fn what_is_refused_for_good_is_lost_and_nothing_else() {
     assert_eq!(fetch(&mut wal, &mut disk, 4), Ok(vec![4, 5, 6]));
 }
 
-/// Writes what is dead at once, so that old segments are emptied.
+/// Writes entries that are compacted immediately, so that old segments are collected.
 fn fill(wal: &mut Wal, disk: &mut Moody, indexes: std::ops::Range<u64>) {
     for index in indexes {
         while !wal.has_room() {
@@ -172,10 +173,11 @@ fn fill(wal: &mut Wal, disk: &mut Moody, indexes: std::ops::Range<u64>) {
     }
 }
 
-/// Segments are emptied while the disk refuses to read now and then: at the second error what counted was given up.
+/// The disk fails reads intermittently while segments are being rewritten. A few consecutive errors must not lose live
+/// records.
 #[test]
-fn what_is_refused_while_a_segment_is_emptied_is_not_lost() {
-    // A segment is looked through twice before anything of it is given up; one place may be refused in both.
+fn transient_read_error_during_garbage_collection_loses_nothing() {
+    // A segment is scanned twice before any record counts as lost. The same offset may fail in both passes.
     let entry = Fate::RefusedAt(5 * 4096);
     for fate in [Fate::Refused(EIO), Fate::Refused(ENOMEM), entry, Fate::Elsewhere] {
         let mut disk = Moody::new();
@@ -192,9 +194,9 @@ fn what_is_refused_while_a_segment_is_emptied_is_not_lost() {
     }
 }
 
-/// Either of the first two blocks says whose batches these are. A core that emptied a segment without the first read on for ever.
+/// Either copy of the header is enough to verify the batches. An unreadable first copy must not cause endless retries.
 #[test]
-fn a_segment_without_one_of_its_headers_is_emptied() {
+fn segment_with_one_unreadable_header_copy_is_collected() {
     for block in [0, 4096] {
         let mut disk = Moody::new();
         let mut wal = log(&mut disk, small(false));
@@ -206,9 +208,9 @@ fn a_segment_without_one_of_its_headers_is_emptied() {
     }
 }
 
-/// A start reads again what it could not read, before it takes it for lost.
+/// Startup retries a failed read before it treats the data as lost.
 #[test]
-fn what_is_refused_for_a_moment_while_a_log_opens_is_not_lost() {
+fn transient_read_error_during_recovery_loses_nothing() {
     for errno in [EIO, ENODATA, ENOMEM] {
         for times in 1..=6 {
             let mut disk = Moody::new();
@@ -221,7 +223,7 @@ fn what_is_refused_for_a_moment_while_a_log_opens_is_not_lost() {
     }
 }
 
-/// A log keeps no more files open than it must, however long it is, and opens each once for what is read in order.
+/// A log keeps a bounded number of files open regardless of its length, and opens each file once for sequential reads.
 #[test]
 fn a_long_log_needs_few_descriptors() {
     let mut disk = Moody::new();
@@ -243,7 +245,7 @@ fn a_long_log_needs_few_descriptors() {
         assert!(matches!(read, FetchedData::Entries(entries) if entries[0].data[0] == index as u8));
     }
     assert!(disk.opened - before <= 260, "{} files were opened", disk.opened - before);
-    // All at once, from everywhere.
+    // Fetch from all segments at once.
     for index in 0..last {
         wal.fetch(GROUP, LogIndex(1 + index * 7 % last), LogIndex(last), 1);
     }
@@ -258,9 +260,10 @@ fn a_long_log_needs_few_descriptors() {
     assert!(disk.most <= 140, "{} files were open", disk.most);
 }
 
-/// Other parts of the process took all descriptors: reads fail for the moment, and a batch that needs the next segment waits.
+/// Other parts of the process hold all descriptors. Reads fail temporarily, and a batch that needs the next segment
+/// waits.
 #[test]
-fn a_log_without_descriptors_waits_for_them() {
+fn log_resumes_when_file_descriptors_become_available() {
     let mut disk = Moody::new();
     let mut wal = log(&mut disk, small(false));
     fill(&mut wal, &mut disk, 1..8);
@@ -287,14 +290,17 @@ fn a_log_without_descriptors_waits_for_them() {
     assert!(wal.failure().is_none() && wal.poll_lost().is_none());
 }
 
-/// The planted bug must be found: otherwise these tests prove nothing. Others must not run beside it.
+/// Checks that these tests detect the planted bug. No other test may run concurrently.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_of_refusals_is_found() {
     use raftyard_raft::planted::{Bug, plant};
     plant(Some(Bug::RefusedIsLost));
-    let found = [what_is_refused_for_a_moment_is_not_lost, what_is_refused_while_a_segment_is_emptied_is_not_lost]
-        .map(|test| std::panic::catch_unwind(test).is_err());
+    let found = [
+        transient_read_error_during_a_fetch_loses_nothing,
+        transient_read_error_during_garbage_collection_loses_nothing,
+    ]
+    .map(|test| std::panic::catch_unwind(test).is_err());
     plant(None);
     assert_eq!(found, [true; 2], "RefusedIsLost was not found");
 }

@@ -1,4 +1,4 @@
-//! A log that runs: what is recorded comes back, segments follow each other, releases keep their order, failures latch.
+//! Tests a running log: recovery of records, segment rollover, the order of releases, and permanent failures.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -11,7 +11,7 @@ use raftyard_storage::wal::{BatchSeq, StateChange, StoreId, Wal, WalConfig, WalE
 use rig::{Model, Random, config, entry, open, segment, settle};
 
 #[test]
-fn what_was_recorded_comes_back() {
+fn recorded_data_is_recovered() {
     let mut disk = SimDisk::new();
     let (mut wal, fresh) = open(&mut disk, false).unwrap();
     assert_eq!((fresh.groups.len(), fresh.stats.batches), (0, 0));
@@ -34,7 +34,7 @@ fn what_was_recorded_comes_back() {
 }
 
 #[test]
-fn segments_follow_each_other_and_restarts_remove_what_no_longer_counts() {
+fn segments_roll_over_and_restarts_remove_obsolete_spare_files() {
     let mut disk = SimDisk::new();
     let mut model = Model::default();
     let mut random = Random(2);
@@ -60,7 +60,7 @@ fn segments_follow_each_other_and_restarts_remove_what_no_longer_counts() {
 }
 
 #[test]
-fn a_batch_waits_for_its_segment_and_then_goes_there() {
+fn batch_waits_until_the_next_segment_is_ready() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = open(&mut disk, false).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -101,25 +101,25 @@ fn a_batch_waits_for_its_segment_and_then_goes_there() {
 }
 
 #[test]
-fn batches_are_released_in_order_whatever_order_their_writes_end_in() {
+fn batches_are_released_in_order_even_if_writes_complete_out_of_order() {
     let mut disk = SimDisk::new();
     let (mut wal, ids) = second_write_ended_first(&mut disk);
     let before = wal.released();
     let result = disk.complete(ids[0]);
     wal.handle_io(ids[0], result);
-    assert_eq!(wal.released(), before.next().next(), "the first was what both waited for");
+    assert_eq!(wal.released(), before.next().next(), "the first write releases both batches");
     settle(&mut wal, &mut disk);
     assert_eq!(wal.released(), before.next().next().next());
 }
 
 #[test]
-fn a_batch_whole_on_the_disk_does_not_come_back_without_the_one_before_it() {
+fn intact_batch_after_a_torn_batch_is_not_recovered() {
     let mut disk = SimDisk::new();
     let (wal, _) = second_write_ended_first(&mut disk);
     disk.crash(&mut || 0);
     let (_, recovered) = open(&mut disk, true).unwrap();
     assert_eq!((recovered.stats.last, recovered.peers), (wal.released(), vec![]));
-    assert_eq!(recovered.stats.tear, Some((segment(1), 3 * 4096)), "the whole batch was seen, and is none of the log");
+    assert_eq!(recovered.stats.tear, Some((segment(1), 3 * 4096)), "the intact batch is not part of the log");
 }
 
 /// Three batches at depth 2: the first is being written, the second is durable, the third waits. None is released.
@@ -144,10 +144,10 @@ fn second_write_ended_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
     (wal, ids)
 }
 
-/// Two writes in flight at once: a system that drops the data of one may tell the other, whose turn to ask came first. So the one that
-/// ended well counts no more than the one that found no room, and both are written again.
+/// With two writes in flight, the kernel may drop the data of one write but report the error to the other. The
+/// successful write therefore proves nothing, and both batches are written again.
 #[test]
-fn a_batch_that_ended_well_beside_one_without_room_is_written_again() {
+fn successful_write_is_repeated_if_a_concurrent_write_runs_out_of_space() {
     let mut disk = SimDisk::new();
     let (mut wal, ids) = second_write_ended_first(&mut disk);
     let Ok(IoOutput::Buffer(buffer)) = disk.complete(ids[0]) else { panic!("the disk has room") };
@@ -159,9 +159,9 @@ fn a_batch_that_ended_well_beside_one_without_room_is_written_again() {
 }
 
 #[test]
-fn a_failed_write_or_sync_latches_for_ever() {
+fn failed_write_or_fsync_stops_the_log_permanently() {
     for (target, after) in
-        // The first sync is that of the file which is kept for a start on a full disk.
+        // Skip the first fsync, which is for the file that is reserved for a startup on a full disk.
         [
             (FaultTarget::Write, 0),
             (FaultTarget::Write, 5),
@@ -197,7 +197,7 @@ fn a_failed_write_or_sync_latches_for_ever() {
 }
 
 #[test]
-fn a_batch_that_ends_well_after_one_that_failed_is_not_released() {
+fn successful_batch_after_a_failed_batch_is_not_released() {
     let mut disk = SimDisk::new();
     let config = WalConfig { depth: 2, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, config, 1).unwrap();
@@ -218,7 +218,7 @@ fn a_batch_that_ends_well_after_one_that_failed_is_not_released() {
 }
 
 #[test]
-fn a_panic_in_the_middle_of_a_record_spoils_nothing() {
+fn panic_while_recording_does_not_corrupt_the_batch() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = open(&mut disk, false).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -238,7 +238,7 @@ fn a_panic_in_the_middle_of_a_record_spoils_nothing() {
 }
 
 #[test]
-fn a_log_that_the_manifest_names_must_be_there() {
+fn missing_log_is_an_error_if_the_manifest_lists_it() {
     let mut disk = SimDisk::new();
     assert!(matches!(open(&mut disk, true), Err(WalError::Missing { .. })));
     drop(open(&mut disk, false).unwrap());
@@ -249,7 +249,7 @@ fn a_log_that_the_manifest_names_must_be_there() {
 }
 
 #[test]
-fn a_log_with_groups_and_no_manifest_is_refused() {
+fn log_with_groups_but_no_manifest_is_rejected() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = open(&mut disk, false).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -259,7 +259,7 @@ fn a_log_with_groups_and_no_manifest_is_refused() {
 }
 
 #[test]
-fn without_durability_nothing_is_claimed_durable() {
+fn volatile_mode_never_claims_that_batches_are_durable() {
     let mut disk = SimDisk::new();
     let volatile = WalConfig { mode: WriteMode::Volatile, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, volatile, 1).unwrap();
@@ -272,7 +272,7 @@ fn without_durability_nothing_is_claimed_durable() {
     }
     let mut coin = Random(4);
     disk.crash(&mut || coin.next());
-    // Batches are missing, and recovery takes what still hangs together instead of speaking of damage.
+    // Batches are missing, and recovery keeps the intact prefix instead of reporting corruption.
     model.check(&mut disk, BatchSeq(1));
     open(&mut disk, true).unwrap();
 }
@@ -296,9 +296,9 @@ fn buffers_are_reused() {
     assert_eq!(seen.len(), 2, "one batch fills while the other is written");
 }
 
-/// The mark of a clean stop was written before the checkpoint that belongs in front of it, so that it was not the last.
+/// The batch that marks a clean shutdown must be the last batch, so it has to wait for the final checkpoint.
 #[test]
-fn a_clean_stop_ends_with_its_mark_behind_a_checkpoint() {
+fn clean_shutdown_writes_its_marker_after_the_checkpoint() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = open(&mut disk, false).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
@@ -314,10 +314,10 @@ fn a_clean_stop_ends_with_its_mark_behind_a_checkpoint() {
     assert!(recovered.stats.batches <= 3, "a start reads no more than the checkpoint: {recovered:?}");
 }
 
-/// Segments that hold hardly more than three batches each: giving one up takes several, and the next ones must not wait for it.
-/// What counts is moved together, so that it takes fewer records each time.
+/// Each segment holds only about three batches. Freeing a segment takes several batches, so work on the next segment
+/// must not wait for it. Live entries are merged, so each rewrite needs fewer records.
 #[test]
-fn a_log_of_large_batches_stays_short() {
+fn garbage_collection_keeps_up_with_large_batches() {
     let mut disk = SimDisk::new();
     let small = WalConfig { spare_segments: 2, reserve_segments: 1, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, small, 1).unwrap();
@@ -342,7 +342,7 @@ fn a_log_of_large_batches_stays_short() {
     assert_eq!(wal.load(&mut disk).unwrap()[&GroupId(1)].len(), 20);
     let summary = raftyard_storage::wal::tools::inspect(&mut disk, rig::WAL).unwrap();
     let still = summary.groups.iter().find(|known| known.group.group == GroupId(1)).unwrap();
-    assert!(still.runs <= 2, "{} records for what never changed", still.runs);
+    assert!(still.runs <= 2, "{} records for the idle group", still.runs);
 }
 
 /// People and their scripts look for these texts in the output of a node that does not start.

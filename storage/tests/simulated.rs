@@ -1,5 +1,5 @@
-//! What the simulated disk does to a log when it is asked to: each fault as a real disk and a real kernel show it, and none
-//! unless it is asked for.
+//! Tests the faults of the simulated disk. Each fault must behave as on a real disk and kernel, and must occur only
+//! when it is enabled.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use raftyard_storage::aligned::AlignedBuf;
@@ -21,7 +21,7 @@ fn file(disk: &mut SimDisk, op: IoOp) -> FileId {
     file
 }
 
-/// A disk with a directory and a zero-filled file of so many blocks, which is open.
+/// Builds a disk with a directory and an open, zero-filled file of `blocks` blocks.
 fn disk(blocks: u64) -> (SimDisk, FileId) {
     let mut disk = SimDisk::new();
     disk.execute(IoOp::MakeDirectory(WAL)).unwrap();
@@ -44,7 +44,8 @@ fn errno(disk: &mut SimDisk, op: IoOp) -> i32 {
     disk.execute(op).map_or_else(|error| error.errno, |_| 0)
 }
 
-/// The coins of a kill: the write in flight is late, has not landed whole, but so many of its eight sectors by then.
+/// Returns the random source for a kill that makes the write in flight late, with only `sectors` of its eight sectors
+/// written.
 fn late_after(sectors: u32) -> impl FnMut() -> u64 {
     let mut asked = 0;
     move || {
@@ -54,7 +55,7 @@ fn late_after(sectors: u32) -> impl FnMut() -> u64 {
 }
 
 #[test]
-fn a_write_lands_when_the_next_process_has_the_file() {
+fn late_write_overwrites_data_of_the_next_process() {
     let (mut disk, id) = disk(2);
     disk.let_writes_be_late();
     disk.submit(IoId(1), write(id, 1, 7, WriteMode::Dsync));
@@ -65,7 +66,7 @@ fn a_write_lands_when_the_next_process_has_the_file() {
     let id = file(&mut disk, IoOp::Open(segment(2)));
     disk.execute(write(id, 1, 9, WriteMode::Dsync)).unwrap();
     disk.land_late_write(0);
-    // Over what the next process made durable, and under whatever name: but not durable itself.
+    // The late write overwrites the next process's durable data, even after the rename, but is not durable itself.
     let mixed = [[9; 1536].as_slice(), &[7; 2560]].concat();
     assert_eq!(disk.content(segment(2)).unwrap()[BLOCK_BYTES..], mixed);
     assert_eq!((disk.late_writes(), disk.struck().late_writes), (0, 1));
@@ -75,7 +76,7 @@ fn a_write_lands_when_the_next_process_has_the_file() {
 }
 
 #[test]
-fn a_late_write_to_a_removed_file_harms_nobody() {
+fn late_write_to_a_removed_file_is_harmless() {
     let (mut disk, id) = disk(1);
     disk.let_writes_be_late();
     disk.submit(IoId(1), write(id, 0, 7, WriteMode::Dsync));
@@ -90,7 +91,7 @@ fn a_late_write_to_a_removed_file_harms_nobody() {
 }
 
 #[test]
-fn a_late_write_meets_a_power_failure_on_its_way() {
+fn power_failure_keeps_or_drops_a_pending_late_write() {
     for kept in [0, 1] {
         let (mut disk, id) = disk(1);
         disk.let_writes_be_late();
@@ -103,7 +104,7 @@ fn a_late_write_meets_a_power_failure_on_its_way() {
 }
 
 #[test]
-fn unless_it_is_asked_for_no_write_is_late_and_no_coin_is_taken_for_it() {
+fn late_writes_are_disabled_by_default_and_consume_no_randomness() {
     let (mut disk, id) = disk(1);
     disk.submit(IoId(1), write(id, 0, 7, WriteMode::Dsync));
     let mut coins = 0;
@@ -111,12 +112,12 @@ fn unless_it_is_asked_for_no_write_is_late_and_no_coin_is_taken_for_it() {
         coins += 1;
         0
     });
-    // Whether it landed whole, and each of its sectors.
+    // One random decision for whether the write completed, and one for each sector.
     assert_eq!((coins, disk.late_writes(), disk.free_bytes()), (1 + 8, 0, None));
 }
 
 #[test]
-fn a_full_disk_has_room_again_when_files_are_gone() {
+fn removing_and_closing_a_file_frees_its_space() {
     let (mut disk, id) = disk(3);
     disk.set_capacity(4 * BLOCK);
     assert_eq!(disk.free_bytes(), Some(BLOCK));
@@ -126,7 +127,7 @@ fn a_full_disk_has_room_again_when_files_are_gone() {
     assert_eq!(errno(&mut disk, write(other, 1, 1, WriteMode::Dsync)), ENOSPC);
     assert_eq!(errno(&mut disk, IoOp::Create(segment(3))), ENOSPC);
     assert_eq!((disk.free_bytes(), disk.struck().full), (Some(0), 3));
-    // What has its blocks needs none.
+    // Overwriting allocated blocks needs no free space.
     disk.execute(write(id, 2, 1, WriteMode::Dsync)).unwrap();
     disk.execute(IoOp::Remove(segment(1))).unwrap();
     assert_eq!(disk.free_bytes(), Some(0), "it is open");
@@ -136,7 +137,7 @@ fn a_full_disk_has_room_again_when_files_are_gone() {
 }
 
 #[test]
-fn where_writes_are_copied_a_full_disk_refuses_them() {
+fn copy_on_write_disk_rejects_overwrites_when_full() {
     let (mut disk, id) = disk(3);
     disk.copy_on_write();
     disk.execute(write(id, 0, 1, WriteMode::Dsync)).unwrap();
@@ -149,7 +150,7 @@ fn where_writes_are_copied_a_full_disk_refuses_them() {
 }
 
 #[test]
-fn a_write_may_happen_without_the_sync_linked_to_it() {
+fn write_can_succeed_while_its_linked_fsync_fails() {
     let (mut disk, id) = disk(2);
     disk.inject_fault(FaultTarget::LinkedSync, 0, 5);
     disk.execute(write(id, 0, 1, WriteMode::Dsync)).unwrap();

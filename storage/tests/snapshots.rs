@@ -1,4 +1,5 @@
-//! Snapshots of state machines in a log: what counts of them after a start, whatever the log did with their pieces meanwhile.
+//! Tests that state machine snapshots in a log are recovered correctly, even if their chunks were checkpointed or
+//! relocated.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -13,7 +14,7 @@ const BUSY: GroupId = GroupId(2);
 const REPLICA: ReplicaId = ReplicaId(1);
 const AT: LogPosition = LogPosition { index: LogIndex(9), term: Term(1) };
 
-/// A log with a group whose snapshot is recorded, and another that fills it.
+/// A log with one group that records a snapshot and another group that fills segments.
 struct Log {
     disk: SimDisk,
     wal: Wal,
@@ -39,7 +40,7 @@ impl Log {
         settle(&mut self.wal, &mut self.disk);
     }
 
-    /// The other group writes, and gives up what it wrote.
+    /// Writes about `bytes` bytes for the other group, and compacts them immediately.
     fn pass(&mut self, bytes: u64) {
         for _ in 0..bytes / 8_000 {
             self.written += 1;
@@ -59,7 +60,7 @@ impl Log {
         settle(&mut self.wal, &mut self.disk);
     }
 
-    /// What a start finds.
+    /// Crashes, and returns the snapshot that recovery finds.
     fn found(mut self) -> Option<Vec<u8>> {
         self.disk.crash(&mut || 0);
         let (wal, recovered) = Wal::open(&mut self.disk, small(true), 6).unwrap();
@@ -74,7 +75,7 @@ fn small(initialised: bool) -> WalConfig {
 }
 
 #[test]
-fn pieces_count_when_a_record_names_them_and_not_before() {
+fn chunks_take_effect_only_when_a_state_record_refers_to_them() {
     let mut log = Log::new();
     log.piece(0, b"one ");
     log.piece(4, b"two");
@@ -87,7 +88,7 @@ fn pieces_count_when_a_record_names_them_and_not_before() {
 }
 
 #[test]
-fn a_snapshot_that_begins_anew_has_nothing_of_the_one_before() {
+fn restarted_snapshot_contains_no_chunks_of_the_abandoned_snapshot() {
     let mut log = Log::new();
     log.piece(0, b"one ");
     log.piece(4, b"two and more");
@@ -98,9 +99,9 @@ fn a_snapshot_that_begins_anew_has_nothing_of_the_one_before() {
     assert_eq!(log.found(), Some(b"1 2".to_vec()));
 }
 
-/// Found by the simulator (seed 10795): a start that began to read at a checkpoint missed the pieces recorded before it.
+/// The simulator found this case (seed 10795). Recovery started at a checkpoint and missed the chunks before it.
 #[test]
-fn a_checkpoint_holds_pieces_that_no_record_names_yet() {
+fn checkpoint_includes_the_chunks_of_an_unfinished_snapshot() {
     for passed in (0..=20).map(|n| n * 64_000) {
         let mut log = Log::new();
         log.piece(0, b"one ");
@@ -112,15 +113,15 @@ fn a_checkpoint_holds_pieces_that_no_record_names_yet() {
     }
 }
 
-/// The segments that hold the first pieces are emptied and used again before the snapshot is whole.
+/// The segments with the first chunks are freed and recycled before the snapshot is complete.
 #[test]
-fn pieces_that_were_moved_are_still_those_of_one_snapshot() {
+fn relocated_chunks_remain_part_of_the_unfinished_snapshot() {
     let mut log = Log::new();
     log.piece(0, b"one ");
     log.piece(4, b"two ");
     let first = log.wal.segment();
     log.pass(8 << 20);
-    assert!(log.wal.usage().segments < 4 << 20, "old segments are given up: {:?}", log.wal.usage());
+    assert!(log.wal.usage().segments < 4 << 20, "old segments are freed: {:?}", log.wal.usage());
     assert_ne!(log.wal.segment(), first);
     log.piece(8, b"three");
     log.name(13);

@@ -1,4 +1,5 @@
-//! Looking at logs: what is whole is called whole, also while somebody writes it, and each damage is named with whose it is.
+//! Tests the log tools. An intact log is reported as intact even while it is being written, and corruption is reported
+//! together with the affected groups.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod rig;
@@ -24,14 +25,14 @@ fn verified(disk: &mut dyn Disk) -> Verification {
     verify(disk, WAL, &mut |step| assert!(step.done <= step.total, "{step:?}")).unwrap()
 }
 
-/// The only thing that is damaged.
+/// Verifies the log, and returns its only finding.
 fn only(disk: &mut dyn Disk) -> Finding {
     let Verification { findings, .. } = verified(disk);
     let [finding] = <[Finding; 1]>::try_from(findings).unwrap_or_else(|findings| panic!("one: {findings:#?}"));
     finding
 }
 
-/// The batches of a segment: sequence and offset, in order.
+/// Returns the sequence number and offset of each batch in a segment, in order.
 fn batches(disk: &SimDisk, path: FilePath) -> Vec<(BatchSeq, u64)> {
     let bytes = disk.content(path).unwrap();
     let seed = decode_header(&bytes[..2 * BLOCK_BYTES]).unwrap().checksum_seed();
@@ -49,7 +50,7 @@ fn flip(disk: &mut SimDisk, path: FilePath, at: u64) {
     disk.damage(path, |bytes| bytes[at as usize] ^= 1);
 }
 
-/// A log of groups 1 to 3: each batch after the first one brings an entry of one of them.
+/// Builds a log with groups 1 to 3. After their creation, each batch has one entry of one group.
 fn log(batches: u64) -> SimDisk {
     let mut disk = SimDisk::new();
     let (mut wal, _) = rig::open(&mut disk, false).unwrap();
@@ -66,11 +67,11 @@ fn log(batches: u64) -> SimDisk {
 }
 
 #[test]
-fn every_damaged_batch_is_named_with_its_groups() {
+fn corrupt_batch_is_reported_with_its_groups() {
     let whole = verified(&mut log(12));
     assert_eq!((whole.groups, whole.entries, whole.last), (3, 12, BatchSeq(14)));
     assert_eq!((whole.batches, whole.durable_upto, whole.findings), (14, BatchSeq(13), vec![]));
-    // The last one can't be told from a torn one.
+    // Skip the last batch, whose corruption is indistinguishable from a torn write.
     for place in 2..13 {
         let mut disk = log(12);
         let (sequence, offset) = batches(&disk, segment(1))[place];
@@ -83,7 +84,7 @@ fn every_damaged_batch_is_named_with_its_groups() {
         let inspected = inspect(&mut disk, WAL).unwrap();
         let limited: Vec<_> =
             inspected.groups.iter().filter(|g| g.group.limit != DiskLoss::None).map(|g| g.group.group).collect();
-        assert_eq!(limited, [group], "and that is what a start finds");
+        assert_eq!(limited, [group], "recovery restricts the same group");
     }
     let mut disk = log(12);
     let (_, offset) = *batches(&disk, segment(1)).last().unwrap();
@@ -93,7 +94,7 @@ fn every_damaged_batch_is_named_with_its_groups() {
 }
 
 #[test]
-fn of_several_lost_batches_nobody_knows_whose_they_were() {
+fn consecutive_lost_batches_are_reported_as_unexplained() {
     let mut disk = log(12);
     let places = batches(&disk, segment(1));
     for (_, offset) in &places[11..13] {
@@ -101,8 +102,8 @@ fn of_several_lost_batches_nobody_knows_whose_they_were() {
     }
     let finding = only(&mut disk);
     assert_eq!(finding.fault, Fault::Batches { first: places[11].0, last: places[12].0, explained: false });
-    // They were of groups 1 and 2. The last batch is of group 3, and its echo says how group 2 stood. Its entry doesn't say
-    // that those of group 3 before it were not replaced.
+    // The lost batches belonged to groups 1 and 2. The last batch belongs to group 3, and its echo gives the state of
+    // group 2. Its entry does not prove that the earlier entries of group 3 were not replaced.
     assert_eq!(
         (finding.touched, finding.lost, finding.limited),
         (None, vec![GroupId(2), GroupId(3)], vec![GroupId(1), GroupId(2), GroupId(3)])
@@ -110,9 +111,10 @@ fn of_several_lost_batches_nobody_knows_whose_they_were() {
     assert_eq!(read(&mut disk, WAL).unwrap().recovered.groups[0].limit, DiskLoss::Amnesia);
 }
 
-/// Below the last checkpoint a start reads nothing: only here, or when the entries are wanted, is it noticed.
+/// Startup does not read the data before the last checkpoint, so only verification or a later read detects corruption
+/// there.
 #[test]
-fn damage_below_the_last_checkpoint_is_found() {
+fn corruption_before_the_last_checkpoint_is_found() {
     let mut disk = log(30);
     let (mut wal, _) = rig::open(&mut disk, true).unwrap();
     wal.close();
@@ -121,7 +123,7 @@ fn damage_below_the_last_checkpoint_is_found() {
     let whole = verified(&mut disk);
     assert_eq!((whole.entries, whole.findings), (30, vec![]));
     let (sequence, offset) = batches(&disk, segment(1))[7];
-    // In the data of the entry: then the record is gone. In the padding: then only the batch is.
+    // Corrupting the entry's data loses the record. Corrupting the padding only invalidates the batch.
     for (at, lost) in [(300, vec![GroupId(3)]), (4000, vec![])] {
         flip(&mut disk, segment(1), offset + at);
         let finding = only(&mut disk);
@@ -132,7 +134,7 @@ fn damage_below_the_last_checkpoint_is_found() {
     }
 }
 
-/// Puts the checksum of the one-block batch at `at` right again.
+/// Recomputes the checksum of the one-block batch at `at`.
 fn seal(disk: &mut SimDisk, path: FilePath, at: usize) {
     disk.damage(path, |bytes| {
         let start = crc32c::crc32c(&[&bytes[32..48], &(at as u64).to_le_bytes()[..]].concat());
@@ -143,12 +145,12 @@ fn seal(disk: &mut SimDisk, path: FilePath, at: usize) {
     });
 }
 
-/// A batch that was written whole with a record that was wrong already: as if memory had failed before the write.
+/// The batch's checksum covers a record that was already corrupt, as after a memory error before the write.
 #[test]
-fn a_record_of_a_whole_batch_that_does_not_hold_is_found() {
+fn corrupt_record_in_an_intact_batch_is_found() {
     let mut disk = log(12);
     let (sequence, offset) = *batches(&disk, segment(1)).last().unwrap();
-    // Behind the header, an echo and the record's header: in the entry's data.
+    // Flip a bit in the entry's data, after the batch header, one echo and the record header.
     flip(&mut disk, segment(1), offset + 64 + 48 + 200);
     seal(&mut disk, segment(1), offset as usize);
     let finding = only(&mut disk);
@@ -156,9 +158,10 @@ fn a_record_of_a_whole_batch_that_does_not_hold_is_found() {
     assert_eq!((finding.offset, finding.lost), (offset + 64 + 48, vec![GroupId(3)]));
 }
 
-/// A log whose front was given up: what its first batches were no sequence tells, but that something stood there does.
+/// Once the oldest segments are freed, sequence numbers do not show how many batches are missing at the start of the
+/// log. The gap at the start of the first segment still shows that batches were lost.
 #[test]
-fn the_first_batches_of_a_log_without_its_front_are_missed() {
+fn lost_first_batch_is_found_after_old_segments_were_freed() {
     let mut disk = SimDisk::new();
     disk.execute(IoOp::MakeDirectory(Directory::Wal(WAL))).unwrap();
     let golden = include_bytes!("golden/v2-segment.bin");
@@ -174,12 +177,13 @@ fn the_first_batches_of_a_log_without_its_front_are_missed() {
         (finding.offset, finding.fault),
         (BATCHES_OFFSET, Fault::Batches { first: last, last, explained: false })
     );
-    assert_eq!((finding.touched, finding.limited), (None, vec![]), "a start begins behind it");
+    assert_eq!((finding.touched, finding.limited), (None, vec![]), "recovery starts after the loss");
 }
 
-/// Two batches of the same group, on either side of the checkpoint: a start limits it for the later one alone.
+/// Two batches of one group are corrupt, on either side of the checkpoint. Only the later batch makes startup restrict
+/// the group.
 #[test]
-fn a_limit_is_told_of_the_damage_that_a_start_sees() {
+fn restriction_is_attributed_only_to_corruption_that_startup_reads() {
     let mut disk = log(30);
     let (mut wal, _) = rig::open(&mut disk, true).unwrap();
     wal.close();
@@ -193,7 +197,7 @@ fn a_limit_is_told_of_the_damage_that_a_start_sees() {
     let file = wal.segment();
     drop(wal);
     let (_, early) = batches(&disk, segment(1))[7];
-    // Behind the opening one.
+    // This is the batch after the opening batch.
     let second = BatchSeq(last.0 + 2);
     let late = batches(&disk, file).iter().find(|(sequence, _)| *sequence == second).unwrap().1;
     flip(&mut disk, segment(1), early + 300);
@@ -205,7 +209,7 @@ fn a_limit_is_told_of_the_damage_that_a_start_sees() {
 }
 
 #[test]
-fn headers_and_files_are_looked_at_too() {
+fn corrupt_headers_and_missing_files_are_reported() {
     let mut disk = log(45);
     for copy in [0, 1] {
         let at = copy * BLOCK_BYTES as u64;
@@ -217,7 +221,7 @@ fn headers_and_files_are_looked_at_too() {
     for at in [300, 300 + BLOCK_BYTES as u64] {
         flip(&mut disk, segment(1), at);
     }
-    // Segment 2 is made ahead, continues it, and a start can't go on.
+    // Segment 2 was prepared in advance and refers to this segment, so startup fails.
     let refused = WalError::HeaderDamaged { file: segment(1) };
     assert_eq!(only(&mut disk).fault, Fault::Refused(refused.clone()));
     assert_eq!(inspect(&mut disk, WAL).unwrap_err(), refused);
@@ -228,9 +232,9 @@ fn headers_and_files_are_looked_at_too() {
     assert_eq!(only(&mut disk).fault, Fault::Refused(WalError::Missing { wal: WAL }));
 }
 
-/// A segment below the checkpoint that is gone: its groups are named, and a start doesn't see it.
+/// A segment before the checkpoint is missing. Verification reports its groups, although startup finds no lost batches.
 #[test]
-fn a_segment_that_is_gone_is_missed() {
+fn missing_segment_is_reported_with_its_groups() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = rig::open(&mut disk, false).unwrap();
     wal.record_creation(GroupId(1), REPLICA, &rig::configuration());
@@ -250,7 +254,7 @@ fn a_segment_that_is_gone_is_missed() {
     let gone = findings.iter().find(|finding| matches!(finding.fault, Fault::File(WalError::SegmentMissing { .. })));
     assert_eq!(gone.map(|finding| &finding.lost[..]), Some(&[GroupId(1), GroupId(2)][..]), "{findings:#?}");
 
-    // A start goes on, and what it limits is durable before anybody hears of it.
+    // Startup succeeds, and its restrictions are durable before it returns.
     let (_, recovered) = rig::open(&mut disk, true).unwrap();
     assert!(recovered.damage.is_empty() && recovered.groups.iter().all(|group| group.limit != DiskLoss::None));
     let mut limited = Vec::new();
@@ -266,9 +270,9 @@ fn a_segment_that_is_gone_is_missed() {
     assert_eq!(limited, [GroupId(1), GroupId(2)]);
 }
 
-/// The log's writer goes on between any two operations of who looks: nothing is called damaged.
+/// The log is written between any two operations of the tool. The tool must not report corruption.
 #[test]
-fn a_log_that_is_being_written_is_whole() {
+fn concurrent_writes_are_not_reported_as_corruption() {
     struct Live {
         disk: SimDisk,
         wal: Wal,
@@ -305,12 +309,12 @@ fn a_log_that_is_being_written_is_whole() {
         let now = verified(&mut live);
         assert_eq!((now.findings, now.last), (vec![], live.wal.released()), "seed {seed}");
     }
-    assert!(recycled > 0, "segments were given up meanwhile");
+    assert!(recycled > 0, "segments were freed during the test");
     assert_eq!(complained, 0);
 }
 
 #[test]
-fn states_of_files_are_told() {
+fn inspect_reports_the_state_of_each_file() {
     let mut disk = log(45);
     let states: Vec<_> = inspect(&mut disk, WAL).unwrap().segments.iter().map(|s| s.state).collect();
     assert_eq!(states[..2], [SegmentState::InUse, SegmentState::Ahead]);
@@ -335,7 +339,7 @@ fn states_of_files_are_told() {
 }
 
 #[test]
-fn a_dump_is_what_was_recorded_in_order() {
+fn dump_returns_the_records_in_order() {
     let mut disk = log(9);
     let mut seen = Vec::new();
     let filter = DumpFilter { from: BatchSeq(4), ..DumpFilter::default() };
@@ -353,7 +357,7 @@ fn a_dump_is_what_was_recorded_in_order() {
     let expected =
         ["segment 1", "batch 4", "echo 1", "Group", "batch 5", "echo 2", "Group", "batch 6"].map(str::to_owned);
     assert_eq!(seen, expected);
-    // A batch that is not whole leaves a gap.
+    // A corrupt batch appears as a gap.
     let (_, offset) = batches(&disk, segment(1))[5];
     flip(&mut disk, segment(1), offset + 100);
     let mut gaps = Vec::new();

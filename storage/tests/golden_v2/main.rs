@@ -1,7 +1,7 @@
-//! The bytes of version 2, fixed for ever: a fixed scenario is written as the golden files hold it, and these are read as
-//! what it meant. `golden.rs` does the same for version 1, which is only read.
+//! Golden files for format version 2. A fixed scenario must produce exactly these bytes, and reading the bytes must
+//! produce the scenario's state. `golden.rs` covers version 1, which is only read.
 //!
-//! A change here is a new format version, not a new golden file.
+//! Never update a golden file. A change to these bytes requires a new format version.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod moves;
@@ -25,7 +25,7 @@ use rig::{entry, segment, settle};
 use std::time::Duration;
 
 const SEGMENT: &[u8] = include_bytes!("../golden/v2-segment.bin");
-/// The segment after it, of another start.
+/// The following segment, which a restart created.
 const RESTART: &[u8] = include_bytes!("../golden/v2-restart.bin");
 const MANIFEST: &[u8] = include_bytes!("../golden/v2-manifest.bin");
 const SEGMENT_WRITER_AT: usize = 128;
@@ -88,7 +88,7 @@ fn fill(wal: &mut Wal, disk: &mut SimDisk, index: u64, bytes: usize) {
     settle(wal, disk);
 }
 
-/// The log that the golden segments are. Its first segment is full and given up.
+/// Writes the log that the golden segments were taken from. Its first segment is filled and then freed.
 fn written() -> SimDisk {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, config(false, 0x600), 42).unwrap();
@@ -124,10 +124,10 @@ fn written() -> SimDisk {
     wal.record_state(AMNESIAC.0, AMNESIAC.1, StateChange { limit, reset: true, ..StateChange::default() });
     wal.record_removal(GONE.0, GONE.1);
     settle(&mut wal, &mut disk);
-    // Term and vote alone.
+    // A record with only a term and a vote.
     wal.record_group(BOUND.0, BOUND.1, Some(voted(0x54)), (&[], &[]));
     settle(&mut wal, &mut disk);
-    // Checkpoints, and what of the first segment still counts is recorded again.
+    // Trigger checkpoints and the relocation of the first segment's live records.
     for index in 6..=8 {
         fill(&mut wal, &mut disk, index, 5 << 10);
     }
@@ -151,7 +151,7 @@ fn content(disk: &SimDisk, number: u64) -> Vec<u8> {
     bytes[..end].to_vec()
 }
 
-/// The golden files say who wrote them; a later program writes the same under its own name.
+/// Replaces the writer version in a golden file with this program's version. All other data must stay the same.
 fn signed_by_this(golden: &[u8], writer_at: usize) -> Vec<u8> {
     let this = Writer::this().0.map(u16::to_le_bytes).concat();
     let mut bytes = golden.to_vec();
@@ -167,7 +167,7 @@ fn writer_block_end(writer_at: usize) -> usize {
     if writer_at == SEGMENT_WRITER_AT { 2 * BLOCK_BYTES } else { BLOCK_BYTES }
 }
 
-/// Puts the checksum of a header or manifest right.
+/// Recomputes the checksum of a segment header or a manifest.
 fn sign(block: &mut [u8]) {
     block[12..16].fill(0);
     let checksum = crc32c::crc32c(block);
@@ -180,7 +180,7 @@ fn manifest_written() -> Vec<u8> {
     disk.content(MANIFEST_FILE).unwrap().to_vec()
 }
 
-/// A log of these segments, each as long as it was.
+/// Builds a log from these segments, padding each to its original length.
 fn log_of(segments: &[(u64, &[u8])]) -> SimDisk {
     let mut disk = SimDisk::new();
     disk.execute(IoOp::MakeDirectory(Directory::Wal(rig::WAL))).unwrap();
@@ -194,19 +194,19 @@ fn log_of(segments: &[(u64, &[u8])]) -> SimDisk {
 }
 
 #[test]
-fn the_scenario_is_written_byte_for_byte() {
+fn scenario_matches_the_golden_files() {
     let disk = written();
     let files = disk.paths(Directory::Wal(rig::WAL));
     let segments: Vec<_> = files.into_iter().filter(|path| matches!(path.name, FileName::Segment(_))).collect();
-    assert_eq!(segments, [2, 4].map(segment), "the first one is given up, the next one not ready yet");
-    // To make the files of a new version: write these three, and look at every byte.
+    assert_eq!(segments, [2, 4].map(segment), "segment 1 is freed, and the next one is not ready");
+    // To create the files for a new version, save these three values and review every byte.
     assert!(content(&disk, 2) == signed_by_this(SEGMENT, SEGMENT_WRITER_AT), "v2-segment.bin");
     assert!(content(&disk, 4) == signed_by_this(RESTART, SEGMENT_WRITER_AT), "v2-restart.bin");
     assert!(manifest_written() == signed_by_this(MANIFEST, MANIFEST_WRITER_AT), "v2-manifest.bin");
 }
 
 #[test]
-fn what_version_2_wrote_is_read() {
+fn version_2_log_can_be_read() {
     let mut disk = log_of(&[(2, SEGMENT)]);
     let (held, recovered) = rig::state(&mut disk).unwrap();
     let stats = recovered.stats;
@@ -216,7 +216,7 @@ fn what_version_2_wrote_is_read() {
     let (again, recovered) = rig::state(&mut restarted).unwrap();
     assert_eq!((again, recovered.promise), (held.clone(), Duration::from_nanos(0x0102_0304_0506)));
     assert_eq!((recovered.stats.last, recovered.stats.clean), (BatchSeq(30), true));
-    // The same from the log's first batch on, as if no checkpoint could be read.
+    // Corrupt the first batch of the newest checkpoint in each segment, so that recovery has to start earlier.
     restarted.damage(segment(4), |bytes| bytes[16384] ^= 1);
     restarted.damage(segment(2), |bytes| bytes[86016] ^= 1);
     let (_, recovered) = rig::state(&mut restarted).unwrap();
@@ -248,12 +248,12 @@ fn what_version_2_wrote_is_read() {
 }
 
 #[test]
-fn a_version_to_come_is_refused_with_who_wrote_it_and_what_reads_it() {
+fn future_version_is_rejected_with_the_required_release() {
     let mut to_come = SEGMENT.to_vec();
     for block in to_come[..2 * BLOCK_BYTES].chunks_mut(BLOCK_BYTES) {
         block[8] = 3;
         block[SEGMENT_WRITER_AT..SEGMENT_WRITER_AT + 6].copy_from_slice(&[1, 0, 7, 0, 4, 0]);
-        // What the writer's version uses of what is reserved today.
+        // The future version uses a byte that is currently reserved.
         block[200] = 1;
         sign(block);
     }

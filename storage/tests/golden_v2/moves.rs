@@ -1,4 +1,4 @@
-//! The bytes of groups that move between the logs of a node.
+//! Golden tests for the records of groups that move between the logs of a node.
 
 use crate::places::{batches, number, records};
 use crate::{SEGMENT_WRITER_AT, config, content, entry, log_of, rig, settle, signed_by_this, stop};
@@ -29,12 +29,12 @@ fn written() -> Vec<u8> {
 }
 
 #[test]
-fn moves_are_written_byte_for_byte() {
+fn move_records_match_the_golden_file() {
     assert!(written() == signed_by_this(MOVES, SEGMENT_WRITER_AT));
 }
 
 #[test]
-fn moves_mean_what_they_meant() {
+fn golden_move_records_are_recovered() {
     let (held, recovered) = rig::state(&mut log_of(&[(1, MOVES)])).unwrap();
     assert_eq!(held.groups.iter().map(|held| held.group).collect::<Vec<_>>(), [CAME.0]);
     assert_eq!(held.groups[0].entries, [entry(4, 1, b"came")]);
@@ -45,7 +45,7 @@ fn moves_mean_what_they_meant() {
 }
 
 #[test]
-fn moves_stand_where_the_format_says() {
+fn move_records_match_the_documented_offsets() {
     let n = |at: usize, len: usize| number(MOVES, at, len);
     let all: Vec<_> = batches(MOVES).iter().flat_map(|batch| records(MOVES, batch.at)).collect();
     let moves: Vec<_> = all.iter().filter(|(kind, _)| *kind >= 10).collect();
@@ -58,14 +58,14 @@ fn moves_stand_where_the_format_says() {
         (10, [40, 0xc, 3, 7, 0x104, 0]),
     ];
     assert_eq!(found, expected);
-    // Echoes, in the order in which the groups were touched: one that came, one that moved away, one on its way.
+    // The echoes are in the order in which the groups were touched: moved in, moved away, and arriving.
     let echo = |batch: usize, place: usize| batches(MOVES)[batch].at + 64 + 48 * place;
     let fields = |at: usize| [0, 8, 16, 24, 32, 40].map(|place| n(at + place, 8));
     assert_eq!(fields(echo(2, 1)), [0xb, 2, 0, 0, 1 << 63 | 4, 1], "not here yet");
     assert_eq!(fields(echo(3, 0)), [0xb, 2, 0, 0, 4, 1]);
     assert_eq!(fields(echo(3, 1)), [0xa, 1, u64::MAX - 2, 0, 0, 0x103 << 32 | 0x10]);
     assert_eq!(fields(echo(3, 2)), [0xc, 3, 0, 0, 1 << 63, 0]);
-    // Items of the checkpoint: a group that came, one on its way, one that moved away.
+    // The checkpoint has items for the group that moved in, the arriving group, and the group that moved away.
     let parts = all.iter().filter(|(kind, _)| *kind == 9);
     let items: Vec<u8> = parts.flat_map(|(_, at)| MOVES[at + 24..at + n(*at, 4) as usize].to_vec()).collect();
     let (mut found, mut at) = (Vec::new(), 0);
@@ -85,7 +85,7 @@ fn moves_stand_where_the_format_says() {
     );
 }
 
-/// Writes the golden file anew: only while version 2 is not released.
+/// Regenerates the golden file. Never do this for a format version that has been released.
 #[test]
 #[ignore = "writes a file of the repository"]
 fn write_the_golden_file() {

@@ -1,9 +1,9 @@
-//! The fields of the golden files at the places FORMAT.md gives, read without the crate's own decoder.
+//! Checks the fields of the golden files at the offsets in FORMAT.md, without using the crate's decoder.
 
 use crate::{MANIFEST, RESTART, SEGMENT, rig};
 use raftyard_storage::io::BLOCK_BYTES;
 
-/// Where a batch stands.
+/// The byte range of a batch.
 pub(crate) struct BatchIn {
     pub(crate) at: usize,
     pub(crate) end: usize,
@@ -25,14 +25,14 @@ pub(crate) fn batches(bytes: &[u8]) -> Vec<BatchIn> {
     found
 }
 
-/// The bytes with four at each of these places zero.
+/// Returns a copy of `bytes` with the four bytes at each of these offsets set to zero.
 fn zeroed(bytes: &[u8], places: &[usize]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     places.iter().for_each(|at| bytes[*at..at + 4].fill(0));
     bytes
 }
 
-/// Where the records of the batch at `at` start: their kinds and places.
+/// Returns the kind and offset of each record of the batch at `at`.
 pub(crate) fn records(bytes: &[u8], at: usize) -> Vec<(u8, usize)> {
     let mut record = at + 64 + usize::try_from(number(bytes, at + 32, 4)).unwrap();
     let end = record + usize::try_from(number(bytes, at + 36, 4)).unwrap();
@@ -46,7 +46,7 @@ pub(crate) fn records(bytes: &[u8], at: usize) -> Vec<(u8, usize)> {
 }
 
 #[test]
-fn headers_and_batches_stand_where_the_format_says() {
+fn headers_and_batches_match_the_documented_offsets() {
     let n = |at: usize, len: usize| number(SEGMENT, at, len);
     assert_eq!(&SEGMENT[..8], b"RYSEGMNT");
     assert_eq!((n(8, 2), n(10, 2), n(16, 8), n(24, 8)), (2, 0, 2, rig::SEGMENT_BYTES));
@@ -85,7 +85,7 @@ fn headers_and_batches_stand_where_the_format_says() {
     assert_eq!(flags(SEGMENT), [vec![0; 14], vec![2]].concat());
     assert_eq!(flags(RESTART), [1, 0, 0, 0, 0, 2]);
     let first: Vec<u64> = batches(SEGMENT).iter().map(|b| n(b.at + 48, 8)).collect();
-    assert_eq!(first, [vec![1; 11], vec![2; 4]].concat(), "the first segment is given up when all of it is elsewhere");
+    assert_eq!(first, [vec![1; 11], vec![2; 4]].concat(), "the first segment is freed after its relocation");
     let m = |at: usize, len: usize| number(MANIFEST, at, len);
     assert_eq!((&MANIFEST[..8], m(8, 2), m(10, 2), m(16, 8), m(24, 8)), (&b"RYMANIFS"[..], 2, 0, 1, 0x77));
     assert_eq!(m(12, 4), u64::from(crc32c::crc32c(&zeroed(MANIFEST, &[12]))));
@@ -93,9 +93,9 @@ fn headers_and_batches_stand_where_the_format_says() {
     assert_eq!((m(56, 8), m(64, 2), m(66, 2)), (1 << 16, 0, 0x101));
 }
 
-/// Every kind of record, echo and item.
+/// Covers the kinds of records and echoes, except for moves and checkpoints.
 #[test]
-fn records_stand_where_the_format_says() {
+fn records_match_the_documented_offsets() {
     let n = |at: usize| number(SEGMENT, at, 8);
     let all: Vec<(u8, usize)> = batches(SEGMENT).iter().flat_map(|batch| records(SEGMENT, batch.at)).collect();
     for (_, at) in &all {
@@ -137,7 +137,7 @@ fn records_stand_where_the_format_says() {
     assert_eq!((head(moved), n(moved + 48), n(moved + 56), n(moved + 64)), ((0, 2, 0xa, 1), 2, 3, 5));
     assert_eq!((n(moved + 72), SEGMENT[moved + 84], n(moved + 88)), (4, 1, 5), "an empty entry, then another");
     assert_eq!(head(of(7)[0]), (0, 0, 0xe, 5));
-    let [begins, one, two] = of(8)[..] else { panic!("an empty piece, with which it begins, and two more") };
+    let [begins, one, two] = of(8)[..] else { panic!("expected an empty chunk and two data chunks") };
     assert_eq!((head(begins).0, n(begins + 32), n(begins + 48), number(SEGMENT, begins, 4)), (0, 1, 0, 56));
     assert_eq!((head(one), n(one + 32), n(one + 40), n(one + 48)), ((0, 0, 0xa, 1), 1, 4, 0));
     assert_eq!(
@@ -145,16 +145,16 @@ fn records_stand_where_the_format_says() {
         (&b"machine "[..], 8, &b"state"[..])
     );
 
-    // Echoes of the batch before: a limited replica's bound, a replica nobody knows anything of, one that is gone.
+    // The echoes of the previous batch: a replica with a bound, a replica with amnesia, and a removed replica.
     let echoes = batches(SEGMENT)[5].at + 64;
     assert_eq!([0, 8, 16, 24, 32, 40].map(|place| n(echoes + place)), [0xc, 3, 5, 0x31, 0x53, 1 << 63 | 0x52]);
     assert_eq!([0, 8, 16, 24, 32, 40].map(|place| n(echoes + 48 + place)), [0xd, 4, u64::MAX - 1, 0, 0, 0]);
     assert_eq!([0, 8, 16, 24, 32, 40].map(|place| n(echoes + 96 + place)), [0xe, 5, u64::MAX, 0, 0, 0]);
 }
 
-/// A checkpoint of three parts, the first of which cuts an item.
+/// The checkpoint has three parts, and the first part ends with a split item.
 #[test]
-fn checkpoints_stand_where_the_format_says() {
+fn checkpoints_match_the_documented_offsets() {
     let parts: Vec<usize> =
         batches(SEGMENT)[11..14].iter().map(|batch| records(SEGMENT, batch.at)[0]).map(|(_, at)| at).collect();
     assert_eq!(parts.iter().map(|at| SEGMENT[at + 5]).collect::<Vec<_>>(), [1 | 4, 0, 2], "first and cut, last");
@@ -174,7 +174,8 @@ fn checkpoints_stand_where_the_format_says() {
     let n = |at: usize| number(&items, at, 8);
     let count = |at: usize, place: usize| number(&items, at + place, 4);
     let kept = found[0].1;
-    // Runs of terms, of entries, configurations, pieces; a snapshot; and then as in a state record.
+    // The counts of term runs, entry runs, configurations and chunks, then the snapshot flag, then the state record's
+    // body.
     assert_eq!([8, 12, 16, 20].map(|place| count(kept, place)), [2, 1, 0, 2]);
     assert_eq!((n(kept + 24), n(kept + 32), n(kept + 40), count(kept, 108)), (1, 0xa, 1, 24 + 48));
     let terms = kept + 32 + 120 + 72;
@@ -189,7 +190,7 @@ fn checkpoints_stand_where_the_format_says() {
     assert_eq!((n(gone + 8), n(gone + 16), n(promise + 8), n(peer + 8)), (0xe, 5, 0x600, 0x12));
     assert_eq!(n(peer + 16), 0x0123_4567_89ab_cdef);
     assert_eq!([8, 16, 24, 32, 40, 48].map(|place| n(end + place)), [2, 86016, 21, 2, 61440, 17]);
-    // Entries in the batch that an item begins in are named by their place in it.
+    // Records in the batch in which an item starts are addressed by their offset within that batch.
     let here = records(SEGMENT, batches(SEGMENT)[7].at);
     let item = here[1].1 + 24 + usize::try_from(number(SEGMENT, here[1].1 + 24, 4)).unwrap();
     assert_eq!((number(SEGMENT, item + 4, 4), number(SEGMENT, item + 32, 8)), (1, 0xb));

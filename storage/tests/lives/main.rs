@@ -1,7 +1,8 @@
-//! Random lives of one log: every kind of record over a few dozen groups, limits that change from start to start, checkpoints and
-//! emptied segments all the time, and an end at any operation. After each start it holds what a plain model says.
+//! Randomised tests of one log. Each run writes many kinds of records for a few dozen groups, changes the limits at
+//! every restart, triggers frequent checkpoints and garbage collection, and crashes at random operations. After each
+//! restart, the log must match a simple model.
 //!
-//! `RAFTYARD_LIVES` says how many lives, `RAFTYARD_LIFE` which one alone.
+//! `RAFTYARD_LIVES` sets the number of runs. `RAFTYARD_LIFE` selects a single run by its seed.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod model;
@@ -36,17 +37,17 @@ struct Life {
     random: Random,
     groups: u64,
     model: Model,
-    /// What the log holds if it ends with that batch.
+    /// The expected state if the log ends with the given batch.
     after: BTreeMap<BatchSeq, Model>,
     released: BatchSeq,
     initialised: bool,
     saving: Option<Saving>,
-    /// Operations until the end of this start.
+    /// The number of operations until the next crash.
     left: u64,
     seen: Seen,
 }
 
-/// What lives went through, so that a test can tell that it tests something.
+/// Counts the situations that the runs encountered, so that the test can check its own coverage.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     starts: u64,
@@ -54,9 +55,9 @@ struct Seen {
     clean: u64,
     given_up: u64,
     tears: u64,
-    /// Records that came while the log had no room.
+    /// Records that were added although `has_room` was false.
     unasked: u64,
-    /// Segments that are longer than they are now made.
+    /// Segments that are longer than the current `segment_bytes`.
     longer: u64,
 }
 
@@ -65,7 +66,7 @@ impl Disk for Life {
         match self.left {
             ENDED => return Err(IoError { operation: "after the end", errno: 5 }),
             0 => {
-                // Begun and never ended.
+                // The operation starts but never completes.
                 self.disk.submit(IoId(u64::MAX), op);
                 self.left = ENDED;
                 return Err(IoError { operation: "after the end", errno: 5 });
@@ -97,7 +98,7 @@ impl Life {
         choices[self.random.below(choices.len() as u64) as usize]
     }
 
-    /// Limits of their own for each start; often the largest entry that is allowed with them.
+    /// Chooses random limits for one startup, often with the largest entry size that they allow.
     fn config(&mut self) -> WalConfig {
         let mut config = WalConfig {
             segment_bytes: self.one_of(&[1, 1, 2, 3]) * rig::SEGMENT_BYTES,
@@ -116,7 +117,8 @@ impl Life {
         config
     }
 
-    /// One start, some work, and an end after so many operations, if it lives that long. An error is a broken promise.
+    /// Opens the log, does some work, and crashes after at most `operations` operations. An error means that a
+    /// guarantee was violated.
     fn start(&mut self, operations: u64) -> Result<(), String> {
         self.left = operations;
         let (config, seed) = (self.config(), self.random.next());
@@ -146,7 +148,7 @@ impl Life {
         Ok(())
     }
 
-    /// What came back is what the log held after some batch, and not before the last one released.
+    /// Checks that the recovered state matches the model after some batch, at or after the last released batch.
     fn judge(&mut self, wal: &Wal) -> Result<(), String> {
         let (found, _) = rig::state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
         let (released, _) = self.after.range(..=self.released).next_back().unwrap();
@@ -173,7 +175,7 @@ impl Life {
         let stops = self.random.below(3) == 0;
         while self.left > 0 {
             for _ in 0..self.random.below(8).min(records) {
-                // As programs do that write without a core, and as they did.
+                // Occasionally record without space, as callers that write without a core may do.
                 if !wal.has_room() && (self.random.below(20) > 0 || wal.failure().is_some()) {
                     break;
                 }
@@ -196,7 +198,7 @@ impl Life {
                 }
                 still += 1;
                 if still > 10_000 {
-                    return Err("it stands still".into());
+                    return Err("the log has stalled".into());
                 }
                 continue;
             }
@@ -215,7 +217,7 @@ impl Life {
         Ok(())
     }
 
-    /// Records something of some group, in the log and in the model.
+    /// Adds a random record for a random group to both the log and the model.
     fn record(&mut self, wal: &mut Wal) {
         if self.saving.is_some() && self.random.below(3) == 0 {
             return self.save(wal);
@@ -256,11 +258,11 @@ impl Life {
         }
     }
 
-    /// Entries behind the log, or in the place of its last ones.
+    /// Appends entries, or replaces the last entries of the log.
     fn write(&mut self, wal: &mut Wal, held: &Held) {
         let replaces = self.random.below(4) == 0;
         let newest = held.hard_state.term.0.max(held.last().term.0);
-        // Whoever replaces entries has a higher term than they.
+        // Replacement entries always have a higher term than the entries that they replace.
         let term = if replaces { newest + 1 } else { newest.max(1) + self.random.below(2) };
         let first =
             if replaces { held.last().index.0.saturating_sub(2).max(held.base.index.0) } else { held.last().index.0 };
@@ -286,7 +288,7 @@ impl Life {
         self.model.begin(held.group, base, configuration(), false);
     }
 
-    /// A snapshot from elsewhere takes the place of the log.
+    /// Replaces the log with a snapshot from another node.
     fn reset(&mut self, wal: &mut Wal, held: &Held) {
         let (index, term) = (held.last().index.0 + self.random.below(4), held.last().term.0 + 1);
         let base = LogPosition { index: LogIndex(index), term: Term(term) };
@@ -295,7 +297,7 @@ impl Life {
         self.model.begin(held.group, base, configuration(), true);
     }
 
-    /// Entries can't be read any more. What fills the place is newer.
+    /// Records that entries are unreadable, and raises the term so that their replacements are newer.
     fn lose(&mut self, wal: &mut Wal, held: &Held) {
         let first = LogIndex(held.last().index.0.saturating_sub(self.random.below(6)));
         let newest = held.hard_state.term.0.max(held.last().term.0);
@@ -306,7 +308,7 @@ impl Life {
         self.model.write(held.group, hard_state, &[]);
     }
 
-    /// The next piece of a snapshot, or that it is kept from now on.
+    /// Records the next chunk of the snapshot, or makes the completed snapshot the group's snapshot.
     fn save(&mut self, wal: &mut Wal) {
         let Saving { group, replica, position, bytes, recorded } = self.saving.take().unwrap();
         let here = self.model.groups.get(&group).filter(|held| held.replica == replica);
@@ -341,7 +343,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_log_holds_what_was_recorded_whatever_its_life() {
+fn log_matches_the_model_after_random_crashes() {
     let seeds = match number("RAFTYARD_LIFE") {
         Some(seed) => seed..seed + 1,
         None => 0..number("RAFTYARD_LIVES").unwrap_or(60),
@@ -369,7 +371,7 @@ fn a_log_holds_what_was_recorded_whatever_its_life() {
     assert!(number("RAFTYARD_LIFE").is_some() || met.iter().all(|times| *times > 0), "{all:?}");
 }
 
-/// Each bug that is planted in the log must be found by lives of this kind: otherwise they prove nothing.
+/// Checks that these runs detect each bug that is planted in the log.
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {

@@ -1,5 +1,4 @@
-//! What a log must hold, said as plainly as can be: of each group what was recorded last. It knows no batches, no segments and no
-//! disk.
+//! A minimal model of a log's contents: the last recorded state of each group. It has no batches, segments or disk.
 
 #![allow(unreachable_pub, reason = "main.rs uses it")]
 
@@ -52,7 +51,7 @@ impl Model {
         self.gone.insert(group, held.replica);
     }
 
-    /// Entries take the place of those from the first one's index on.
+    /// Replaces the group's entries starting at the first new entry's index.
     pub fn write(&mut self, group: GroupId, hard_state: Option<HardState>, entries: &[Entry]) {
         let held = self.held(group);
         held.hard_state = hard_state.unwrap_or(held.hard_state);
@@ -62,7 +61,7 @@ impl Model {
         }
     }
 
-    /// The log begins after this position, with these members.
+    /// Sets the log's base and the members as of that base.
     pub fn begin(&mut self, group: GroupId, base: LogPosition, configuration: Configuration, reset: bool) {
         let held = self.held(group);
         held.entries.retain(|entry| entry.index > base.index && !reset);
@@ -77,7 +76,7 @@ impl Model {
         self.held(group).limit = limit;
     }
 
-    /// The entries from `first` on are lost: the replica is limited to the newest position that it had.
+    /// Drops the entries from `first` on, and restricts the replica with its newest position as the bound.
     pub fn lose(&mut self, group: GroupId, first: LogIndex) {
         let held = self.held(group);
         let last = held.last();
@@ -87,7 +86,7 @@ impl Model {
             limit => limit,
         };
         if first <= held.base.index {
-            // Nothing is left that the log could begin with, but for its first members. No entry makes others here.
+            // The whole log is dropped, except for its initial members. This test has no configuration entries.
             (held.base, held.snapshot) = (LogPosition::default(), None);
             held.entries.clear();
         }

@@ -1,5 +1,5 @@
-//! A log as it lies on its disk, taken apart: where its batches are, whom each of them touched, and what all of them up
-//! to each one add up to.
+//! A parsed image of a log on disk: the location of each batch, the groups that it touched, and the expected state
+//! after it.
 
 use super::memory::MemDisk;
 use super::{Model, State, WAL};
@@ -21,7 +21,7 @@ pub struct Batch {
     pub sequence: BatchSeq,
     pub durable_upto: BatchSeq,
     pub after_loss: bool,
-    /// Whose records are in it.
+    /// The groups that have records in this batch.
     pub touched: BTreeSet<GroupId>,
     pub kinds: BTreeSet<&'static str>,
 }
@@ -31,15 +31,15 @@ pub struct Image {
     pub disk: MemDisk,
     pub model: Model,
     pub whole: Recovered,
-    /// By sequence, without a gap.
+    /// Ordered by sequence number, without gaps.
     pub batches: Vec<Batch>,
     pub headers: Vec<(FilePath, SegmentHeader)>,
-    /// What all batches up to each sequence add up to; the same without compaction.
+    /// The expected state after each sequence number. `uncompacted` is the same but ignores compaction.
     pub states: Vec<State>,
     pub uncompacted: Vec<State>,
 }
 
-/// Other bytes at a place.
+/// Bytes to overwrite at an offset in a file.
 #[derive(Clone, Debug)]
 pub struct Change {
     pub file: FilePath,
@@ -47,11 +47,11 @@ pub struct Change {
     pub bytes: Vec<u8>,
 }
 
-/// What a change hit.
+/// The structures that a change corrupted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
     pub lost: BTreeSet<BatchSeq>,
-    /// A copy of a segment's header is not what it was; of some segment, both are.
+    /// Whether any copy of a segment header changed. `headers` is set if both copies of one header changed.
     pub header: bool,
     pub headers: bool,
 }
@@ -62,7 +62,8 @@ impl Image {
         let whole = read(&mut disk, WAL).unwrap().recovered;
         let mut headers: Vec<(FilePath, SegmentHeader)> = Vec::new();
         let mut batches = Vec::new();
-        // From the newest one back: a file that was made ahead and never written to is not of the log.
+        // Follow the chain backwards from the newest segment. A prepared file that was never used is not part of the
+        // log.
         for (path, content) in disk.files.iter().rev() {
             let next = headers.last().and_then(|(_, header)| header.previous).map(|previous| previous.number);
             let follows = |number| headers.is_empty() || next == Some(number);
@@ -94,7 +95,7 @@ impl Image {
         self.batches.get(usize::try_from(sequence.0.checked_sub(first.0)?).ok()?)
     }
 
-    /// Every block of the log that something stands in: of its headers and of its batches.
+    /// Returns every block that belongs to a header or a batch.
     pub fn blocks(&self) -> Vec<(FilePath, usize)> {
         let headers = self.headers.iter().flat_map(|(file, _)| [(*file, 0), (*file, BLOCK_BYTES)]);
         let batches = self.batches.iter().flat_map(|b| b.bytes.clone().step_by(BLOCK_BYTES).map(|at| (b.file, at)));
@@ -103,7 +104,7 @@ impl Image {
         blocks
     }
 
-    /// What stood at the places of the log's blocks at earlier times, in whatever file there was then.
+    /// Returns changes that replace each block of the log with the earlier contents of any file at the same offset.
     pub fn earlier(&self, past: &[MemDisk]) -> Vec<Change> {
         let mut earlier = Vec::new();
         for (file, at) in self.blocks() {
@@ -121,12 +122,12 @@ impl Image {
         &self.disk.files[&file][bytes]
     }
 
-    /// A change that leaves nothing but zeroes of a batch.
+    /// Returns a change that overwrites a batch with zeroes.
     pub fn without(&self, batch: &Batch) -> Change {
         Change { file: batch.file, at: batch.bytes.start, bytes: vec![0; batch.bytes.len()] }
     }
 
-    /// What changes hit: bytes that are what they were are none.
+    /// Returns the structures that the changes corrupt. Bytes that keep their value do not count.
     pub fn hit(&self, changes: &[Change]) -> Hit {
         let mut hit = Hit::default();
         let mut copies = BTreeSet::new();
@@ -155,7 +156,7 @@ impl Image {
     }
 }
 
-/// Changes a disk, and gives back what undoes it.
+/// Applies changes to a disk, and returns the changes that undo them.
 pub fn change(disk: &mut MemDisk, changes: &[Change]) -> Vec<Change> {
     let mut undo = Vec::new();
     for Change { file, at, bytes } in changes {

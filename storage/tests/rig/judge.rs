@@ -1,9 +1,12 @@
-//! What may come back of a damaged log, decided from what was recorded alone.
+//! Decides which results of recovering a corrupt log are acceptable, based only on the recorded data.
 //!
-//! Let D be the newest batch that something undamaged proves durable. The log ends before the first lost batch above D. What
-//! was recorded up to there is there, or its group is limited: a bound at or above its newest position, or amnesia. Only
-//! who was touched by a lost batch may be limited, unless nothing says who was: several lost batches in a row, the last one
-//! of a start, the last one of the log, and whatever stood before a checkpoint when no checkpoint can be read.
+//! Let D be the newest batch that an intact batch or header proves durable. The log ends before the first lost batch
+//! above D. Everything that was recorded up to that point must be recovered, or its group must be restricted, either
+//! with a bound at or above its newest position or with amnesia.
+//!
+//! A group may be restricted only if a lost batch touched it, or if the loss is unexplained. A loss is unexplained if
+//! it consists of several consecutive batches, the last batch of a process, the last batch of the log, or the freed
+//! start of a log that has no readable checkpoint.
 
 use super::image::{Hit, Image};
 use super::memory::MemDisk;
@@ -13,7 +16,7 @@ use raftyard_storage::wal::{BatchSeq, Loaded, Reading, Recovered, RecoveredGroup
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// What was found to be so.
+/// A summary of an acceptable recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Verdict {
     pub refused: bool,
@@ -22,19 +25,19 @@ pub struct Verdict {
     pub recovered: Recovered,
 }
 
-/// What is expected of a damaged log.
+/// The expected result of recovering a corrupt log.
 struct Expected<'a> {
     image: &'a Image,
     hit: &'a Hit,
-    /// The last batch that counts.
+    /// The last batch of the recovered log.
     last: BatchSeq,
-    /// Lost batches that count.
+    /// The lost batches that recovery must report.
     holes: BTreeSet<BatchSeq>,
-    /// Whether some of them are lost without a word about whom they touched.
+    /// Whether the affected groups are unknown for any lost batch.
     unexplained: bool,
 }
 
-/// Reads a damaged log and judges what comes back. With `load` every entry is read too.
+/// Reads a corrupt log and checks the result. With `load`, all entries are read too.
 pub fn judge(image: &Image, disk: &mut MemDisk, hit: &Hit, load: bool) -> Result<Verdict, String> {
     let reading = catch_unwind(AssertUnwindSafe(|| read(disk, WAL))).map_err(|_| "recovery panicked".to_string())?;
     let reading = match reading {
@@ -52,11 +55,11 @@ pub fn judge(image: &Image, disk: &mut MemDisk, hit: &Hit, load: bool) -> Result
     Ok(Verdict { refused: false, limited, holes: expected.holes.len(), recovered })
 }
 
-/// Refusals that are stated.
+/// Returns whether recovery is allowed to reject the log with this error.
 fn may_refuse(hit: &Hit, error: &WalError) -> bool {
     match error {
         WalError::HeaderDamaged { .. } => hit.headers,
-        // A whole header of another segment.
+        // The header was replaced with an intact header of another segment.
         WalError::Misplaced { .. } => true,
         _ => false,
     }
@@ -72,7 +75,7 @@ impl FlattenRef for Option<Option<Loaded>> {
     }
 }
 
-/// All entries; `None` if some can't be read, which is found where they are lost.
+/// Loads all entries. Returns `None` if an entry is unreadable because it is in a lost batch.
 fn entries(image: &Image, disk: &mut MemDisk, hit: &Hit, reading: &Reading) -> Result<Option<Loaded>, String> {
     match catch_unwind(AssertUnwindSafe(|| reading.load(disk, WAL))).map_err(|_| "reading panicked".to_string())? {
         Ok(loaded) => Ok(Some(loaded)),
@@ -116,7 +119,7 @@ impl<'a> Expected<'a> {
         }
         let told = recovered.damage.iter().any(|damage| !damage.explained);
         if recovered.damage.is_empty() != (self.holes.is_empty() && !self.unexplained) || told != self.unexplained {
-            return Err(format!("lost: {:?}, told: {:?}", self.holes, recovered.damage));
+            return Err(format!("lost: {:?}, reported: {:?}", self.holes, recovered.damage));
         }
         let truth = &self.image.states[self.last.0 as usize];
         for held in &truth.groups {
@@ -137,7 +140,7 @@ impl<'a> Expected<'a> {
         self.peers(truth, recovered)
     }
 
-    /// A replica that was there once and was removed, or never there.
+    /// Checks a recovered replica that the model does not have, because it was removed or never existed.
     fn stranger(&self, found: &RecoveredGroup) -> Result<(), String> {
         let was = |state: &State| state.groups.iter().any(|g| (g.group, g.replica) == (found.group, found.replica));
         if !self.image.states.iter().take(self.last.0 as usize + 1).any(was) {
@@ -174,7 +177,7 @@ impl<'a> Expected<'a> {
                 return Err(format!("not whole: {held:?}"));
             }
             if found.base.index > held.base.index {
-                return Err(format!("begins too late: {held:?}"));
+                return Err(format!("the base is too high: {held:?}"));
             }
             if !lost && (found.base, found.snapshot.map(|s| s.0)) != (held.base, held.snapshot.as_ref().map(|s| s.0)) {
                 return Err(format!("not as it was: {held:?}"));
@@ -182,13 +185,13 @@ impl<'a> Expected<'a> {
         }
         let now = self.last.0 as usize;
         let oldest = if found.limit == DiskLoss::None { now } else { 0 };
-        // Without the snapshot that its log began with nothing is left of it.
+        // If the snapshot at the start of the group's log is lost, the whole log is dropped.
         let forgotten = found.limit != DiskLoss::None && found.last == LogPosition::default();
         let once = forgotten || (oldest..=now).any(|at| self.is_prefix(at, found, entries));
-        if once { Ok(()) } else { Err(format!("its log never was so; now {held:?}, {entries:?}")) }
+        if once { Ok(()) } else { Err(format!("the log matches no earlier state; now {held:?}, {entries:?}")) }
     }
 
-    /// Whether a log is the beginning of what it was after a batch.
+    /// Returns whether a recovered log is a prefix of the group's log after batch `at`.
     fn is_prefix(&self, at: usize, found: &RecoveredGroup, entries: Option<&[Entry]>) -> bool {
         let same = |g: &&Held| (g.group, g.replica) == (found.group, found.replica);
         let Some(full) = self.image.uncompacted[at].groups.iter().find(same) else { return false };
@@ -212,7 +215,8 @@ impl<'a> Expected<'a> {
             && entries.is_none_or(|entries| entries.len() as u64 == found.last.index.0 - found.base.index.0)
     }
 
-    /// Peers' stores are lost with the batch that they are in: nothing repeats them.
+    /// Checks the peers. A store id may be wrong only if the batch that first recorded it is lost, or if a loss is
+    /// unexplained.
     fn peers(&self, truth: &State, recovered: &Recovered) -> Result<(), String> {
         let lost = |node| {
             let steps = self.image.model.steps.iter().filter(|(sequence, _)| *sequence <= self.last);

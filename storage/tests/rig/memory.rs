@@ -1,4 +1,4 @@
-//! A disk without any memory of what is durable: for images of logs that are damaged by the million. A copy costs little.
+//! An in-memory disk that does not track durability. It is cheap to copy, so tests can corrupt millions of log images.
 
 use raftyard_storage::io::{Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, IoResult};
 use raftyard_storage::sim::SimDisk;
@@ -14,7 +14,7 @@ pub struct MemDisk {
 }
 
 impl MemDisk {
-    /// What a reader of that disk sees now.
+    /// Copies the currently visible contents of a directory.
     pub fn of(disk: &SimDisk, directory: Directory) -> MemDisk {
         let paths = disk.paths(directory).into_iter();
         let files = paths.map(|path| (path, Arc::new(disk.content(path).unwrap().to_vec()))).collect();

@@ -1,4 +1,4 @@
-//! What the tests of the log share: a small log on a simulated disk, a workload, and what it must come back as.
+//! Shared test fixtures: a small log on a simulated disk, a workload, and a model of the expected state.
 #![allow(dead_code, unreachable_pub, missing_docs, clippy::unwrap_used, reason = "each test binary uses a part of it")]
 
 pub mod image;
@@ -16,7 +16,7 @@ use raftyard_storage::wal::{BatchSeq, Recovered, StateChange, StoreId, Wal, WalC
 pub const WAL: WalId = WalId(0);
 pub const SEGMENT_BYTES: u64 = 256 << 10;
 
-/// A log with the smallest segments, as the manifest would or would not name it.
+/// Returns settings with the smallest segments. `initialised` specifies whether the manifest lists the log.
 pub fn config(initialised: bool) -> WalConfig {
     let config = WalConfig::new(WAL).with_segment_bytes(SEGMENT_BYTES);
     WalConfig { initialised, zero_chunk_bytes: 64 << 10, ..config }
@@ -30,7 +30,7 @@ pub fn open(disk: &mut dyn Disk, initialised: bool) -> Result<(Wal, Recovered), 
     Wal::open(disk, config(initialised), 42)
 }
 
-/// What a log holds of a group, entries included.
+/// The state of one group, including its entries.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Held {
     pub group: GroupId,
@@ -50,7 +50,7 @@ impl Held {
     }
 }
 
-/// Short: of an entry its index, term, length and first byte.
+/// Prints only the index, term, length and first byte of each entry.
 impl std::fmt::Debug for Held {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let entries: Vec<_> =
@@ -61,7 +61,7 @@ impl std::fmt::Debug for Held {
     }
 }
 
-/// What a log holds.
+/// The contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub groups: Vec<Held>,
@@ -90,7 +90,7 @@ pub fn state(disk: &mut dyn Disk) -> Result<(State, Recovered), WalError> {
     Ok((State { groups, peers: recovered.peers.clone() }, recovered))
 }
 
-/// Submits and completes at once until nothing is left to do.
+/// Submits batches and executes operations synchronously until no operation remains.
 pub fn settle(wal: &mut Wal, disk: &mut dyn Disk) {
     loop {
         wal.submit();
@@ -110,7 +110,7 @@ pub fn entry(term: u64, index: u64, data: &[u8]) -> Entry {
     Entry { term: Term(term), index: LogIndex(index), kind, data: Bytes::copy_from_slice(data) }
 }
 
-/// A stream of numbers that depends on its seed alone.
+/// A deterministic pseudorandom number generator.
 #[derive(Clone)]
 pub struct Random(pub u64);
 
@@ -126,7 +126,7 @@ impl Random {
     }
 }
 
-/// What one batch recorded, in order.
+/// One step of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Create(GroupId),
@@ -136,27 +136,27 @@ pub enum Step {
         entries: Vec<Entry>,
     },
     Peer(NodeId, StoreId),
-    /// The log begins after this index from now on.
+    /// Compacts the log up to this index.
     Compact(GroupId, LogIndex),
-    /// The machine's state at this index, of so many bytes, is kept by the log from now on.
+    /// Stores a snapshot with these bytes at this index.
     Snapshot(GroupId, LogIndex, Vec<u8>),
-    /// The same in two steps: its pieces, and that it is kept.
+    /// Records only the chunks of a snapshot. `Keep` then makes it the group's snapshot.
     Chunks(GroupId, LogIndex, Vec<u8>),
     Keep(GroupId, LogIndex, Vec<u8>),
     Remove(GroupId),
-    /// A snapshot takes the place of the whole log, which begins after this position from now on.
+    /// Replaces the whole log with a snapshot at this position.
     Reset(GroupId, LogPosition),
-    /// What the replica may do from now on.
+    /// Sets the replica's restriction after data loss.
     DiskLoss(GroupId, DiskLoss),
 }
 
-/// Records steps in a log and remembers, for each, the batch it went into: the other side of what recovery returns.
+/// Records steps in a log and remembers the batch of each step, so that it can predict the result of recovery.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub steps: Vec<(BatchSeq, Step)>,
-    /// What all steps add up to.
+    /// The state after all steps.
     pub now: State,
-    /// Whether logs are compacted, machines' snapshots kept, and groups removed.
+    /// Whether the workload also compacts logs, stores snapshots and removes groups.
     pub churns: bool,
 }
 
@@ -218,7 +218,7 @@ impl Model {
         ReplicaId(1 + used as u64)
     }
 
-    /// A random next step that is legal after the ones before.
+    /// Returns a random step that is valid in the current state.
     pub fn next_step(&self, random: &mut Random, data_bytes: u64) -> Step {
         let group = GroupId(1 + random.below(3));
         let Some(known) = self.now.groups.iter().find(|g| g.group == group) else { return Step::Create(group) };
@@ -239,9 +239,9 @@ impl Model {
         }
         let term = known.hard_state.term.0.max(known.last().term.0).max(1) + random.below(2);
         let first = 1 + known.last().index.0;
-        // Now and then a new leader's entries replace some of the log.
+        // Occasionally, a new leader's entries replace the end of the log.
         let replaces = random.below(4) == 0;
-        // Whoever replaces entries has a higher term than they: logs that agree on a position agree up to there.
+        // Replacement entries have a higher term, so logs that agree on a position also agree on all earlier entries.
         let term = if replaces { term.max(known.last().term.0 + 1) } else { term };
         let first = if replaces { first.saturating_sub(2).max(known.base.index.0 + 1) } else { first };
         let hard_state = (random.below(2) == 0 || term > known.hard_state.term.0).then(|| HardState {
@@ -256,14 +256,14 @@ impl Model {
         Step::Write { group, hard_state, entries }
     }
 
-    /// A snapshot of a newer state takes the place of some group's log.
+    /// Returns a step that replaces a random group's log with a newer snapshot.
     pub fn reset(&self, random: &mut Random) -> Option<Step> {
         let held = self.now.groups.get(random.below(4) as usize)?;
         let index = LogIndex(held.last().index.0.saturating_sub(2).max(held.base.index.0) + 1 + random.below(4));
         Some(Step::Reset(held.group, LogPosition { index, term: Term(held.last().term.0 + 1) }))
     }
 
-    /// Some group is limited by more than it ever comes to, or for ever.
+    /// Returns a step that restricts a random group, either with an unreachable bound or with amnesia.
     pub fn limit(&self, random: &mut Random) -> Option<Step> {
         let held = self.now.groups.get(random.below(4) as usize)?;
         let bound = LogPosition { index: LogIndex(1), term: Term(1000 + random.below(3)) };
@@ -271,12 +271,12 @@ impl Model {
         Some(Step::DiskLoss(held.group, if held.limit == DiskLoss::Amnesia { DiskLoss::Amnesia } else { limit }))
     }
 
-    /// What a log that ends with batch `last` holds.
+    /// Returns the state of a log that ends with batch `last`.
     pub fn state(&self, last: BatchSeq) -> State {
         self.add_up(last, true)
     }
 
-    /// The same, with all entries that were compacted.
+    /// Like `state`, but includes the compacted entries.
     pub fn uncompacted(&self, last: BatchSeq) -> State {
         self.add_up(last, false)
     }
@@ -298,13 +298,14 @@ impl Model {
         state
     }
 
-    /// Forgets what a recovery that ended at `last` cut off.
+    /// Forgets the steps after batch `last`, which recovery truncated.
     pub fn cut(&mut self, last: BatchSeq) {
         self.steps.retain(|(sequence, _)| *sequence <= last);
         self.now = self.state(last);
     }
 
-    /// Asserts that the disk's log is exactly the log up to some batch that is at least `released`. Returns what it read.
+    /// Asserts that the log on disk matches the model up to some batch at or after `released`. Returns the recovered
+    /// log.
     pub fn check(&self, disk: &mut dyn Disk, released: BatchSeq) -> Recovered {
         let (state, recovered) = state(disk).unwrap();
         let last = recovered.stats.last;
@@ -316,7 +317,7 @@ impl Model {
     }
 }
 
-/// The first difference, so that a failure can be read.
+/// Describes the first difference, to keep failure messages short.
 pub fn differing(found: &[Held], expected: &[Held]) -> Option<String> {
     if found.len() != expected.len() {
         return Some(format!("{} groups instead of {}", found.len(), expected.len()));
