@@ -1,4 +1,5 @@
-//! Arbitrary bytes for every decoder of the log's format. The first byte says which, and whether checksums are made right.
+//! Passes arbitrary bytes to every decoder of the log format. The first byte selects the decoder, and whether the
+//! checksums are corrected first.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -50,7 +51,7 @@ fn batch(data: &[u8], mend: bool) {
     if mend && bytes.len() >= BATCH_HEADER_BYTES {
         put(&mut bytes, 0, &BATCH_MAGIC);
         put(&mut bytes, 4, &2u16.to_le_bytes());
-        // What is claimed is there, more often than not.
+        // Resize the input to the claimed length, so that most inputs pass the length check.
         let len = |at: usize| u64::from(u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes")));
         let claimed = (64 + len(32) + len(36)).next_multiple_of(4096);
         if claimed <= 1 << 16 {

@@ -1,5 +1,6 @@
-//! A small valid log that is changed in ways its writer never would, with checksums made right again, so that what is behind
-//! them is reached: read, opened, written to, and read again. Nothing may panic, hang, or take memory without bound.
+//! Mutates a small valid log in ways that its writer never would, and recomputes the checksums so that the mutations
+//! reach the code after the checksum tests. The log is then read, opened, written to and read again. Nothing may panic,
+//! hang or allocate unbounded memory.
 #![no_main]
 
 #[path = "../../storage/tests/rig/mod.rs"]
@@ -16,10 +17,10 @@ use rig::memory::MemDisk;
 use rig::{Model, Random, Step, WAL, config, entry};
 use std::sync::OnceLock;
 
-/// What of a base log is changed.
+/// A mutated copy of a valid log.
 struct Fuzzed {
     disk: MemDisk,
-    /// Batches whose checksums stay as they are.
+    /// For each batch, whether its checksums are left uncorrected.
     raw: Vec<bool>,
 }
 
@@ -51,7 +52,7 @@ fn exercise(disk: &mut MemDisk, initialised: bool) {
             wal.record_group(group.group, group.replica, None, (&[], &[]));
         }
     }
-    // Enough to make checkpoints and to empty the oldest segments.
+    // Write enough batches to trigger checkpoints and garbage collection of the oldest segments.
     for number in 0..24 {
         settle(&mut wal, disk);
         if wal.has_room() {
@@ -75,7 +76,7 @@ fn settle(wal: &mut Wal, disk: &mut dyn Disk) {
         let result = disk.execute(op);
         wal.handle_io(id, result);
     }
-    panic!("it never comes to an end");
+    panic!("the log never becomes idle");
 }
 
 fn small(initialised: bool) -> WalConfig {
@@ -94,7 +95,7 @@ impl Fuzzed {
         let at = usize::from(b) | usize::from(c) << 8;
         let some = 1 + usize::from(kind >> 5);
         match kind & 31 {
-            // Bytes of a batch, its checksums made right or not.
+            // Overwrite bytes of a batch, with or without correcting its checksums.
             0..=9 => {
                 let len = batch.bytes.len();
                 let at = batch.bytes.start + at % len;
@@ -106,7 +107,7 @@ impl Fuzzed {
                 }
                 self.raw[place] = kind & 31 >= 8;
             }
-            // A whole number where one may stand.
+            // Overwrite an aligned 64-bit word, usually with a boundary value.
             10..=19 => {
                 let at = (batch.bytes.start + 8 * (at % (batch.bytes.len() / 8))) & !7;
                 let numbers = [0, 1, 2, 3, u64::MAX, u64::MAX - 1, u64::MAX / 2, 1 << 32, u64::from(u32::MAX), 4096];
@@ -119,14 +120,14 @@ impl Fuzzed {
                     bytes.copy_from_slice(&number.to_le_bytes());
                 }
             }
-            // A batch is not there.
+            // Erase a batch.
             20 => {
                 if let Some(bytes) = self.disk.bytes(batch.file).get_mut(batch.bytes.clone()) {
                     bytes.fill(0);
                 }
                 self.raw[place] = true;
             }
-            // The records of one batch in the place of another's.
+            // Replace a batch's records with the records of another batch.
             21..=23 => {
                 let from = &image.batches[usize::from(value[0]) % image.batches.len()];
                 let len = from.bytes.len().min(batch.bytes.len()) - 64;
@@ -139,7 +140,7 @@ impl Fuzzed {
                     bytes[start + 32..start + 44].copy_from_slice(&lens);
                 }
             }
-            // Fields of a segment's header.
+            // Change a field of a segment header.
             24..=27 => {
                 let at = (at % 136) & !7;
                 let bytes = self.disk.bytes(file);
@@ -164,7 +165,7 @@ impl Fuzzed {
                     self.disk.files.insert(FilePath { directory: Directory::Wal(WAL), name }, bytes);
                 }
             }
-            // Bytes anywhere.
+            // Overwrite a byte anywhere in a file.
             _ => {
                 let bytes = self.disk.bytes(file);
                 if !bytes.is_empty() {
@@ -175,7 +176,7 @@ impl Fuzzed {
         }
     }
 
-    /// Makes the checksums of headers, records and batches right, each batch naming the one before it.
+    /// Recomputes the checksums of headers, records and batches, including each batch's link to the previous batch.
     fn mend(&mut self, image: &Image) {
         let mut headers: Vec<Option<SegmentHeader>> = Vec::new();
         for (file, _) in &image.headers {
@@ -183,7 +184,11 @@ impl Fuzzed {
         }
         let mut previous = None;
         for (batch, raw) in image.batches.iter().zip(&self.raw) {
-            let place = image.headers.iter().position(|(file, _)| *file == batch.file).expect("of some segment");
+            let place = image
+                .headers
+                .iter()
+                .position(|(file, _)| *file == batch.file)
+                .expect("every batch belongs to a segment");
             let Some(header) = headers[place] else { continue };
             if !raw && let Some(bytes) = self.disk.bytes(batch.file).get_mut(batch.bytes.clone()) {
                 let seed = header.checksum_seed().at(batch.bytes.start as u64);
@@ -237,7 +242,7 @@ fn around(seed: u32, bytes: &[u8], at: usize) -> u32 {
     crc32c::crc32c_append(crc, &bytes[at + 4..])
 }
 
-/// Valid logs to begin with.
+/// Returns the valid logs that the fuzzer mutates.
 fn images() -> &'static [Image] {
     static IMAGES: OnceLock<Vec<Image>> = OnceLock::new();
     IMAGES.get_or_init(|| (0..6).map(image).collect())
@@ -262,7 +267,7 @@ fn image(seed: u64) -> Image {
                 }
             }
             rig::settle(&mut wal, &mut disk);
-            // Some are long enough for checkpoints and for a front that was given up.
+            // Make some logs long enough to have checkpoints and freed segments.
             if seed > 2 && round > 3 {
                 filler(&mut wal, &mut model, &mut disk);
             }
