@@ -194,6 +194,18 @@ fn corrupt_snapshot_chunk_is_reported_as_the_loss_of_the_whole_log() {
     assert_eq!(log.wal.poll_lost(), Some((GROUP, LogIndex(0))));
 }
 
+/// The snapshot would otherwise be completed with a chunk in a segment that has been freed.
+#[test]
+fn corrupt_chunk_of_an_unfinished_snapshot_is_reported_before_its_segment_is_freed() {
+    let mut log = Log::new();
+    let position = raftyard_raft::LogPosition { index: LogIndex(2), term: raftyard_raft::Term(1) };
+    log.wal.record_chunk(GROUP, log.model.now.groups[0].replica, position, 0, b"first half of the state");
+    log.fill();
+    log.corrupt(b"first half of the state");
+    (0..ROUNDS).for_each(|_| log.fill());
+    assert_eq!((log.freed.len(), log.wal.poll_lost()), (0, Some((GROUP, LogIndex(0)))));
+}
+
 #[test]
 fn read_errors_that_do_not_come_from_the_medium_never_lose_an_entry() {
     let mut log = Log::new();

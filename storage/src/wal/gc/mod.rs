@@ -196,7 +196,8 @@ impl Wal {
         }
         for tracked in self.index.groups() {
             let lost = tracked.runs.iter().find(|run| run.location.segment == segment).map(|run| run.first);
-            let chunks = tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks);
+            let snapshots = tracked.snapshot().into_iter().chain(tracked.incoming());
+            let chunks = snapshots.flat_map(|snapshot| &snapshot.chunks);
             let lost = lost.or(chunks.filter(|(_, location)| location.segment == segment).map(|_| LogIndex(0)).next());
             if let Some(first) = lost {
                 self.gc.lost.push((tracked.group, first));
