@@ -1,4 +1,4 @@
-//! Which address to dial when a peer has several.
+//! Chooses which address to dial when a peer has several.
 
 use super::ring::ConnectionIndex;
 use crate::core::port::CoreId;
@@ -7,21 +7,23 @@ use rustc_hash::FxHashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A connection that ends sooner counts as failed: something else may listen there, and refuse or ignore the handshake.
+/// A connection that closes sooner than this counts as failed. Another program may be listening at that address, and
+/// may reject or ignore the handshake.
 const PROVEN_AFTER: Duration = Duration::from_secs(10);
 
 type Peer = (NodeId, CoreId);
 
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// With the time at which each was established.
+    /// The peer and address of each outgoing connection, and the time at which the connection was established.
     dialled: FxHashMap<ConnectionIndex, (Peer, SocketAddr, Option<Instant>)>,
     /// The address of each peer that failed last.
     failed: FxHashMap<Peer, SocketAddr>,
 }
 
 impl Addresses {
-    /// Begins a connection to the first address that allows it, counting from the one after the last failure.
+    /// Starts to connect to the first address for which `connect` succeeds. The search starts after the address that
+    /// failed last.
     pub(super) fn dial(
         &mut self,
         peer: Peer,
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_never_answers_is_left_however_long_that_took() {
+    fn dialling_skips_an_address_that_failed_however_long_the_attempt_took() {
         let (mut addresses, place) = (Addresses::default(), ConnectionIndex::default());
         let all = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let ports = [false, true, true].map(|answers| {

@@ -1,5 +1,5 @@
-//! Wakes a sleeping core. Other threads and the log's device ring the bell. Several rings before the core wakes count
-//! as one.
+//! Wakes a sleeping core through an eventfd, called the bell. Other threads and the log's device signal it. Several
+//! signals before the core wakes count as a single signal.
 
 use rustix::event::{EventfdFlags, eventfd};
 use std::io;
@@ -10,12 +10,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 pub(super) struct Bell(OwnedFd);
 
 impl Bell {
-    /// A new bell that has not been rung.
+    /// Creates an eventfd that has not been signalled.
     pub(super) fn new() -> io::Result<Bell> {
         Ok(Bell(eventfd(0, EventfdFlags::CLOEXEC)?))
     }
 
-    /// What wakes the core of this thread. It can be called from any thread.
+    /// Returns a function that wakes the current thread's core. The function can be called from any thread.
     pub(super) fn waker(self) -> impl Fn() + Send + Sync + 'static {
         #[cfg(feature = "executor")]
         let thread = std::thread::current().id();
@@ -28,9 +28,9 @@ impl Bell {
         }
     }
 
-    /// Rings the bell, from any thread. This is one system call; it could only block after 2^64 unread rings.
+    /// Signals the eventfd, from any thread. This is one system call, which could only block after 2^64 unread signals.
     pub(super) fn ring(&self) {
-        rustix::io::write(&self.0, &1u64.to_ne_bytes()).expect("an eventfd takes a one");
+        rustix::io::write(&self.0, &1u64.to_ne_bytes()).expect("writing to an eventfd cannot fail");
     }
 }
 

@@ -3,11 +3,11 @@
 use raftyard_raft::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The time since the machine started, including the time that it was suspended. Otherwise a leader that resumes would
-/// believe that its lease is still valid.
+/// Returns the time since the host booted, including any time that the host was suspended. Otherwise a leader that
+/// resumes would assume that its lease is still valid.
 ///
-/// While a hypervisor has paused a virtual machine, no clock that the guest could afford to read in every turn is
-/// certain to go on (`docs/internals/heartbeats.md`).
+/// A hypervisor can also pause a virtual machine. No clock that is cheap enough to read in every turn is guaranteed to
+/// advance during such a pause (`docs/internals/heartbeats.md`).
 #[must_use]
 pub fn now() -> Instant {
     let time = clock_gettime(ClockId::Boottime);

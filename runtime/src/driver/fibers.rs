@@ -1,7 +1,7 @@
-//! Engines that await on their cores. An engine's calls are ordinary functions, so its jobs run on stacks of their own:
-//! fibers. [`block_on`] leaves the fiber while its future is pending, and the core goes on.
+//! Runs engines that await on their cores. An engine's methods are synchronous, so its jobs run on separate stacks,
+//! called fibers. [`block_on`] suspends the fiber while its future is pending, and the core keeps running.
 //!
-//! As with threads, the jobs of one lane are done in order, one at a time, and lanes take turns.
+//! As on the apply threads, the jobs of one lane run in order, one at a time, and lanes are served round-robin.
 
 use crate::core::jobs::{Job, Lane};
 use crate::mail::{Mail, Task};
@@ -18,18 +18,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// Engines of a core that may be at work at a time. The others wait, because the system allows a process some 65,000
-/// mappings, and each stack takes two.
+/// Maximum number of engines that run concurrently on a core. Further engines wait, because Linux allows a process
+/// about 65,000 memory mappings, and each stack needs two.
 const FIBERS_MAX: usize = 1024;
 
-/// Memory that a fiber's stack may grow to.
+/// Maximum size of a fiber's stack.
 const STACK_BYTES: usize = 1 << 20;
 
-/// Stacks that are kept for the next fibers, with the memory that the last ones used.
+/// Maximum number of stacks that are cached for reuse. A cached stack keeps the memory that its last fiber touched.
 const STACKS_KEPT: usize = 32;
 
 thread_local! {
-    /// The fiber that runs on this thread now.
+    /// The fiber that is currently running on this thread.
     static RUNNING: RefCell<Option<Running>> = const { RefCell::new(None) };
     static LANES: RefCell<Lanes> = RefCell::default();
     static STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
@@ -37,7 +37,7 @@ thread_local! {
 
 #[derive(Clone)]
 struct Running {
-    /// Leads out of the fiber. It is valid as long as the fiber has not ended.
+    /// Suspends the fiber. The pointer is valid until the fiber finishes.
     way_out: NonNull<Yielder<Waker, ()>>,
     waker: Waker,
 }
@@ -56,19 +56,20 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return output;
         }
-        // SAFETY: this code runs in the fiber, for `RUNNING` never names another one, so the fiber has not ended.
+        // SAFETY: `RUNNING` only ever refers to the current fiber. This code therefore runs inside that fiber, so the
+        // fiber has not finished and the pointer is valid.
         waker = unsafe { way_out.as_ref() }.suspend(());
     }
 }
 
-/// Runs a function on a stack of its own.
+/// Runs a function on a separate stack.
 pub(super) struct Fiber<T> {
     coroutine: Option<Coroutine<Waker, (), T>>,
-    /// What `RUNNING` is when it goes on; `None` if it has not begun.
+    /// The value to restore to `RUNNING` when the fiber resumes, or `None` if the fiber has not started.
     running: Option<Running>,
 }
 
-/// Nothing runs in a fiber once this is dropped.
+/// Clears `RUNNING` when dropped, to record that the thread is no longer inside a fiber.
 struct Outside;
 
 impl Drop for Outside {
@@ -84,7 +85,7 @@ impl<T: 'static> Fiber<T> {
             Some(stack) => stack,
             None => new_stack().await,
         };
-        // In a box, because the new stack takes nothing large.
+        // Box the closure, because only a small value can be moved onto the new stack.
         let work: Box<dyn FnOnce() -> T> = Box::new(work);
         let coroutine = Coroutine::with_stack(stack, move |way_out, waker| {
             RUNNING.set(Some(Running { way_out: NonNull::from(way_out), waker }));
@@ -94,7 +95,7 @@ impl<T: 'static> Fiber<T> {
     }
 }
 
-/// Waits until the system has memory for a stack.
+/// Allocates a stack, and retries until the system has enough memory.
 async fn new_stack() -> DefaultStack {
     loop {
         match DefaultStack::new(STACK_BYTES) {
@@ -111,14 +112,14 @@ impl<T: 'static> Future for Fiber<T> {
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
         let _outside = Outside;
         RUNNING.set(self.running.take().map(|running| Running { waker: context.waker().clone(), ..running }));
-        let coroutine = self.coroutine.as_mut().expect("it has not ended");
+        let coroutine = self.coroutine.as_mut().expect("the fiber has not finished");
         match coroutine.resume(context.waker().clone()) {
             CoroutineResult::Yield(()) => {
                 self.running = RUNNING.take();
                 Poll::Pending
             }
             CoroutineResult::Return(output) => {
-                let ended = self.coroutine.take().expect("it was there");
+                let ended = self.coroutine.take().expect("the coroutine has just returned");
                 STACKS.with_borrow_mut(|stacks| {
                     if stacks.len() < STACKS_KEPT {
                         stacks.push(ended.into_stack());
@@ -130,7 +131,7 @@ impl<T: 'static> Future for Fiber<T> {
     }
 }
 
-/// A fiber that is dropped amid its work unwinds, as if it had panicked.
+/// A fiber that is dropped before it finishes unwinds its stack, as if it had panicked.
 impl<T> Drop for Fiber<T> {
     fn drop(&mut self) {
         let _outside = Outside;
@@ -139,25 +140,25 @@ impl<T> Drop for Fiber<T> {
     }
 }
 
-/// What the engines of a core have to do.
+/// The pending jobs of a core's engines.
 #[derive(Default)]
 struct Lanes {
-    /// What waits in each lane. A lane is here as long as it waits for a fiber or has one.
+    /// The queued jobs of each lane. A lane has an entry while it waits for a fiber or runs on a fiber.
     waiting: FxHashMap<Lane, VecDeque<Work>>,
     /// The lanes that wait for a fiber.
     ready: VecDeque<Lane>,
-    /// Tasks that serve them.
+    /// The number of tasks that serve the lanes.
     serving: usize,
 }
 
-/// A job, and who hears what came of it.
+/// A job, and the mailbox that receives its result.
 struct Work {
     job: Job,
     mailbox: Arc<Mailbox>,
 }
 
 impl Lanes {
-    /// Returns whether one more task is to serve.
+    /// Queues a job. Returns whether the caller must start another serving task.
     fn add(&mut self, work: Work) -> bool {
         let lane = work.job.lane();
         if let Some(waiting) = self.waiting.get_mut(&lane) {
@@ -180,7 +181,7 @@ impl Lanes {
 
     fn end(&mut self, lane: Lane) {
         if self.waiting.get(&lane).is_some_and(|waiting| !waiting.is_empty()) {
-            // Behind the others.
+            // Requeue the lane after the other lanes.
             self.ready.push_back(lane);
         } else {
             self.waiting.remove(&lane);
@@ -188,7 +189,7 @@ impl Lanes {
     }
 }
 
-/// The task that does a job, and mails what came of it.
+/// Creates the task that runs a job and posts its result to `mailbox`.
 pub(super) fn task(job: Job, mailbox: Arc<Mailbox>) -> Task {
     let work = Work { job, mailbox };
     Task(Box::new(move || {
@@ -205,7 +206,7 @@ async fn serve() {
     while let Some(Work { job, mailbox }) = LANES.with_borrow_mut(Lanes::next) {
         let lane = job.lane();
         let done = Fiber::new(move || job.run()).await.await;
-        // If the core has ended, nobody waits for the outcome.
+        // If the core has stopped, the result is no longer needed.
         drop(mailbox.post(Mail::Done(done)));
         LANES.with_borrow_mut(|lanes| lanes.end(lane));
     }

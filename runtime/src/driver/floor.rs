@@ -27,13 +27,13 @@ const MESSAGE_BYTES: usize = 128;
 /// Size of the file that is written repeatedly. It is filled with zeros first, like a segment.
 const FILE_BYTES: u64 = 4 * 1024 * 1024;
 
-/// The longest sleep without a wake-up before checking again.
+/// Maximum time to sleep without a wake-up before checking again.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Rounds before the first one that counts.
+/// Number of initial rounds whose times are discarded.
 const WARM_UP: usize = 50;
 
-/// Takes the time of each round, and returns whether another shall follow.
+/// A callback that receives the duration of each round, and returns whether to run another round.
 type Rounds<'a> = &'a mut (dyn FnMut(Duration) -> bool + Send);
 
 /// The reason why the hardware baseline could not be measured.
@@ -101,7 +101,7 @@ fn over_loopback(via: Via, go_on: Rounds<'_>) -> Result<(), FloorError> {
     measured
 }
 
-/// Runs `task` on a thread of its own, as a core does, because a ring belongs to the thread that creates it.
+/// Runs `task` on a dedicated thread, as a core does, because only the thread that creates a ring may use it.
 fn on_thread(name: &'static str, task: impl FnOnce() -> Result<(), FloorError> + Send) -> Result<(), FloorError> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, task)?;
@@ -146,7 +146,7 @@ fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), F
         if !go_on(begin.elapsed()) {
             break;
         }
-        buffer = match written.expect("the loop ends with one")? {
+        buffer = match written.expect("the loop exits only with a result")? {
             IoOutput::Buffer(buffer) => buffer,
             _ => unreachable!("a write gives its buffer back"),
         };
@@ -156,7 +156,7 @@ fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), F
     Ok(())
 }
 
-/// Returns every message, until the other side closes the connection.
+/// Echoes every message until the other side closes the connection.
 fn echo(socket: TcpStream) -> Result<(), FloorError> {
     let bell = Bell::new()?;
     let mut ring = Ring::new(bell.as_fd())?;

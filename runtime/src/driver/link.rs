@@ -1,4 +1,4 @@
-//! The connections of a core: accepting, dialling, sending, closing. A link's id is valid from the moment that the
+//! Accepts, dials, sends on and closes the connections of a core. A link's id is valid from the moment that the
 //! connection is dialled or accepted until its `LinkDown`.
 
 use super::addresses::Addresses;
@@ -20,7 +20,7 @@ pub(super) struct Links {
     links: FxHashMap<LinkId, Link>,
     by_place: FxHashMap<ConnectionIndex, LinkId>,
     accepted: u64,
-    /// When to give up each link that is being dialled, earliest first.
+    /// The connect deadline of each link that is being dialled, earliest first.
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
@@ -30,12 +30,12 @@ pub(super) struct Links {
 
 #[derive(Clone, Copy, Debug)]
 enum Link {
-    /// It could not be dialled.
+    /// The link could not be dialled.
     Failed,
     Dialling(ConnectionIndex),
     Connected {
         place: ConnectionIndex,
-        /// Whether to close the connection when the present send is complete.
+        /// Whether to close the connection when the send in flight completes.
         closing: bool,
     },
 }
@@ -46,7 +46,7 @@ impl Links {
         self.by_place.get(&place).copied().filter(|link| self.links.contains_key(link))
     }
 
-    /// A connection is established. Returns its link, unless the core has closed it.
+    /// Records that a connection is established. Returns its link, unless the core has closed the link.
     pub(super) fn connected(&mut self, place: ConnectionIndex) -> Option<LinkId> {
         let link = self.link(place)?;
         self.addresses.handle_connected(clock::now(), place);
@@ -55,8 +55,8 @@ impl Links {
         Some(link)
     }
 
-    /// A connection has ended, or could not be established. Returns the link that the core must be notified of; `None`
-    /// if the core has closed it.
+    /// Records that a connection has closed or could not be established. Returns the link to report to the core, or
+    /// `None` if the core closed the link itself.
     pub(super) fn ended(&mut self, place: ConnectionIndex) -> Option<LinkId> {
         self.addresses.handle_ended(clock::now(), place);
         let link = self.by_place.remove(&place)?;
@@ -76,7 +76,7 @@ impl Links {
         !self.dialling.is_empty()
     }
 
-    /// When the core must be awake for one of its links.
+    /// The next time at which the core must wake up to handle one of its links.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         if !self.failed.is_empty() {
             return Some(Instant(0));
@@ -87,11 +87,11 @@ impl Links {
 
 /// The pause after a failed accept. Errors such as too many open files would repeat at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Connections accepted in one turn, so that a flood of them delays nothing else for long.
+/// Maximum number of connections accepted per turn, so that a flood of connections cannot delay other work for long.
 const ACCEPTED_MAX: usize = 32;
 
 impl Driver {
-    /// Accepts waiting connections, and then waits for the next one.
+    /// Accepts pending connections, and then polls the listener again.
     pub(super) fn accept(&mut self) -> io::Result<()> {
         for _ in 0..ACCEPTED_MAX {
             let Some(listener) = &self.listener else { break };
@@ -108,7 +108,7 @@ impl Driver {
         self.ring.poll_listener()
     }
 
-    /// Logs a warning, unless it was logged lately.
+    /// Logs a warning, unless the same warning was logged recently.
     pub(super) fn complain(&mut self, complaint: &str) {
         if self.links.complaints.is_new(clock::now(), complaint) {
             tracing::warn!(core = self.id.0, "{complaint}");
@@ -152,7 +152,7 @@ impl Driver {
         }
     }
 
-    /// Gives up the links that take too long to dial. Their end is reported like that of others.
+    /// Aborts connection attempts that have timed out. They are reported like any other closed connection.
     pub(super) fn end_dialling(&mut self, now: Instant) {
         while let Some((_, link)) = self.links.dialling.pop_front_if(|(by, _)| *by <= now) {
             if let Some(Link::Dialling(place)) = self.links.links.get(&link) {
@@ -161,10 +161,11 @@ impl Driver {
         }
     }
 
-    /// Sends a buffer. Returns it if it was sent at once. Otherwise the core gets it back when it is sent, or never if
-    /// the connection ends first.
+    /// Sends a buffer, and returns the buffer if it was sent immediately. Otherwise the core gets the buffer back when
+    /// the send completes. The buffer is dropped if the connection closes first.
     pub(super) fn send(&mut self, link: LinkId, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
-        // The link may have ended while the core was filling the buffer. The core has been notified, or will be in this turn.
+        // The link may have closed while the core was filling the buffer. The core has been notified, or will be in
+        // this turn.
         let Some(&Link::Connected { place, .. }) = self.links.links.get(&link) else { return Ok(None) };
         #[cfg(feature = "tls")]
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
@@ -173,7 +174,7 @@ impl Driver {
         self.ring.send(place, buffer)
     }
 
-    /// Closes a link after the present send.
+    /// Closes a link after the send in flight has completed.
     pub(super) fn close(&mut self, link: LinkId) {
         match self.links.links.get_mut(&link) {
             Some(Link::Connected { place, closing }) if self.ring.is_sending(*place) => *closing = true,
@@ -185,7 +186,7 @@ impl Driver {
         }
     }
 
-    /// A send has completed. The core gets its buffer back, unless it has closed the link.
+    /// Handles a completed send. The core gets its buffer back, unless it has closed the link.
     pub(super) fn handle_sent(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<()> {
         let Some(link) = self.links.link(place) else { return Ok(()) };
         let buffer = Some(buffer);
@@ -202,7 +203,7 @@ impl Driver {
         Ok(())
     }
 
-    /// A connection has ended, or could not be established.
+    /// Handles a connection that has closed or could not be established.
     pub(super) fn handle_ended(&mut self, place: ConnectionIndex) {
         #[cfg(feature = "tls")]
         if let Some(tls) = &mut self.tls {
@@ -219,6 +220,6 @@ impl Links {
         let known = self.links.insert(link, state);
         assert!(known.is_none(), "a link is dialled once");
         let before = self.by_place.insert(place, link);
-        assert!(before.is_none(), "a connection that ended is forgotten before its place is used again");
+        assert!(before.is_none(), "a closed connection is removed before its slot is reused");
     }
 }

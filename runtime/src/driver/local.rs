@@ -1,5 +1,6 @@
-//! Requests of tasks to the core that they run on. They don't pass its mailbox: no atomic operation, no system call, and a
-//! mailbox that other threads keep full refuses none of them. Their queue has the mailbox's limits for itself.
+//! Requests from tasks to the core that they run on. These requests bypass the mailbox, so they need no atomic
+//! operation and no system call. They are also accepted while other threads keep the mailbox full. Their queue has the
+//! same limits as the mailbox, but is counted separately.
 
 use super::tasks::wake_here;
 use crate::mail::{Limit, Mail};
@@ -9,18 +10,18 @@ use std::collections::VecDeque;
 use std::ptr;
 
 thread_local! {
-    /// The mailbox of this thread's core, while that has tasks. Only compared.
+    /// The mailbox of this thread's core, while the core runs tasks. The pointer is only compared, never dereferenced.
     static OWNER: Cell<*const Mailbox> = const { Cell::new(ptr::null()) };
-    /// The requests, and the sum of their bytes.
+    /// The queued requests and their total size in bytes.
     static QUEUE: RefCell<(VecDeque<Mail>, usize)> = const { RefCell::new((VecDeque::new(), 0)) };
 }
 
-/// From now on this thread's requests to that mailbox come here.
+/// Redirects this thread's future requests for `mailbox` to the local queue.
 pub(super) fn open(mailbox: &Mailbox) {
     OWNER.set(mailbox);
 }
 
-/// Drops the requests that wait, which tells their callers that the core has ended.
+/// Drops the queued requests, which notifies their callers that the core has stopped.
 pub(super) fn close() {
     OWNER.set(ptr::null());
     drop(QUEUE.take());

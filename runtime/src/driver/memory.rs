@@ -1,5 +1,5 @@
-//! Cores in the memory of a process, for programs that test their state machines: no io_uring, no sockets, no files. The
-//! core, its log and its wire are the same; only what carries their outputs out differs.
+//! In-memory cores, for programs that test their state machines without io_uring, sockets or files. The core, its log
+//! and its wire format are the production code. Only the driver that executes their outputs differs.
 
 use super::{CoreRunning, clock};
 use crate::core::port::{CoreId, Input, LinkId, Notice, Output};
@@ -18,27 +18,27 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-/// The longest sleep of a core.
+/// Maximum time that a core sleeps.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// The disks of nodes in memory, and what connects them. Each node has one core.
+/// The simulated disks of in-memory nodes, and the network between the nodes. Each node has one core.
 #[derive(Clone, Default)]
 pub struct Network(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// What nodes that are down have on their disks.
+    /// The disks of the nodes that are down.
     disks: BTreeMap<NodeId, SimDisk>,
     /// The nodes that are up.
     running: BTreeMap<NodeId, Arc<Inbox>>,
-    /// Nodes that nobody reaches.
+    /// The nodes that are partitioned from all other nodes.
     cut_off: BTreeSet<NodeId>,
     /// The other end of each connection.
     ends: BTreeMap<(NodeId, LinkId), (NodeId, LinkId)>,
     accepted: u64,
 }
 
-/// What comes to a core from other nodes.
+/// The network events that a core receives from other nodes.
 #[derive(Default)]
 struct Inbox {
     events: Mutex<Events>,
@@ -48,9 +48,9 @@ struct Inbox {
 #[derive(Default)]
 struct Events {
     waiting: VecDeque<Event>,
-    /// Something waits here or in the mailbox.
+    /// Set when there is new input here or in the mailbox.
     awake: bool,
-    /// The process ends at once.
+    /// Set when the node must stop immediately, as in a power failure.
     killed: bool,
 }
 
@@ -75,7 +75,7 @@ impl Inbox {
         self.news.notify_one();
     }
 
-    /// Sleeps until something comes, for so long at most.
+    /// Sleeps until input arrives or the timeout `most` expires.
     fn sleep(&self, most: Duration) {
         let events = lock(&self.events);
         let slept = self.news.wait_timeout_while(events, most, |events| !events.awake);
@@ -84,13 +84,13 @@ impl Inbox {
 }
 
 impl Network {
-    /// Starts a node's core on what its disk has. A new node's disk is empty.
+    /// Starts a node's core from the contents of its disk. A new node's disk is empty.
     ///
     /// # Errors
-    /// The log can't be opened with these state machines.
+    /// Fails if the groups in the log cannot be opened with these state machines.
     ///
     /// # Panics
-    /// If the node runs already, or the system gives no thread.
+    /// Panics if the node is already running, or if a thread cannot be started.
     pub fn start(
         &self,
         config: CoreConfig,
@@ -129,12 +129,12 @@ impl Network {
             runner.end();
             Ok(())
         });
-        let thread = thread.expect("the system has a thread for it");
-        let (mailbox, cores) = opened.recv().expect("the core reports before it ends")?;
+        let thread = thread.expect("cannot start the core's thread");
+        let (mailbox, cores) = opened.recv().expect("the core reports its result before it exits")?;
         Ok((CoreRunning { mailbox, address: SocketAddr::from(([0, 0, 0, 0], 0)), thread }, cores))
     }
 
-    /// Whether others reach a node, and it them.
+    /// Partitions a node from all other nodes in both directions, or heals the partition.
     pub fn cut_off(&self, node: NodeId, cut_off: bool) {
         let mut state = self.lock();
         if cut_off {
@@ -145,7 +145,7 @@ impl Network {
         }
     }
 
-    /// Ends a node at once, as a power failure does: its disk has what was synced.
+    /// Stops a node immediately, as in a power failure. Its disk keeps only the data that was fsynced.
     pub fn lose_power(&self, node: NodeId) {
         if let Some(inbox) = self.lock().running.get(&node) {
             lock(&inbox.events).killed = true;
@@ -166,7 +166,7 @@ impl Network {
 }
 
 impl State {
-    /// Ends the connections of a node.
+    /// Closes all connections of a node.
     fn hang_up(&mut self, node: NodeId) {
         let ends: Vec<_> = self.ends.extract_if(.., |(from, _), (to, _)| *from == node || *to == node).collect();
         for ((of, link), _) in ends {
@@ -190,12 +190,12 @@ struct Runner {
     cores: Arc<Cores>,
     network: Network,
     machines: Arc<dyn StateMachineFactory>,
-    /// Who waits for the end.
+    /// The replies to shutdown requests, which are delivered once the core has stopped.
     ends: Vec<Answer>,
 }
 
 impl Runner {
-    /// Runs one turn, and sleeps until the next. False: the core has ended.
+    /// Runs one turn, and sleeps until the next turn. Returns false if the core has stopped.
     fn turn(&mut self) -> bool {
         let (events, killed) = {
             let mut events = lock(&self.inbox.events);
@@ -268,7 +268,7 @@ impl Runner {
             Output::Answer(answer @ Answer::Shutdown(_)) => self.ends.push(answer),
             Output::Answer(answer) => answer.deliver(),
             Output::Job(job) => {
-                let threads = self.machines.apply_threads().expect("only engines need jobs done");
+                let threads = self.machines.apply_threads().expect("only engines create jobs");
                 threads.run(job, &self.mailbox);
             }
             Output::Notice(notice) => {
@@ -300,7 +300,7 @@ impl Runner {
     fn end(self) {
         let Runner { node, core, disk, mailbox, network, machines, ends, .. } = self;
         mailbox.close();
-        // Its state machines are dropped before the next start opens them.
+        // Drop the state machines before a restart can open them again.
         drop(core);
         if let Some(threads) = machines.apply_threads() {
             threads.stop();

@@ -1,8 +1,9 @@
 //! The driver of a core: a thread that moves bytes, completions and wake-ups between the kernel and the synchronous
-//! [`Core`](crate::core::Core). It makes no decisions of its own.
+//! [`Core`](crate::core::Core). All decisions are made by the core. One iteration of the driver's event loop is called
+//! a turn.
 //!
-//! The driver owns the ring that the core sleeps on, its sockets and its log's device, all on the core's own thread. The
-//! node creates and ends it.
+//! The driver owns the ring that the core sleeps on, its sockets and its log's device, all on the core's own thread.
+//! The node starts and stops the driver.
 
 mod addresses;
 mod bell;
@@ -66,7 +67,8 @@ impl Resolver for BTreeMap<NodeId, SocketAddr> {
     }
 }
 
-/// The address of a core of a node whose first core listens at `first`; `None` if there is no such port.
+/// Returns the address of a core, given the address `first` of its node's first core. Returns `None` if the port number
+/// would overflow.
 #[must_use]
 pub fn address_of_core(first: SocketAddr, core: CoreId) -> Option<SocketAddr> {
     let port = first.port().checked_add(core.0)?;
@@ -89,9 +91,9 @@ pub struct CoreStart {
     pub pin: Option<usize>,
     /// Creates the application's state machines.
     pub machines: Arc<dyn StateMachineFactory>,
-    /// Most requests that wait in the core's mailbox.
+    /// Maximum number of requests in the core's mailbox.
     pub mailbox_max: usize,
-    /// Most bytes of requests that wait in the core's mailbox.
+    /// Maximum total size of the requests in the core's mailbox, in bytes.
     pub mailbox_bytes_max: usize,
     /// How long connecting to a peer may take.
     pub connect_timeout: Duration,
@@ -99,7 +101,7 @@ pub struct CoreStart {
     pub seed: u64,
 }
 
-/// What a core can do without.
+/// Optional settings of a core.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct CoreOptions {
@@ -148,9 +150,9 @@ enum Stage {
 
 /// Instructions to a core that is starting.
 enum Go {
-    /// Which core has which group.
+    /// The assignment of groups to cores.
     Settled(Arc<Settled>),
-    /// Serve as one of these cores.
+    /// Start serving as one of `cores`.
     Serve { may_have_lost_replicas: bool, cores: Arc<Cores> },
 }
 
@@ -263,12 +265,12 @@ impl StartError {
     }
 }
 
-/// Opens a core on a thread of its own. The core does not serve yet. Whatever must be durable before any core of the
-/// node contacts a peer, such as the manifest of a new node, can be written between [`opened`] and
-/// [`CoreStarting::serve`]. If the result is dropped, the core ends.
+/// Opens a core on a dedicated thread. The core does not serve yet. Some data must be durable before any core of the
+/// node contacts a peer, such as the manifest of a new node. Write that data between [`opened`] and
+/// [`CoreStarting::serve`]. If the result is dropped, the core stops.
 ///
 /// # Errors
-/// The thread can't be started. [`opened`] reports all other errors.
+/// Fails if the thread cannot be started. [`opened`] reports all other errors.
 pub fn start(start: CoreStart) -> Result<CoreStarting, StartError> {
     start_with(start, CoreOptions::default())
 }
@@ -290,12 +292,12 @@ pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting
     Ok(CoreStarting { report, go, mailbox: None, opening, thread })
 }
 
-/// Waits until all cores of a node are open. First their logs are opened and compared, so that each group is on one
-/// core only, and then their groups. Returns whether a log has lost records of unknown groups, so that the node may
-/// have lost replicas without a trace. This must be recorded in the manifest before any core serves.
+/// Waits until all cores of a node are open. The logs are opened and compared first, so that each group is on exactly
+/// one core. The groups are opened next. Returns whether a log has lost records of unknown groups, in which case the
+/// node may have lost replicas without a trace. The caller must record this in the manifest before any core serves.
 ///
 /// # Errors
-/// A core can't be opened. The caller must [abandon](CoreStarting::abandon) all of them.
+/// Fails if a core cannot be opened. The caller must then [abandon](CoreStarting::abandon) all cores.
 pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
     let mut logs = Vec::with_capacity(cores.len());
     // Wait for all cores, so that the error is always that of the first core that failed.
@@ -307,7 +309,7 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
     }
     let settled = Arc::new(Settled::compare(&logs));
     for core in cores.iter() {
-        // If the thread has ended, it has reported the reason or panicked.
+        // If the thread has exited, it has reported the reason or panicked.
         let _ = core.go.send(Go::Settled(Arc::clone(&settled)));
     }
     let mut lost = false;
@@ -324,10 +326,10 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
 /// The mailboxes of a node's cores, which must all be [`opened`].
 ///
 /// # Panics
-/// If a core is not open.
+/// Panics if a core is not open.
 #[must_use]
 pub fn cores(starting: &[CoreStarting]) -> Arc<Cores> {
-    let mailboxes = starting.iter().map(|core| Arc::clone(core.mailbox.as_ref().expect("it is open")));
+    let mailboxes = starting.iter().map(|core| Arc::clone(core.mailbox.as_ref().expect("all cores must be open")));
     Arc::new(Cores::new(mailboxes.collect()))
 }
 
@@ -353,9 +355,9 @@ impl CoreStarting {
     /// `may_have_lost_replicas` is set, the node creates no new groups and only joins existing ones.
     ///
     /// # Errors
-    /// The core could not start serving.
+    /// Fails if the core could not start serving.
     pub fn serve(self, may_have_lost_replicas: bool, cores: &Arc<Cores>) -> Result<CoreRunning, StartError> {
-        // If the thread has ended, it has reported the reason or panicked.
+        // If the thread has exited, it has reported the reason or panicked.
         let _ = self.go.send(Go::Serve { may_have_lost_replicas, cores: Arc::clone(cores) });
         loop {
             if let Stage::Serves(Ready { mailbox, address }) = self.report()? {
@@ -366,7 +368,7 @@ impl CoreStarting {
 }
 
 impl CoreStarting {
-    /// Ends the core without letting it serve, and waits until its files are closed.
+    /// Stops the core before it serves, and waits until its files are closed.
     pub fn abandon(self) {
         drop(self.go);
         drop(self.thread.join());
@@ -374,23 +376,23 @@ impl CoreStarting {
 }
 
 impl CoreRunning {
-    /// Asks the core to complete what is under way and to end. To shut down several cores, call this for all of them
+    /// Asks the core to complete its in-flight work and stop. To shut down several cores, call this for all of them
     /// before the first [`join`](Self::join).
     pub fn shut_down(&self) {
-        // No need to wait for the answer: `join` waits for the thread's end.
+        // The reply is not needed, because `join` waits for the thread to exit.
         drop(self.mailbox.shut_down());
     }
 
-    /// Whether the core's thread has ended, for any reason.
+    /// Whether the core's thread has exited, for any reason.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Waits until the core's thread has ended.
+    /// Waits until the core's thread has exited.
     ///
     /// # Errors
-    /// The core ended without being shut down.
+    /// Fails if the core stopped without a shutdown request.
     pub fn join(self) -> Result<(), CoreLost> {
         self.thread.join().unwrap_or(Err(CoreLost::ThreadPanicked))
     }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 pub(super) struct Opening {
     timeout: Option<Duration>,
-    /// The group that the core is opening, and when it started to.
+    /// The group that the core is opening, and the time at which it started.
     current: Mutex<Option<(GroupId, Instant)>>,
 }
 
@@ -29,7 +29,7 @@ impl Opening {
     /// Returns how long the node may wait before it checks again.
     ///
     /// # Errors
-    /// The current group has taken too long.
+    /// Fails if opening the current group has exceeded the timeout.
     pub(super) fn time_left(&self) -> Result<Duration, StartError> {
         let timeout = self.timeout.unwrap_or(Duration::MAX);
         let Some((group, since)) = *self.current.lock().unwrap_or_else(PoisonError::into_inner) else {

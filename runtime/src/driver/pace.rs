@@ -1,21 +1,21 @@
-//! Measures how fast a core processes requests, to predict when a full mailbox will have room.
+//! Measures how fast a core processes requests, to predict when a full mailbox will have free space.
 
 use crate::pace::{Smoothed, retry_after};
 use raftyard_raft::Instant;
 use std::time::Duration;
 
-/// Only a turn that leaves requests in the mailbox is measured, because any other is followed by a sleep of unknown
+/// Only turns that leave requests in the mailbox are measured, because any other turn is followed by a sleep of unknown
 /// length.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// When the core last took requests and how many, if it left some in the mailbox.
+    /// The time and size of the last batch of requests, if the core left more requests in the mailbox.
     last: Option<(Instant, usize)>,
     /// Smoothed time for a thousand requests.
     thousand: Smoothed,
 }
 
 impl Pace {
-    /// Notes that `mails` requests were taken from the mailbox, and whether `more` wait there.
+    /// Records that `mails` requests were taken from the mailbox, and whether `more` requests remain.
     pub(super) fn took(&mut self, now: Instant, mails: usize, more: bool) {
         if let Some((before, worked_off)) = self.last {
             let nanos = now.since(before).as_nanos() as u64;
@@ -40,13 +40,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_core_that_has_more_to_do_tells_its_pace() {
+    fn throughput_is_measured_only_while_requests_remain() {
         let mut pace = Pace::default();
         assert_eq!(pace.retry_after(8_000), Duration::from_millis(1), "nothing is known");
         pace.took(at(0), 100, true);
         pace.took(at(1), 100, false);
         assert_eq!(pace.retry_after(1_000), Duration::from_millis(10), "100 in a millisecond");
-        // The core slept, so the time says nothing about its pace.
+        // The core slept, so this interval does not reflect its throughput.
         pace.took(at(5_000), 1, false);
         pace.took(at(9_000), 1, true);
         assert_eq!(pace.retry_after(1_000), Duration::from_millis(10));

@@ -1,6 +1,6 @@
-//! The io_uring ring that a core sleeps on, with a read on its bell, a poll on its listening socket, and a receive on
-//! each connection. A single system call submits new operations and sleeps until one completes. This file owns the
-//! memory that the kernel reads from and writes to.
+//! The io_uring ring that a core sleeps on, with a read on its wake-up eventfd, a poll on its listening socket, and a
+//! receive on each connection. A single system call submits new operations and sleeps until one completes. This file
+//! owns the memory that the kernel reads from and writes to.
 
 use super::socket;
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
@@ -12,11 +12,11 @@ use std::time::Duration;
 
 /// The size of a connection's receive buffer.
 pub(super) const RECEIVE_BYTES: usize = 128 * 1024;
-/// Operations that are submitted to the kernel together. If there are more, they are submitted in several steps.
+/// Size of the submission queue. A larger number of operations is submitted in several steps.
 const ENTRIES: u32 = 256;
-/// Completions that the ring holds.
+/// Size of the completion queue.
 const COMPLETIONS: u32 = 4096;
-/// How long a core that ends waits for the kernel to release its memory.
+/// How long a stopping core waits for the kernel to release the buffers of cancelled operations.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
 const BELL: u64 = 1 << 56;
@@ -36,17 +36,17 @@ pub(super) struct ConnectionIndex(u32);
 /// An event on the ring.
 #[derive(Debug)]
 pub(super) enum Event<'a> {
-    /// The bell was rung.
+    /// The wake-up eventfd was signalled.
     Bell,
     /// A connection waits to be accepted. Reported once; call [`Ring::poll_listener`] to be notified of the next.
     Accept,
-    /// A connection to a peer is established, and receives.
+    /// An outgoing connection is established and has started to receive.
     Connected(ConnectionIndex),
     /// Bytes were received.
     Received(ConnectionIndex, &'a [u8]),
     /// The rest of a buffer was sent. The buffer is returned.
     Sent(ConnectionIndex, Vec<u8>),
-    /// The connection has ended, or could not be established, and its place is free.
+    /// The connection has closed or could not be established, and its slot is free.
     Ended(ConnectionIndex),
 }
 
@@ -55,13 +55,13 @@ pub(super) enum Event<'a> {
 struct Connection {
     socket: OwnedFd,
     received: Box<[u8]>,
-    /// Whether the connection is being established. Then a poll is in flight.
+    /// Whether the connection is being established, in which case a poll is in flight.
     connecting: bool,
     /// Whether a receive is in flight.
     receiving: bool,
     /// The buffer that is being sent, and how much of it was sent. A send is in flight as long as this is set.
     sending: Option<(Vec<u8>, usize)>,
-    /// Whether either side has closed the connection. No new operation is begun then.
+    /// Whether either side has closed the connection. No new operation is started after that.
     over: bool,
 }
 
@@ -71,13 +71,13 @@ pub(super) struct Ring {
     bell: OwnedFd,
     rung: Box<[u8; 8]>,
     listener: Option<OwnedFd>,
-    /// Invariant: a place is reused only when none of its operations is in flight.
+    /// Invariant: a slot is reused only when none of its operations is in flight.
     connections: Vec<Option<Box<Connection>>>,
     in_flight: usize,
-    /// When the ring wakes at the latest.
+    /// The time at which the pending timeout wakes the ring.
     #[cfg(feature = "executor")]
     alarm: Option<std::time::Instant>,
-    /// The kernel copies this when the alarm is submitted.
+    /// The duration of the timeout. The kernel copies it on submission.
     #[cfg(feature = "executor")]
     alarm_after: Box<Timespec>,
     /// Completions taken from the ring that are not reported yet. They still count as in flight.
@@ -85,7 +85,7 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    /// Creates a ring that wakes when `bell` rings. Only the thread that creates it may use it.
+    /// Creates a ring that wakes when `bell` is signalled. Only the thread that creates it may use it.
     pub(super) fn new(bell: BorrowedFd<'_>) -> io::Result<Ring> {
         // Completions are processed when this thread asks for them, instead of interrupting it.
         let ring =
@@ -115,7 +115,7 @@ impl Ring {
         self.poll_listener()
     }
 
-    /// Adds a connection, and begins to receive from it.
+    /// Adds a connection, and starts to receive from it.
     pub(super) fn open(&mut self, socket: OwnedFd) -> io::Result<ConnectionIndex> {
         self.add(socket, Ring::receive)
     }
@@ -144,7 +144,7 @@ impl Ring {
             self.connections.len() - 1
         });
         self.connections[place] = Some(Box::new(connection));
-        let place = ConnectionIndex(u32::try_from(place).expect("a process has fewer descriptors"));
+        let place = ConnectionIndex(u32::try_from(place).expect("a process has fewer than 2^32 descriptors"));
         if let Err(error) = begin(self, place) {
             // No operation of this connection is in flight.
             self.connections[place.0 as usize] = None;
@@ -153,18 +153,18 @@ impl Ring {
         Ok(place)
     }
 
-    /// Sends a buffer. Returns it if the kernel accepted all of it. Otherwise [`Event::Sent`] returns it later, or
-    /// nothing does if the connection ends first.
+    /// Sends a buffer, and returns the buffer if the kernel accepted all of it. Otherwise [`Event::Sent`] returns the
+    /// buffer later. The buffer is dropped if the connection closes first.
     pub(super) fn send(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         let Some(connection) = self.connection(place).filter(|connection| !connection.over) else { return Ok(None) };
-        assert!(connection.sending.is_none(), "at most one buffer a connection is under way");
+        assert!(connection.sending.is_none(), "a connection has at most one send in flight");
         let flags = rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL;
         let sent = match rustix::net::send(&connection.socket, &buffer, flags) {
             Ok(sent) if sent == buffer.len() => return Ok(Some(buffer)),
             Ok(sent) => sent,
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => 0,
             Err(_) => {
-                // The receive that is in flight fails, and reports the end.
+                // The receive in flight will fail and report that the connection has closed.
                 self.close(place);
                 return Ok(None);
             }
@@ -174,12 +174,12 @@ impl Ring {
         Ok(None)
     }
 
-    /// Closes a connection, or gives it up while it is being established. [`Event::Ended`] follows when its place is
-    /// free.
+    /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the slot is free.
     pub(super) fn close(&mut self, place: ConnectionIndex) {
         if let Some(connection) = self.connection(place) {
             connection.over |= connection.connecting;
-            // This completes the operations in flight on the connection. An error means that it has ended already.
+            // This completes the operations in flight on the connection. An error means that the connection is already
+            // closed.
             let _ = rustix::net::shutdown(&connection.socket, rustix::net::Shutdown::Both);
         }
     }
@@ -212,14 +212,15 @@ impl Ring {
     #[expect(unsafe_code)]
     fn poll(&mut self) -> io::Result<usize> {
         let entries = self.ring.submission().len() as u32;
-        // SAFETY: no argument is handed over, and `push` answers for the entries.
+        // SAFETY: no argument pointer is passed to the kernel, and `push` guarantees that the queued entries are valid.
         unsafe { self.ring.submitter().enter::<()>(entries, 0, EnterFlags::GETEVENTS.bits(), None) }
     }
 
-    /// Has an eventfd rung when something completes, for a thread that sleeps elsewhere.
+    /// Makes the kernel signal `eventfd` on every completion, for a thread that sleeps outside this ring.
     ///
-    /// Some kernels ring for a deferred completion only after an RCU grace period, some 20 ms. So all operations move to
-    /// a ring that defers none: they are cancelled here, and [`events`](Ring::events) submits them again.
+    /// Some kernels signal a deferred completion only after an RCU grace period, which takes about 20 ms. All
+    /// operations therefore move to a new ring that does not defer completions. They are cancelled here, and
+    /// [`events`](Ring::events) resubmits them.
     #[cfg(feature = "executor")]
     pub(super) fn notify(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
         let prompt =
@@ -247,7 +248,7 @@ impl Ring {
         Ok(submitted && self.taken.is_empty() && self.ring.completion().is_empty())
     }
 
-    /// Reports what has completed, in order.
+    /// Reports the completed operations to `each`, in order.
     pub(super) fn events(&mut self, mut each: impl FnMut(Event<'_>)) -> io::Result<()> {
         let mut taken = std::mem::take(&mut self.taken);
         taken.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
@@ -286,7 +287,7 @@ impl Ring {
     }
 
     fn connected(&mut self, place: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("its place is kept while a poll is in flight");
+        let connection = self.connection(place).expect("a slot is not freed while a poll is in flight");
         connection.connecting = false;
         let connected =
             if connection.over { Err(io::ErrorKind::TimedOut.into()) } else { socket::connected(&connection.socket) };
@@ -302,7 +303,7 @@ impl Ring {
     }
 
     fn received(&mut self, place: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("its place is kept while a receive is in flight");
+        let connection = self.connection(place).expect("a slot is not freed while a receive is in flight");
         connection.receiving = false;
         let len = usize::try_from(outcome).unwrap_or(0);
         if len == 0 && -outcome != errno::EINTR && -outcome != errno::EAGAIN {
@@ -314,19 +315,19 @@ impl Ring {
         if len > 0 {
             let memory = std::mem::take(&mut connection.received);
             each(Event::Received(place, &memory[..len]));
-            let connection = self.connection(place).expect("only its last completion ends a connection");
+            let connection = self.connection(place).expect("a slot is freed only by its last completion");
             connection.received = memory;
         }
         self.receive(place)
     }
 
     fn sent(&mut self, place: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("its place is kept while a send is in flight");
-        let (buffer, sent) = connection.sending.take().expect("a completed send was under way");
+        let connection = self.connection(place).expect("a slot is not freed while a send is in flight");
+        let (buffer, sent) = connection.sending.take().expect("a completed send was in flight");
         let sent = sent + usize::try_from(outcome).unwrap_or(0);
         let again = outcome > 0 || -outcome == errno::EINTR || -outcome == errno::EAGAIN;
         if connection.over || !again {
-            // The connection is broken. The receive in flight reports its end, unless it has done so.
+            // The connection is broken. The receive in flight reports that, unless the receive has already completed.
             self.close(place);
             self.free_if_over(place, each);
         } else if sent < buffer.len() {
@@ -338,7 +339,7 @@ impl Ring {
         Ok(())
     }
 
-    /// Frees the place of a connection that has ended and has no operation in flight.
+    /// Frees the slot of a connection that is closed and has no operation in flight.
     fn free_if_over(&mut self, place: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) {
         let done =
             |connection: &mut Connection| connection.over && !connection.receiving && connection.sending.is_none();
@@ -357,14 +358,14 @@ impl Ring {
         self.push(entry.user_data(BELL))
     }
 
-    /// Waits for the next connection to accept. Reports it at once if one is waiting already.
+    /// Polls the listener for the next connection. The poll completes immediately if a connection is already pending.
     pub(super) fn poll_listener(&mut self) -> io::Result<()> {
         let Some(listener) = &self.listener else { return Ok(()) };
         let entry = opcode::PollAdd::new(Fd(listener.as_raw_fd()), POLLIN).build();
         self.push(entry.user_data(LISTENER))
     }
 
-    /// Waits until a connection is established, or has failed: then it can be written to.
+    /// Polls a connecting socket for writability, which signals that the attempt has succeeded or failed.
     fn poll_connection(&mut self, place: ConnectionIndex) -> io::Result<()> {
         let Some(connection) = self.connection(place) else { return Ok(()) };
         connection.connecting = true;
@@ -385,8 +386,8 @@ impl Ring {
     }
 
     fn send_rest(&mut self, place: ConnectionIndex) -> io::Result<()> {
-        let connection = self.connection(place).expect("a send is under way");
-        let (buffer, sent) = connection.sending.as_ref().expect("a send is under way");
+        let connection = self.connection(place).expect("a send is in flight");
+        let (buffer, sent) = connection.sending.as_ref().expect("a send is in flight");
         let rest = &buffer[*sent..];
         let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
         let fd = Fd(connection.socket.as_raw_fd());
@@ -399,25 +400,27 @@ impl Ring {
         while self.ring.submission().is_full() {
             match self.ring.submit() {
                 Ok(_) => {}
-                // The kernel is short of memory or of room for completions. Both are temporary.
+                // The kernel is short of memory or of space in the completion queue. Both are temporary.
                 Err(error) if matches!(error.raw_os_error(), Some(errno::EAGAIN | errno::EBUSY | errno::EINTR)) => {
                     std::thread::yield_now();
                 }
                 Err(error) => return Err(error),
             }
         }
-        // SAFETY: every entry points into memory that this ring owns on the heap and keeps until the entry's completion
-        // was seen: the bell's eight bytes, the alarm's time, a connection's receive buffer (it leaves its connection only between two
-        // receives), and the buffer being sent (owned by its connection while in flight). A connection's place is freed
-        // only when nothing of it is in flight, and `drop` waits for everything or leaks it. The descriptors are owned
-        // likewise.
+        // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
+        // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, a connection's receive
+        // buffer, or a send buffer. A receive buffer is moved out of its connection only between two receives. A
+        // connection owns its send buffer while the send is in flight. A connection's slot is freed only when none of
+        // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
+        // the descriptors in the same way.
         let pushed = unsafe { self.ring.submission().push(&entry) };
         pushed.map_err(|_| io::Error::from_raw_os_error(errno::EBUSY))?;
         self.in_flight += 1;
         Ok(())
     }
 
-    /// Waits until the kernel has released all memory. Returns false if it has not done so in time.
+    /// Cancels all operations and waits until the kernel has released their buffers. Returns false if that does not
+    /// happen in time.
     fn cancel_all(&mut self) -> bool {
         let begin = std::time::Instant::now();
         while self.in_flight > self.taken.len() && begin.elapsed() < CANCEL_MAX {
@@ -475,53 +478,53 @@ mod tests {
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
     use std::os::fd::AsFd;
 
-    /// What becomes of a connection that was begun: whether it is established.
+    /// Waits for a connection attempt. Returns whether it succeeded, or `None` if it is still pending after `within`.
     fn outcome(ring: &mut Ring, place: ConnectionIndex, within: Duration) -> Option<bool> {
         let began = std::time::Instant::now();
         let mut outcome = None;
         while outcome.is_none() && began.elapsed() < within {
-            ring.wait(Duration::from_millis(10)).expect("the kernel takes it");
+            ring.wait(Duration::from_millis(10)).expect("the ring works");
             let connected = |event: Event<'_>| match event {
                 Event::Connected(of) if of == place => outcome = Some(true),
                 Event::Ended(of) if of == place => outcome = Some(false),
                 _ => {}
             };
-            ring.events(connected).expect("the kernel takes it");
+            ring.events(connected).expect("the ring works");
         }
         outcome
     }
 
     #[test]
     #[cfg(feature = "executor")]
-    fn a_connection_outlasts_the_change_to_notifications_and_they_come_without_delay() {
+    fn switching_to_eventfd_notifications_keeps_connections_and_signals_promptly() {
         let bell = Bell::new().expect("an eventfd");
         let notified = rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).expect("an eventfd");
         let mut ring = Ring::new(bell.as_fd()).expect("a ring");
         let (own, other) = std::os::unix::net::UnixStream::pair().expect("sockets");
-        ring.open(own.into()).expect("the kernel takes it");
+        ring.open(own.into()).expect("the ring works");
         ring.notify(notified.as_fd()).expect("another ring");
-        ring.events(|event| assert!(matches!(event, Event::Bell), "{event:?}")).expect("the kernel takes it");
-        assert!(ring.begin_sleep(Duration::from_secs(600)).expect("the kernel takes it"));
-        rustix::io::write(&other, b"x").expect("there is room");
-        rustix::io::read(&notified, &mut [0; 8]).expect("it has rung");
+        ring.events(|event| assert!(matches!(event, Event::Bell), "{event:?}")).expect("the ring works");
+        assert!(ring.begin_sleep(Duration::from_secs(600)).expect("the ring works"));
+        rustix::io::write(&other, b"x").expect("there is free space");
+        rustix::io::read(&notified, &mut [0; 8]).expect("the eventfd was signalled");
         let mut received = false;
-        ring.events(|event| received = matches!(event, Event::Received(_, b"x"))).expect("the kernel takes it");
+        ring.events(|event| received = matches!(event, Event::Received(_, b"x"))).expect("the ring works");
         assert!(received);
     }
 
     #[test]
-    fn connections_are_established_or_refused_or_given_up() {
+    fn a_connection_attempt_succeeds_fails_or_is_aborted() {
         let bell = Bell::new().expect("an eventfd");
         let mut ring = Ring::new(bell.as_fd()).expect("a ring");
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::from(socket::bind(nowhere).expect("a free port"));
         let address = listener.local_addr().expect("bound");
         let connect =
-            |ring: &mut Ring| ring.connect(socket::connect(address).expect("it begins")).expect("the kernel takes it");
+            |ring: &mut Ring| ring.connect(socket::connect(address).expect("it begins")).expect("the ring works");
         let refused = connect(&mut ring);
         assert_eq!(outcome(&mut ring, refused, CANCEL_MAX), Some(false), "nobody listens");
 
-        // With nobody who accepts them, one connection after another is established until the queue is full.
+        // The listener never accepts, so connections succeed until its backlog is full.
         rustix::net::listen(&listener, 0).expect("it is bound");
         let hangs = loop {
             let place = connect(&mut ring);
@@ -532,7 +535,7 @@ mod tests {
         };
         ring.close(hangs);
         assert_eq!(outcome(&mut ring, hangs, CANCEL_MAX), Some(false));
-        // Its place is free again, and nothing is left of it.
+        // The slot is free again, and no operation of the aborted connection remains in flight.
         assert_eq!(connect(&mut ring), hangs);
         ring.end();
         assert_eq!(ring.in_flight, 0);

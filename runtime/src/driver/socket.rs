@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
-/// Connections that may wait to be accepted.
+/// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
 
 /// How long sent bytes may stay unacknowledged before the connection is closed, in milliseconds.
@@ -19,9 +19,9 @@ const KEEPALIVE: Duration = Duration::from_secs(1);
 /// Pause between two attempts to bind a port.
 const BIND_AGAIN: Duration = Duration::from_millis(5);
 
-/// Binds a port without listening yet. So a port in use is found before the log is opened, and no peer connects to a
-/// core that is not ready. SO_REUSEPORT is not set: with it, a second node of the same user would silently share the
-/// port.
+/// Binds a port without listening yet. This detects a port conflict before the log is opened, and keeps peers from
+/// connecting to a core that is not ready. `SO_REUSEPORT` is not set, because it would let a second node of the same
+/// user silently share the port.
 pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // Lingering connections of an earlier process must not prevent the node from starting.
@@ -30,9 +30,9 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Calls [`bind`], and repeats it for up to `patience` while the port is in use. When a process is killed, it
-/// disappears before the kernel has closed the sockets that its rings used, so a node that replaces it at once would
-/// find its own port in use.
+/// Calls [`bind`], and retries for up to `patience` while the port is in use. A killed process disappears before the
+/// kernel has closed the sockets that its rings used. A node that is restarted immediately would otherwise find its own
+/// port in use.
 pub(super) fn bind_patiently(address: SocketAddr, patience: Duration) -> io::Result<Socket> {
     let began = Instant::now();
     loop {
@@ -61,14 +61,14 @@ pub(super) fn accept(listener: &OwnedFd) -> io::Result<Option<OwnedFd>> {
     }
 }
 
-/// Where a connection comes from; unspecified if it has ended already.
+/// Returns the peer's IP address, or the unspecified address if the connection is already closed.
 #[cfg(feature = "tls")]
 pub(super) fn peer_ip(socket: &OwnedFd) -> std::net::IpAddr {
     let peer = socket2::SockRef::from(socket).peer_addr().ok().and_then(|peer| peer.as_socket());
     peer.map_or(std::net::Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip().to_canonical())
 }
 
-/// Begins to connect to `address`. When the socket can be written to, [`connected`] tells the result.
+/// Starts to connect to `address`. Once the socket is writable, [`connected`] returns the result.
 pub(super) fn connect(address: SocketAddr) -> io::Result<OwnedFd> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     socket.set_nonblocking(true)?;
@@ -78,18 +78,18 @@ pub(super) fn connect(address: SocketAddr) -> io::Result<OwnedFd> {
     }
 }
 
-/// Whether a connection that was begun is established. Then it is ready to be used.
+/// Checks whether a connection attempt has succeeded. If so, prepares the socket for use.
 pub(super) fn connected(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::socket_error(socket)??;
     ready(socket)
 }
 
-/// Sets the options of a connection. The kernel chooses the buffer sizes: setting them would end their automatic
-/// growth, and without privileges the largest size that can be set is smaller than what they grow to.
+/// Sets the options of a connection. The buffer sizes are left to the kernel. Setting them would disable autotuning,
+/// which reaches larger sizes than an unprivileged process may set.
 fn ready(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::set_tcp_nodelay(socket, true)?;
-    // If a host vanishes or a path drops all packets, the connection ends after seconds instead of the kernel's default
-    // of minutes, and the core dials again.
+    // If a host vanishes or a path drops all packets, the connection closes after seconds instead of the kernel's
+    // default of minutes, and the core dials again.
     rustix::net::sockopt::set_tcp_user_timeout(socket, PEER_SILENT_MAX_MS)?;
     rustix::net::sockopt::set_socket_keepalive(socket, true)?;
     rustix::net::sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;

@@ -17,7 +17,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What drives one core.
+/// The driver of one core.
 pub(super) struct Driver {
     /// The core's number, for log messages.
     pub(super) id: CoreId,
@@ -33,14 +33,14 @@ pub(super) struct Driver {
     pub(super) cores: Arc<Cores>,
     /// The connections that are established or being dialled.
     pub(super) links: Links,
-    /// Their encryption.
+    /// The TLS state of the connections.
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Box<super::tls::Tls>>,
-    /// The listening socket; none when the core is ending.
+    /// The listening socket, or `None` once the core is stopping.
     pub(super) listener: Option<OwnedFd>,
     /// Finds the addresses of peers.
     pub(super) resolver: Arc<dyn Resolver>,
-    /// The factory of the state machines, which has threads if these need any.
+    /// The state machine factory. It also owns the apply threads, if the state machines are engines.
     pub(super) machines: Arc<dyn StateMachineFactory>,
     /// How long connecting to a peer may take.
     pub(super) connect_timeout: Duration,
@@ -50,26 +50,26 @@ pub(super) struct Driver {
     pub(super) mails: VecDeque<Mail>,
     /// How fast the core processes requests.
     pub(super) pace: Pace,
-    /// Tasks of the application that have not begun.
+    /// Application tasks that have not been spawned yet.
     #[cfg(feature = "executor")]
     pub(super) tasks: Vec<crate::mail::Task>,
-    /// The executor, if engines are on this core. Without these it comes with the first task.
+    /// The executor, if engines run on this core. Otherwise the executor is created for the first task.
     #[cfg(feature = "executor")]
     pub(super) engines: Option<super::tasks::EnginesHere>,
-    /// Answers to deliver at the end of the turn; empty between turns.
+    /// Replies to deliver at the end of the turn; empty between turns.
     pub(super) answers: Vec<Answer>,
-    /// Answers to shutdown requests, delivered when the core has ended.
+    /// Replies to shutdown requests, which are delivered once the core has stopped.
     pub(super) shutdown_answers: Vec<Answer>,
-    /// When the core ends at the latest, whether or not it has completed what was under way.
+    /// The shutdown deadline. The core stops at this time even if it still has work in flight.
     pub(super) end_by: Option<Instant>,
-    /// The core is ending.
+    /// Whether the core is stopping.
     pub(super) ending: bool,
-    /// Why the core was lost, if it was.
+    /// The reason why the core stopped unexpectedly, if it did.
     pub(super) lost: Option<CoreLost>,
 }
 
 impl Driver {
-    /// Ends the core because it can't continue.
+    /// Stops the core because it cannot continue.
     pub(super) fn lose(&mut self, why: CoreLost) {
         tracing::error!(core = self.id.0, "{why}");
         self.mailbox.close();

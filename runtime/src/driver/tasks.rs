@@ -1,9 +1,9 @@
 //! The application's tasks on a core's own thread. glommio runs them: they can use its files, sockets and timers, and
 //! spawn further tasks.
 //!
-//! The executor is created for the first task. Until then a core has none and pays nothing. From then on the thread
-//! sleeps in the executor, which waits for the core's ring like for any other I/O, and the core's loop is one of its
-//! tasks.
+//! The executor is created for the first task, so a core without tasks has no overhead. From then on, the thread sleeps
+//! in the executor, which waits for the core's ring as it does for any other I/O. The core's event loop becomes one of
+//! the executor's tasks.
 
 use super::fibers::{self, Fiber};
 use super::state::Driver;
@@ -31,8 +31,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-/// The smallest amount of memory that the executor accepts for its own file I/O. Files that need more of it than there
-/// is use memory of their own.
+/// The minimum amount of memory that the executor accepts for its file I/O. Once this is exhausted, file operations
+/// allocate separate buffers.
 const EXECUTOR_IO_BYTES: usize = 64 * 1024;
 
 /// How long tasks that are always ready may keep the core's loop waiting.
@@ -41,20 +41,20 @@ const PREEMPTION: Duration = Duration::from_millis(10);
 /// How long a core that always has work may keep tasks waiting.
 const TASKS_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// How long tasks may take to end when their core has ended. What is left of them then is dropped.
+/// How long tasks may continue to run after their core has stopped. Any remaining tasks are then dropped.
 const TASKS_END_MAX: Duration = Duration::from_secs(1);
 
 thread_local! {
-    /// Wakes the core's loop on this thread, if that is a task.
+    /// Wakes this thread's event loop, if the loop runs as a task.
     static LOOP: RefCell<Option<Rc<Wake>>> = const { RefCell::new(None) };
 }
 
-/// What the core's loop waits for.
+/// The signal that wakes the core's event loop.
 #[derive(Debug, Default)]
 struct Wake {
     woken: Cell<bool>,
     waker: RefCell<Option<Waker>>,
-    /// The core has ended.
+    /// Whether the core has stopped.
     ended: Cell<bool>,
 }
 
@@ -78,7 +78,8 @@ impl Wake {
     }
 }
 
-/// Wakes the core of this thread, if it sleeps in an executor. Saves a task the system calls of a bell.
+/// Wakes this thread's core if the core runs in an executor, and returns whether it does. This saves a task the system
+/// calls on the wake-up eventfd.
 pub(super) fn wake_here() -> bool {
     LOOP.with_borrow(|wake| wake.as_ref().inspect(|wake| wake.wake()).is_some())
 }
@@ -92,10 +93,10 @@ async fn watch(ring: OwnedFd, wake: Rc<Wake>) {
     drop(file.close().await);
 }
 
-/// An eventfd as the executor reads it.
+/// Wraps an eventfd in a file that the executor can read.
 #[expect(unsafe_code)]
 fn file_of(eventfd: OwnedFd) -> BufferedFile {
-    // SAFETY: the descriptor is open, and from now on the file alone owns it.
+    // SAFETY: the descriptor is open, and `into_raw_fd` makes the file its only owner.
     unsafe { BufferedFile::from_raw_fd(eventfd.into_raw_fd()) }
 }
 
@@ -108,7 +109,7 @@ fn executor(name: &str) -> io::Result<LocalExecutor> {
         .map_err(|error| explain_ring_error(error.into()))
 }
 
-/// The executor of a core that engines are on.
+/// The executor of a core that runs engines.
 pub(super) struct EnginesHere {
     executor: LocalExecutor,
     hosting: HostingCore,
@@ -131,14 +132,14 @@ fn name_of(core: CoreId) -> String {
 }
 
 impl Driver {
-    /// Whether the executor has something to do now, or may have at any time.
+    /// Whether the core needs an executor, because it has pending tasks or runs engines.
     pub(super) fn has_tasks(&self) -> bool {
         !self.tasks.is_empty() || self.engines.is_some()
     }
 
-    /// Has a job done: by a thread, or by a task on the core that has the engine.
+    /// Dispatches a job to an apply thread, or to a task on the core that owns the engine.
     pub(super) fn give_out(&mut self, job: Job) {
-        let threads = self.machines.apply_threads().expect("only engines need jobs done");
+        let threads = self.machines.apply_threads().expect("only engines create jobs");
         if !threads.are_on_cores() {
             return threads.run(job, &self.mailbox);
         }
@@ -150,8 +151,8 @@ impl Driver {
         }
     }
 
-    /// Runs turns until the core ends, and the tasks that were brought beside them. If the system gives no executor, the
-    /// tasks are dropped, which tells who brought them.
+    /// Runs turns concurrently with the application's tasks until the core stops. If the executor cannot be created,
+    /// the tasks are dropped, which notifies their callers. A core that runs engines stops in that case.
     pub(super) fn run_beside_tasks(&mut self) {
         let (made, hosting) = match self.engines.take() {
             Some(EnginesHere { executor, hosting }) => (Ok(executor), Some(hosting)),
@@ -182,7 +183,7 @@ impl Driver {
         let mut tasks_ran_at = clock::now();
         while !self.ending {
             let turn = |driver: &mut Driver| {
-                // Half of the turn's requests at most, so that other threads are served too.
+                // Local requests fill at most half of a turn, so that other threads are served too.
                 let share = mails_max(&driver.core) / 2;
                 driver.mails.extend(std::iter::from_fn(local::receive).take(share));
                 let sleep = driver.turn()?;
@@ -194,7 +195,8 @@ impl Driver {
             let sleeps = !wake.woken.take() && sleeps;
             let yields = !sleeps && clock::now().since(tasks_ran_at) > TASKS_WAIT_MAX;
             if yields {
-                // Its own eventfd wakes the loop when the executor has looked for completed I/O.
+                // Signal the loop's own eventfd, so that the loop resumes once the executor has polled for completed
+                // I/O.
                 ring(&bell);
             }
             if sleeps || yields {
@@ -208,16 +210,17 @@ impl Driver {
         if let Some(hosting) = hosting {
             self.serve_other_cores(&hosting.end(), &running).await;
         }
-        // Their requests are refused from now on.
+        // Reject further requests from the tasks.
         self.mailbox.close();
         wake.ended.set(true);
         ring(&bell);
         running.end(self.id).await;
-        // It closes its eventfd.
+        // The watcher closes its eventfd before it exits.
         watcher.await;
     }
 
-    /// Groups that moved to other cores have left their engines here. These are closed when their cores end.
+    /// Keeps running engine jobs until the other cores have stopped. A group that moved to another core leaves its
+    /// engine on this core, and that engine is closed when the group's new core stops.
     async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Running>) {
         let end_by = clock::now().after(SHUTDOWN_MAX);
         while left.load(Ordering::Acquire) > 0 && clock::now() < end_by {
@@ -231,7 +234,7 @@ impl Driver {
         }
     }
 
-    /// Does a part of the core's work. If that fails, or panics, the core is lost.
+    /// Runs a part of the core's work, and stops the core if that part fails or panics.
     fn contain<T>(&mut self, part: impl FnOnce(&mut Driver) -> io::Result<T>) -> Option<T> {
         let error = match catch_unwind(AssertUnwindSafe(|| part(self))) {
             Ok(Ok(done)) => return Some(done),
@@ -244,21 +247,21 @@ impl Driver {
 }
 
 fn ring(eventfd: &OwnedFd) {
-    rustix::io::write(eventfd, &1u64.to_ne_bytes()).expect("an eventfd takes a one");
+    rustix::io::write(eventfd, &1u64.to_ne_bytes()).expect("writing to an eventfd cannot fail");
 }
 
-/// The tasks that have not ended.
+/// The tasks that have not finished.
 #[derive(Default)]
 struct Running {
-    /// By their numbers, with what wakes each once it waits.
+    /// The tasks by number, each with its waker once the task has returned `Pending`.
     tasks: RefCell<FxHashMap<u64, Option<Waker>>>,
     next: Cell<u64>,
     cancelled: Cell<bool>,
 }
 
 impl Running {
-    /// Waits for all of them, and drops those that take too long. The executor would leak them with all that they hold, so
-    /// nobody who waits for one would be answered.
+    /// Waits for all tasks, and drops any task that takes too long. The executor would leak unfinished tasks and
+    /// everything that they own, so their callers would wait forever.
     async fn end(&self, core: CoreId) {
         let end_by = clock::now().after(TASKS_END_MAX);
         while !self.tasks.borrow().is_empty() {
@@ -272,7 +275,7 @@ impl Running {
     }
 }
 
-/// Runs a task. If it panics it ends, and nothing else does.
+/// Spawns a task. A panic terminates only that task.
 fn spawn(task: Task, running: &Rc<Running>) {
     let (running, number) = (Rc::clone(running), running.next.replace(running.next.get() + 1));
     running.tasks.borrow_mut().insert(number, None);

@@ -1,4 +1,4 @@
-//! The thread of a core: it opens the log, serves, and ends.
+//! The thread of a core: it opens the log, serves, and shuts down.
 
 use super::bell::Bell;
 use super::link::Links;
@@ -34,7 +34,7 @@ const RING_ENTRIES: u32 = 64;
 /// How long to wait for a port that is in use. The kernel closes the ports of a killed process within milliseconds.
 const PORT_PATIENCE: Duration = Duration::from_secs(1);
 
-/// Closes the mailbox however the thread ends, so that no caller waits for a core that is gone.
+/// Closes the mailbox however the thread exits, so that no caller waits for a core that has stopped.
 struct Lifeline(Arc<Mailbox>);
 
 impl Drop for Lifeline {
@@ -56,7 +56,7 @@ pub(super) fn run(
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
     #[cfg(feature = "tls")]
     let tls = options.tls.map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
-    // The caller may have given up the start. Then reports fail, here and below, and the thread ends.
+    // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
@@ -172,7 +172,7 @@ impl Read {
             );
             core.forget();
         }
-        // Until here the device was used synchronously. From now on the bell rings for its completions.
+        // Until now the device was used synchronously. From now on its completions signal the wake-up eventfd.
         disk.register_eventfd(bell.as_fd()).map_err(StartError::Ring)?;
         let ring = Ring::new(bell.as_fd()).map_err(StartError::Ring)?;
         let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, bell.waker()));
@@ -245,7 +245,7 @@ fn serve(
         lost: None,
     };
     drop(report.send(Ok(Stage::Serves(Ready { mailbox, address }))));
-    // If it panics, the core's state may be wrong, so it must not answer any more requests.
+    // After a panic the core's state may be inconsistent, so the core must not serve further requests.
     if catch_unwind(AssertUnwindSafe(|| driver.run())).is_err() {
         driver.lose(CoreLost::Panicked { core: driver.id });
     }
@@ -255,7 +255,7 @@ fn serve(
 impl Driver {
     fn end(mut self) -> Result<(), CoreLost> {
         self.mailbox.close();
-        // Free the port before any caller learns that the core has ended.
+        // Free the port before any caller learns that the core has stopped.
         self.listener = None;
         self.ring.end();
         self.shutdown_answers.drain(..).for_each(Answer::deliver);

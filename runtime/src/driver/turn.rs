@@ -1,4 +1,5 @@
-//! The main loop of a core: collect inputs, let the core end its turn, carry out its outputs, sleep.
+//! The event loop of a core. Each turn collects inputs, lets the core process them, executes the core's outputs and
+//! sleeps.
 
 use super::ring::{ConnectionIndex, Event, RECEIVE_BYTES};
 use super::state::Driver;
@@ -16,27 +17,27 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Most requests taken in one turn. The rest waits for the next, so that a flood of requests can't delay sockets and
-/// disk completions. The number is high because requests for quiet groups may be queued behind those for a greedy one,
-/// which the core defers.
+/// Maximum number of requests taken per turn. The rest wait for the next turn, so that a flood of requests cannot delay
+/// sockets and disk completions. The limit is high because requests for quiet groups may be queued behind the requests
+/// for a busy group, which the core defers.
 const MAILS_PER_TURN_MAX: usize = 4096;
 
-/// A core without room for proposals still takes this many requests. It takes no more, because refusing a request costs
-/// the core more than a full mailbox costs the sender.
+/// A core without capacity for proposals still takes this many requests per turn. The number is low because rejecting a
+/// request costs the core more than a full mailbox costs the sender.
 const MAILS_PER_TURN_MIN: usize = 4;
 
-/// Full buffers received from a connection in one turn. Received data must not queue up because turns are long, or a
-/// leader's heartbeats would be handled too late.
+/// Maximum number of full buffers received from a connection per turn. Received data must not queue up during long
+/// turns, or a leader's heartbeats would be handled too late.
 const RECEIVES_PER_TURN_MAX: usize = 16;
 
-/// How long a core may take to complete what is under way after a shutdown request.
+/// How long a core may take to complete its in-flight work after a shutdown request.
 pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 
-/// The longest sleep, so that a jump of the clock is noticed.
+/// Maximum time to sleep, so that the core notices a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
 impl Driver {
-    /// Runs turns until the core ends.
+    /// Runs turns until the core stops.
     pub(super) fn run(&mut self) {
         while !self.ending {
             self.run_alone();
@@ -47,7 +48,8 @@ impl Driver {
         }
     }
 
-    /// Runs turns until the core ends or the application has a task for its thread, which sleeps in between.
+    /// Runs turns without an executor until the core stops or the application submits a task. The thread sleeps on the
+    /// ring between turns.
     fn run_alone(&mut self) {
         while !self.ending && !self.has_tasks() {
             let slept =
@@ -63,10 +65,10 @@ impl Driver {
         false
     }
 
-    /// Has a thread do a job.
+    /// Dispatches a job to an apply thread.
     #[cfg(not(feature = "executor"))]
     fn give_out(&self, job: Job) {
-        self.machines.apply_threads().expect("only engines need jobs done").run(job, &self.mailbox);
+        self.machines.apply_threads().expect("only engines create jobs").run(job, &self.mailbox);
     }
 
     /// Runs one turn, and returns how long to sleep after it.
@@ -107,8 +109,8 @@ impl Driver {
         let more = mails.len() >= mails_max;
         pace.took(now, mails.len(), more);
         if more {
-            // The time for half of the mailbox: senders that return then find room, and the core still has work until
-            // they do.
+            // Suggest the time needed to drain half of the mailbox. Senders that retry then find free space, and the
+            // core still has work until they do.
             mailbox.set_retry_after(pace.retry_after(mailbox.capacity() / 2));
         }
         if mails.is_empty() {
@@ -135,8 +137,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Carries out the core's outputs. Sends go first, because the peers' part takes the longest. All disk operations
-    /// follow in one system call. Answers are last, because no other node waits for them.
+    /// Executes the core's outputs. Sends go first, because the peers' part of the work takes the longest. All disk
+    /// operations follow in one system call. Replies to callers go last, because no other node waits for them.
     fn carry_out(&mut self, now: Instant) -> io::Result<()> {
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -179,7 +181,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Sleeps until an event occurs, for `sleep` at most, and passes what was received to the core.
+    /// Sleeps until an event occurs or `sleep` elapses, and passes the received data to the core.
     pub(super) fn receive(&mut self, sleep: Duration) -> io::Result<()> {
         let mut later = Vec::new();
         let mut accepts = false;
@@ -188,13 +190,13 @@ impl Driver {
             self.ring.wait(sleep)?;
             let Driver { core, ring, links, .. } = self;
             let mut behind = false;
-            // Read the clock only when all of these events have arrived. If it were read before and this thread then
-            // stood still, a promise would count from before its heartbeat arrived, and end before the lease that rests
-            // on it.
+            // Read the clock only after all of these events have arrived. If the thread stalled after an earlier
+            // reading, a follower's promise not to vote would be timed from before the heartbeat arrived. The promise
+            // would then expire before the leader's lease, which depends on it.
             let mut read = None;
             let mut now = || *read.get_or_insert_with(clock::now);
             ring.events(|event| match event {
-                // Requests wait or disk operations have completed. The next turn checks for both.
+                // Requests are queued or disk operations have completed. The next turn checks for both.
                 Event::Bell => {}
                 Event::Accept => accepts = true,
                 Event::Connected(place) => {
@@ -227,7 +229,7 @@ impl Driver {
         self.tend_connections(later, accepts)
     }
 
-    /// Does what needs the ring, after its events are taken.
+    /// Does the work that needs access to the ring, once its events have been consumed.
     fn tend_connections(&mut self, later: Vec<After>, accepts: bool) -> io::Result<()> {
         for event in later {
             match event {
@@ -241,8 +243,8 @@ impl Driver {
         if self.links.is_dialling() {
             self.end_dialling(clock::now());
         }
-        // This comes after the ends, because a new connection may reuse the place of one that has just ended, whose link must be
-        // removed first.
+        // Accept only after handling closed connections. A new connection may reuse the slot of a connection that has
+        // just closed, and the old link must be removed first.
         if accepts || self.accept_again.is_some_and(|at| at <= clock::now()) {
             self.accept_again = None;
             self.accept()?;
@@ -266,21 +268,21 @@ enum After {
     Ended(ConnectionIndex),
 }
 
-/// Records that the data directory is an older copy. This blocks the thread, which is harmless because its core has
-/// ended.
+/// Records that the data directory is an older copy. This blocks the thread, which is harmless because its core is
+/// stopping.
 fn outdate(data_dir: &Path, met: u64) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let disk = UringDisk::open(data_dir.to_owned(), 1).map_err(|error| error.to_string());
     let outdated = disk.and_then(|mut disk| Starts::outdate(&mut disk, met).map_err(|error| error.to_string()));
     if let Err(error) = outdated {
-        // The next start learns it from the peers again.
+        // After a restart, the peers report the outdated directory again.
         tracing::error!(data_dir = %data_dir.display(), error, "can't record that the data directory is an older copy");
     }
 }
 
 /// Logs a notice for the operator. For a failed log it names the data directory, because a node may have logs on
-/// several disks and a machine may run several nodes.
+/// several disks and a host may run several nodes.
 fn log_notice(notice: &Notice, data_dir: &Path) {
     match notice {
         Notice::WalFailed { .. } => tracing::error!(data_dir = %data_dir.display(), "{notice}"),

@@ -1,9 +1,9 @@
 //! Wakes an executor that has gone to sleep although tasks are ready.
 //!
-//! glommio does that if preemption is due before the first task of a round has run, which happens when the kernel deschedules
-//! the thread at that moment. The executor then sleeps until more I/O completes. If the ready task is the one that watches the
-//! core's ring, no I/O ever completes. A timer on the same thread would not help, because the task that renews the timer can be
-//! stranded too.
+//! glommio does that if preemption is due before the first task of a round has run, which happens when the kernel
+//! deschedules the thread at that moment. The executor then sleeps until more I/O completes. If the ready task is the
+//! task that watches the core's ring, no I/O ever completes. A timer on the same thread would not help, because the
+//! task that renews the timer can be stranded too.
 
 use glommio::LocalExecutor;
 use std::future::poll_fn;

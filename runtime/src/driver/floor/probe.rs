@@ -1,4 +1,4 @@
-//! Both floors in one measurement of a given length, on an idle machine or under concurrent writers.
+//! Measures the disk and network baselines for a given duration, on an idle host or with concurrent writers.
 
 use super::{FloorError, WARM_UP, durable_writes, over_loopback, raw};
 use std::path::Path;
@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-/// Fewest samples of a measurement, however slow the disk is.
+/// Minimum number of samples in a measurement, however slow the disk is.
 const SAMPLES_MIN: usize = 20;
 
-/// Whose code makes the system calls.
+/// Selects the code that makes the system calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Via {
@@ -32,13 +32,14 @@ pub struct Samples {
 /// Measures durable writes to a file in `dir` for about `time`, and then round trips for as long. Blocks.
 ///
 /// # Errors
-/// A system call or the disk failed, or a measuring thread panicked.
+/// Fails if a system call or the disk fails, or if a measuring thread panics.
 pub fn alone(dir: &Path, via: Via, time: Duration) -> Result<Samples, FloorError> {
     let (writes, ()) = beside_writers(dir, via, 1, time, || ())?;
     Ok(Samples { writes, round_trips: round_trips(via, time)? })
 }
 
-/// Like [`alone`], with `writers` threads that each write a file of their own, and go on during the round trips.
+/// Like [`alone`], but with `writers` threads that each write a separate file. They keep writing during the round
+/// trips.
 ///
 /// # Errors
 /// As for [`alone`].
@@ -53,7 +54,8 @@ fn round_trips(via: Via, time: Duration) -> Result<Vec<Duration>, FloorError> {
     Ok(sampler.samples)
 }
 
-/// Samples the writers from when all of them write. They stop only when all have their samples and `then` has run.
+/// Starts to take samples once all writers are writing. The writers stop only after each has collected its samples and
+/// `then` has run.
 fn beside_writers<T>(
     dir: &Path,
     via: Via,
@@ -93,7 +95,7 @@ fn beside_writers<T>(
     })
 }
 
-/// A thread that fails stops the writers, which would otherwise wait for it forever.
+/// Stops the writers when a thread fails. They would otherwise wait for that thread forever.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -102,7 +104,7 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
-/// Keeps the rounds that follow a warm-up, until they fill its time.
+/// Records the rounds after a warm-up, until their total duration reaches the requested time.
 struct Sampler {
     warm_up_rounds: usize,
     warm_up_left: Duration,
@@ -115,7 +117,7 @@ impl Sampler {
         Sampler { warm_up_rounds: WARM_UP, warm_up_left: time / 4, left: time, samples: Vec::new() }
     }
 
-    /// Returns whether it wants more.
+    /// Records a round, and returns whether more samples are needed.
     fn take(&mut self, round: Duration) -> bool {
         if self.warm_up_rounds > 0 && !self.warm_up_left.is_zero() {
             self.warm_up_rounds -= 1;

@@ -1,4 +1,5 @@
-//! The floor through blocking system calls, with none of a core's code: what the machine gives any program.
+//! Measures the hardware baseline with blocking system calls and none of a core's code. Any program can reach this
+//! baseline.
 
 use super::{FILE_BYTES, FloorError, MESSAGE_BYTES, Rounds};
 use raftyard_storage::aligned::AlignedBuf;

@@ -1,4 +1,4 @@
-//! A node's certificates, and what they prove: a certificate is for the node whose [name](NodeTls::name) it has.
+//! A node's certificates. A certificate authenticates the node whose [name](NodeTls::name) it contains.
 
 use raftyard_raft::NodeId;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
@@ -147,7 +147,7 @@ impl fmt::Debug for NodeTls {
     }
 }
 
-/// Whether a certificate has a node's name. This does not check who signed it.
+/// Whether a certificate contains a node's name. This does not check who signed it.
 pub(super) fn is_for(certificate: &CertificateDer<'_>, cluster: u64, node: NodeId) -> bool {
     webpki::EndEntityCert::try_from(certificate)
         .is_ok_and(|parsed| parsed.verify_is_valid_for_subject_name(&server_name(cluster, node)).is_ok())
@@ -189,9 +189,9 @@ impl Configs {
             .with_root_certificates(roots)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&key))));
         client.alpn_protocols.clone_from(&tokens);
-        // The name would travel in plain text.
+        // SNI would send the node's name in plain text.
         client.enable_sni = false;
-        // A resumed session would outlive the certificate that it began with.
+        // A resumed session could outlive the certificate that authenticated it.
         client.resumption = Resumption::disabled();
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
@@ -211,8 +211,9 @@ impl Configs {
     }
 }
 
-/// A TLS server signs and shows its certificate before it sees the client's. This one does so only for a client that offers
-/// the hash of a trusted authority's key as a protocol (ALPN). That keeps out scanners; it authenticates nobody.
+/// A TLS server signs the handshake and sends its certificate before it sees the client's certificate. This resolver
+/// lets the server do so only if the client offers the hash of a trusted CA's key as an ALPN protocol. That keeps out
+/// scanners, but it is not authentication.
 #[derive(Debug)]
 struct OnlyForPeers {
     key: Arc<CertifiedKey>,
@@ -228,12 +229,12 @@ impl ResolvesServerCert for OnlyForPeers {
 fn provider() -> Arc<CryptoProvider> {
     #[allow(deprecated, reason = "ring has no post-quantum key exchange, which docs/security.md says")]
     let mut provider = ring::default_provider();
-    // The fastest one comes first.
+    // Prefer the fastest cipher suite.
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 
-/// At least one.
+/// Parses PEM certificates, and fails if there are none.
 fn read_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Cause> {
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
     if found.is_empty() { Err("no PEM certificate was found".into()) } else { Ok(found) }

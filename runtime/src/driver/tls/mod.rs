@@ -1,5 +1,5 @@
-//! TLS between a core and its sockets, on the core's own thread. The core sees plain bytes, and learns of an accepted
-//! connection only when the peer has proved who it is.
+//! TLS between a core and its sockets, on the core's thread. The core sees only plain text, and is notified of an
+//! accepted TLS connection only after the peer has authenticated.
 
 mod certificates;
 mod session;
@@ -18,22 +18,23 @@ use std::io;
 use std::net::IpAddr;
 use strangers::Strangers;
 
-/// The first byte that a TLS client sends. No frame begins with it.
+/// The first byte that a TLS client sends. No frame starts with this byte.
 const HANDSHAKE_RECORD: u8 = 22;
 
 /// The TLS connections of a core.
 pub(super) struct Tls {
     certificates: NodeTls,
     cluster: u64,
-    /// Invariant: only connections that the mode allows to be in plain text are missing here.
+    /// Invariant: a connection is absent from this map only if the mode allows it to use plain text.
     connections: FxHashMap<ConnectionIndex, Connection>,
     strangers: Strangers<ConnectionIndex>,
-    /// Connections that have something of their own to send, or have failed.
+    /// Connections that have failed, or that have TLS handshake or alert records to send.
     due: Vec<ConnectionIndex>,
-    /// Kept to reuse their memory.
+    /// Scratch buffers, kept to reuse their allocations.
     plain: Vec<u8>,
     encrypted: Vec<u8>,
-    /// Kept apart, so that strangers can't crowd out what is logged about peers.
+    /// Outgoing and incoming failures are rate-limited separately, so that unauthenticated clients cannot suppress the
+    /// warnings about peers.
     dial_complaints: Repeats,
     accept_complaints: Repeats,
 }
@@ -42,14 +43,14 @@ struct Connection {
     peer: Peer,
     /// `None` until an accepted connection has sent something.
     session: Option<Box<Session>>,
-    /// It is being closed, and what it still receives is dropped.
+    /// Whether the connection is being closed. Any further input is dropped.
     failed: bool,
 }
 
 #[derive(Clone, Copy)]
 enum Peer {
     Dialled(NodeId),
-    /// The core doesn't know of it yet.
+    /// An accepted connection that has not authenticated. The core has not been notified of it yet.
     Stranger(IpAddr),
     Accepted(IpAddr),
 }
@@ -69,7 +70,7 @@ impl Tls {
         }
     }
 
-    /// Whether the bytes of a connection pass through here.
+    /// Whether the TLS layer handles this connection.
     pub(super) fn has(&self, place: ConnectionIndex) -> bool {
         self.connections.contains_key(&place)
     }
@@ -92,7 +93,7 @@ impl Tls {
         self.due.extend(failed.then_some(place));
     }
 
-    /// Decrypts bytes, and passes what follows from them to the core.
+    /// Decrypts received bytes, and passes the resulting inputs to the core.
     pub(super) fn handle_bytes(
         &mut self,
         place: ConnectionIndex,
@@ -129,7 +130,7 @@ impl Tls {
         core(Input::Bytes { link, bytes: &self.plain });
     }
 
-    /// Like [`Ring::send`]. A buffer that is not returned at once comes from [`resume`](Tls::resume).
+    /// Like [`Ring::send`]. If the buffer is not returned immediately, [`resume`](Tls::resume) returns it later.
     pub(super) fn send(
         &mut self,
         ring: &mut Ring,
@@ -143,8 +144,8 @@ impl Tls {
         self.resume(ring, place)
     }
 
-    /// Sends as much as the socket takes. Returns the core's buffer when all of it is sent. Call it again whenever the ring has
-    /// completed a send.
+    /// Sends as much as the socket accepts. Returns the core's buffer when all of it is sent. Call it again whenever
+    /// the ring has completed a send.
     pub(super) fn resume(&mut self, ring: &mut Ring, place: ConnectionIndex) -> io::Result<Option<Vec<u8>>> {
         let Some(Connection { session: Some(session), .. }) = self.connections.get_mut(&place) else { return Ok(None) };
         while !ring.is_sending(place) {
@@ -162,8 +163,9 @@ impl Tls {
         Ok(None)
     }
 
-    /// Sends handshakes and alerts, and closes the connections that have failed or take too long. Call it after
-    /// [`resume`](Tls::resume) for all completed sends: then no buffer of the core waits at an idle socket.
+    /// Sends handshake and alert records, and closes connections that have failed or timed out. Call this only after
+    /// calling [`resume`](Tls::resume) for all completed sends. That order ensures that no idle socket still holds a
+    /// buffer of the core, which this function would drop.
     pub(super) fn flush(&mut self, ring: &mut Ring) -> io::Result<()> {
         while let Some(place) = self.strangers.poll_expired(clock::now) {
             self.close(place);
@@ -177,7 +179,7 @@ impl Tls {
         Ok(())
     }
 
-    /// A connection has ended, or goes on in plain text.
+    /// Removes a connection that has closed or that continues in plain text.
     pub(super) fn forget(&mut self, place: ConnectionIndex) {
         self.due.retain(|due| *due != place);
         if let Some(Connection { peer: Peer::Stranger(from), session, .. }) = self.connections.remove(&place) {
@@ -201,7 +203,7 @@ impl Tls {
         }
     }
 
-    /// Has a connection closed with the next flush. Returns its peer, unless that was asked for before.
+    /// Marks a connection to be closed by the next flush. Returns its peer, unless the connection was already marked.
     fn close(&mut self, place: ConnectionIndex) -> Option<Peer> {
         let connection = self.connections.get_mut(&place).filter(|connection| !connection.failed)?;
         connection.failed = true;

@@ -1,5 +1,5 @@
-//! One TLS connection, without I/O. It must never pass on a byte of an accepted connection before the peer's certificate is
-//! known to be for the node that its Hello names.
+//! One TLS connection, without I/O. The core must never act on data from an accepted connection until the peer's
+//! certificate is known to match the node in its `Hello`.
 
 use super::certificates::is_for;
 use crate::core::HANDSHAKE_BYTES_MAX;
@@ -8,7 +8,8 @@ use raftyard_raft::NodeId;
 use rustls::{AlertDescription, Connection, InvalidMessage};
 use std::io::{self, BufRead, Write};
 
-/// Bytes that are encrypted at a time. The next ones follow when the socket has taken these.
+/// Maximum number of bytes that are encrypted at a time. The next chunk is encrypted once the socket has accepted the
+/// previous chunk.
 const PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// Why a connection is closed.
@@ -32,10 +33,10 @@ impl From<rustls::Error> for SessionError {
     fn from(error: rustls::Error) -> SessionError {
         match error {
             rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => SessionError::PlainText,
-            // The two ends of a handshake in which the server withholds its certificate.
+            // The client and the server see these two errors when the server withholds its certificate.
             rustls::Error::AlertReceived(AlertDescription::AccessDenied) => SessionError::OtherAuthority,
             rustls::Error::General(why) if why.contains("no server certificate") => SessionError::OtherAuthority,
-            // Without the present time, which would make each complaint a new one.
+            // Omit the current time from the error, because it would defeat the deduplication of warnings.
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. }) => {
                 SessionError::Tls(rustls::CertificateError::Expired.into())
             }
@@ -49,7 +50,7 @@ impl From<rustls::Error> for SessionError {
 
 pub(super) struct Session {
     connection: Connection,
-    /// What an accepted connection has sent of its Hello, until that is checked.
+    /// Buffers the `Hello` of an accepted connection until the `Hello` has been checked.
     hello: Option<Vec<u8>>,
     /// The core's buffer, and how much of it is encrypted.
     sending: Option<(Vec<u8>, usize)>,
@@ -57,7 +58,7 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(mut connection: Connection) -> Session {
-        // `PIECE_BYTES_MAX` is the limit.
+        // `PIECE_BYTES_MAX` already limits how much is buffered.
         connection.set_buffer_limit(None);
         Session { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
     }
@@ -71,7 +72,7 @@ impl Session {
         self.connection.wants_write()
     }
 
-    /// Takes bytes from the socket, and appends to `plain` what the core may see.
+    /// Decrypts bytes from the socket, and appends the plain text that the core may see to `plain`.
     pub(super) fn decrypt(&mut self, mut bytes: &[u8], cluster: u64, plain: &mut Vec<u8>) -> Result<(), SessionError> {
         while !bytes.is_empty() && self.connection.read_tls(&mut bytes)? > 0 {
             self.connection.process_new_packets()?;
@@ -86,7 +87,8 @@ impl Session {
         match Frame::parse(hello, HANDSHAKE_BYTES_MAX) {
             Ok(None) => return Ok(()),
             Ok(Some((frame, _))) => self.check_peer(cluster, Hello::read(frame.body)?.node)?,
-            // The core finds the same, answers with its own version, and closes the connection.
+            // Pass the bytes on. The core detects the same mismatch, replies with its own version and closes the
+            // connection.
             Err(FrameError::Version { .. }) => {}
             Err(error) => return Err(error.into()),
         }
@@ -101,10 +103,10 @@ impl Session {
         }
     }
 
-    /// Takes a buffer of the core. Nothing of it leaves before the peer's certificate is verified.
+    /// Queues a buffer from the core. None of its data is sent before the peer's certificate is verified.
     pub(super) fn send(&mut self, buffer: Vec<u8>) {
         let before = self.sending.replace((buffer, 0));
-        assert!(before.is_none(), "at most one buffer a connection is under way");
+        assert!(before.is_none(), "a connection has at most one send in flight");
     }
 
     /// Appends the next bytes for the socket, if there are any.

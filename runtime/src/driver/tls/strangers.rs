@@ -1,20 +1,22 @@
-//! Limits what accepted connections can cost before they have shown a valid certificate.
+//! Limits the resources that accepted connections can use before they present a valid certificate.
 
 use raftyard_raft::Instant;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Handshakes under way. Beyond this the oldest is closed, so that idle connections can't keep a peer out.
+/// Maximum number of handshakes in progress. Above this limit the oldest connection is closed, so that idle connections
+/// cannot lock out a peer.
 const WAITING_MAX: usize = 128;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Key exchanges that an address may waste within `WASTED_FOR`. Its further connections are closed at once.
+/// Maximum number of key exchanges that an address may waste within `WASTED_FOR`. Further connections from that address
+/// are closed immediately.
 const WASTED_MAX: usize = 16;
 const WASTED_FOR: Duration = Duration::from_secs(1);
-/// Wasted key exchanges that are remembered, over all addresses.
+/// Maximum number of wasted key exchanges that are tracked, across all addresses.
 const REMEMBERED_MAX: usize = 1024;
 
-/// Both lists have their oldest first.
+/// Tracks unauthenticated connections. Both queues are ordered oldest first.
 pub(super) struct Strangers<C> {
     waiting: VecDeque<(Instant, C)>,
     wasted: VecDeque<(Instant, IpAddr)>,
@@ -25,7 +27,7 @@ impl<C: PartialEq> Strangers<C> {
         Strangers { waiting: VecDeque::new(), wasted: VecDeque::new() }
     }
 
-    /// Whether a new connection may begin its handshake.
+    /// Whether a new connection may start its handshake.
     pub(super) fn admit(&mut self, now: Instant, connection: C, from: IpAddr) -> bool {
         while self.wasted.pop_front_if(|(at, _)| now.since(*at) >= WASTED_FOR).is_some() {}
         let admits = self.wasted.iter().filter(|(_, by)| *by == from).count() < WASTED_MAX;
@@ -35,7 +37,7 @@ impl<C: PartialEq> Strangers<C> {
         admits
     }
 
-    /// A connection was let in, or has ended.
+    /// Stops tracking a connection that has authenticated or closed.
     pub(super) fn remove(&mut self, connection: &C) {
         self.waiting.retain(|(_, waiting)| waiting != connection);
     }
@@ -61,7 +63,7 @@ mod tests {
     const NOW: Instant = Instant(1);
 
     #[test]
-    fn the_oldest_connection_makes_room_and_the_others_time_out() {
+    fn excess_connections_evict_the_oldest_and_the_rest_time_out() {
         let mut strangers = Strangers::new();
         assert!((0..=WAITING_MAX).all(|connection| strangers.admit(NOW, connection, [127, 0, 0, 1].into())));
         assert_eq!([(); 2].map(|()| strangers.poll_expired(|| NOW)), [Some(0), None]);
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_address_that_wastes_key_exchanges_waits() {
+    fn only_the_address_that_wastes_key_exchanges_is_throttled() {
         let (mut strangers, [bad, good]) = (Strangers::new(), [1, 2].map(|host| IpAddr::from([127, 0, 0, host])));
         (0..WASTED_MAX).for_each(|_| strangers.note_wasted(NOW, bad));
         assert!(!strangers.admit(NOW, 1, bad) && strangers.admit(NOW, 2, good));
