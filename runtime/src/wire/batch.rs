@@ -15,7 +15,7 @@ use rkyv::{Archive, Serialize};
 #[derive(Debug, Default, Archive, Serialize)]
 struct WireBatch {
     messages: Vec<WireMessage>,
-    /// The entries of all appends, in order; `Append::entries` says how many each append has.
+    /// The entries of all appends, in order; `Append::entries` is the number of entries in each append.
     entries: Vec<WireEntry>,
 }
 
@@ -58,7 +58,7 @@ pub struct BatchWriter {
     batch: WireBatch,
     /// Where the open frame starts in the send buffer.
     start: Option<usize>,
-    /// The body of the open frame: the identities so far.
+    /// The body of the open frame, which so far contains only the identities.
     scratch: AlignedVec,
 }
 
@@ -112,7 +112,7 @@ impl BatchWriter {
         let Some(start) = self.start.take() else { return };
         let scratch = std::mem::take(&mut self.scratch);
         let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
-            .expect("plain numbers into growing memory can't fail");
+            .expect("serialising integers into a vector cannot fail");
         finish_frame(out, start, FrameKind::Messages, &body);
         self.scratch = body;
         self.scratch.clear();
@@ -120,7 +120,7 @@ impl BatchWriter {
         self.batch.entries.clear();
     }
 
-    /// Drops the open frame, because its connection has ended.
+    /// Drops the open frame, because its connection has closed.
     pub fn abandon(&mut self) {
         self.start = None;
         self.scratch.clear();
@@ -163,12 +163,12 @@ fn wire_body(body: &Body<'_>) -> WireBody {
             WireBody::ReadAnswer { id, known: index.is_some(), index: index.unwrap_or_default().0 }
         }
         Body::Snapshot { .. } => {
-            unreachable!("a snapshot travels on a connection of its own, and its end stands for this message")
+            unreachable!("snapshots are sent on a separate connection, and their last frame implies this message")
         }
     }
 }
 
-/// Reads batches. Keeps its scratch memory from one to the next.
+/// Reads batches, and reuses its scratch memory between them.
 #[derive(Debug, Default)]
 pub struct BatchReader {
     scratch: AlignedVec,
@@ -179,7 +179,7 @@ impl BatchReader {
     /// Opens the batch in a frame. Its messages are read one by one, with `Batch::read`.
     ///
     /// # Errors
-    /// The frame is not a batch.
+    /// Fails if the frame is not a valid batch.
     pub fn open<'a>(&'a mut self, frame: &Frame<'a>) -> Result<Batch<'a>, FrameError> {
         // rkyv reads in place and needs alignment, which a body in the middle of a stream doesn't have.
         self.scratch.clear();
@@ -199,7 +199,7 @@ impl BatchReader {
 /// The messages of a frame.
 #[expect(missing_debug_implementations, reason = "what is archived has none")]
 pub struct Batch<'a> {
-    /// What has not been read yet: messages, their entries, and the entries' data.
+    /// The unread part of the batch: messages, their identities, their entries and the entries' data.
     messages: &'a [ArchivedWireMessage],
     identities: &'a [[u8; 8]],
     unclaimed: &'a [ArchivedWireEntry],
@@ -224,7 +224,7 @@ impl Batch<'_> {
     /// the receive buffer, which could not be freed otherwise.
     ///
     /// # Errors
-    /// A message or the end of the batch is malformed. Messages before that were returned already.
+    /// Fails if a message or the end of the batch is malformed. Earlier messages have already been returned.
     pub fn read(&mut self) -> Result<Option<Message<'_>>, FrameError> {
         self.entries.clear();
         let Some((message, rest)) = self.messages.split_first() else {
@@ -268,7 +268,7 @@ fn read_entries<'a>(
         let index = previous.checked_add(i as u64 + 1).ok_or(FrameError::Body("a log index overflows"))?;
         let kind = EntryKind::from_byte(entry.kind).ok_or(FrameError::Body("an unknown kind of entry"))?;
         let end = at + entry.len.to_native() as usize;
-        // Several entries share the memory of their append; a single one owns it.
+        // The entries of an append share one allocation. A single entry owns the allocation.
         let data = if entries.len() == 1 { std::mem::take(&mut data) } else { data.slice(at..end) };
         into.push(Entry { term: Term(entry.term.to_native()), index: LogIndex(index), kind, data });
         at = end;
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_come_back_as_pushed() {
+    fn messages_round_trip() {
         let bytes = sample();
         let (frame, len) = Frame::parse(&bytes, 1 << 20).unwrap().unwrap();
         assert_eq!(len, bytes.len());
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bodies_are_errors_and_never_panics() {
+    fn corrupt_bodies_never_cause_a_panic() {
         let bytes = sample();
         let (frame, _) = Frame::parse(&bytes, 1 << 20).unwrap().unwrap();
         let mut reader = BatchReader::default();
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn the_layout_is_the_documented_one() {
+    fn the_message_layout_is_stable() {
         assert_eq!(format_descriptor(), 1_753_947_119, "the layout of messages changed: raise WIRE_VERSION");
     }
 }

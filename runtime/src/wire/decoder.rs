@@ -1,14 +1,14 @@
-//! Splits a byte stream into frames. A frame that arrives whole is read in place; only one that is split between two
-//! reads is copied.
+//! Splits a byte stream into frames. A frame that arrives in a single read is parsed in place. Only a frame that spans
+//! several reads is copied.
 
 use super::frame::{Frame, FrameError};
 
 /// The receiving end of one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
-    /// The beginning of a frame whose rest has not arrived yet.
+    /// The first part of a frame that has not arrived completely.
     ///
-    /// Invariant: shorter than `frame_bytes_max` plus one read, because a header that announces more is refused.
+    /// Invariant: shorter than `frame_bytes_max` plus one read, because a header that announces more is rejected.
     partial: Vec<u8>,
 }
 
@@ -16,7 +16,7 @@ impl Decoder {
     /// Takes the next bytes of the stream and passes each complete frame to `each`, in order.
     ///
     /// # Errors
-    /// The first error of the stream, or of `each`. The decoder must not be fed again after that.
+    /// Returns the first error from the stream or from `each`. The decoder must not be fed again after that.
     pub fn feed<E: From<FrameError>>(
         &mut self,
         bytes: &[u8],
@@ -38,7 +38,7 @@ impl Decoder {
     }
 }
 
-/// A buffer that a large frame has grown beyond this is freed.
+/// If a large frame has grown the buffer beyond this size, the buffer is freed once it is empty.
 const PARTIAL_KEPT_BYTES: usize = 1 << 20;
 
 fn read_frames<E: From<FrameError>>(
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_the_stream_is_cut() {
+    fn frames_are_decoded_for_every_read_size() {
         let mut stream = Vec::new();
         for i in 0..5u8 {
             let start = start_frame(&mut stream);

@@ -2,14 +2,14 @@
 //!
 //! The payload comes first so that a sender copies entry data straight into its send buffer and appends the body when
 //! it is complete. Layout of the header, little-endian: magic 4, version 1, kind 1, header check 2, payload length 4,
-//! body length 4, CRC32C 4 (over the whole frame with this field zero). The header has a check of its own: with a
-//! damaged length, the receiver would wait for bytes that never come, and process no other frame meanwhile.
+//! body length 4, CRC32C 4 (over the whole frame with this field zero). The header has a separate checksum. Without it,
+//! after a corrupt length, the receiver would wait for bytes that never come, and process no other frame meanwhile.
 
-/// Version in the header of every frame. A connection with another one is closed.
+/// The version in the header of every frame. A connection that uses a different version is closed.
 pub const WIRE_VERSION: u8 = 5;
 
-/// The newest version that this build supports. What came after [`WIRE_VERSION`] is sent only to peers that support it
-/// too ([`Introduction`](super::Introduction)).
+/// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
+/// also support them ([`Introduction`](super::Introduction)).
 pub const WIRE_VERSION_NEWEST: u8 = 7;
 
 /// Bytes of a frame's header.
@@ -27,29 +27,29 @@ pub enum FrameKind {
     Hello = 1,
     /// The accepting core agrees to the connection.
     Welcome = 2,
-    /// The accepting core refuses the connection, with a reason.
+    /// The accepting core rejects the connection, with a reason.
     Refusal = 3,
     /// A batch of protocol messages.
     Messages = 4,
-    /// A snapshot transfer begins.
+    /// Starts a snapshot transfer.
     SnapshotBegin = 5,
     /// A chunk of the snapshot.
     SnapshotChunk = 6,
     /// All chunks were sent.
     SnapshotEnd = 7,
-    /// The sender has given up the transfer.
+    /// The sender has aborted the transfer.
     SnapshotAbort = 8,
     /// The receiver reports on the transfer.
     SnapshotAnswer = 9,
     /// A node has lost its replica of a group and asks for a replacement.
     ReplacementRequest = 10,
-    /// The leader's answer to that.
+    /// The leader's reply to a replacement request.
     ReplacementAnswer = 11,
     /// The heartbeats of all cores of a node, for their coalesced groups.
     Heartbeats = 12,
     /// A leader's core requests coalescing for groups.
     CoalesceRequest = 13,
-    /// A follower's core agrees to that.
+    /// A follower's core accepts a coalescing request.
     CoalesceAnswer = 14,
     /// A group is on another core of the sender's node.
     Redirect = 15,
@@ -112,7 +112,7 @@ pub enum FrameError {
     Body(&'static str),
 }
 
-/// Reserves room for a header at the end of `out` and returns where the frame starts.
+/// Reserves space for a header at the end of `out` and returns where the frame starts.
 pub fn start_frame(out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -141,7 +141,7 @@ impl<'a> Frame<'a> {
     /// header is an error at once, before anything is allocated for the lengths in it.
     ///
     /// # Errors
-    /// What is wrong. Nothing after it in the stream can be trusted.
+    /// Fails if the frame is invalid. The rest of the stream cannot be trusted after that.
     pub fn parse(bytes: &'a [u8], bytes_max: usize) -> Result<Option<(Frame<'a>, usize)>, FrameError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return check_start(bytes).map(|()| None);
@@ -170,11 +170,11 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Refuses bytes of another protocol or version as early as possible, even if the header is incomplete.
+/// Rejects bytes of another protocol or version as early as possible, even if the header is incomplete.
 fn check_start(bytes: &[u8]) -> Result<(), FrameError> {
     let seen = bytes.len().min(MAGIC.len());
     if bytes[..seen] != MAGIC[..seen] {
-        // An alert or a handshake (RFC 8446, section 5.1).
+        // A TLS alert or handshake record (RFC 8446, section 5.1).
         return Err(if matches!(bytes, [21 | 22, 3, ..]) { FrameError::Tls } else { FrameError::Magic });
     }
     match bytes.get(4) {
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_comes_back_whole_and_only_when_complete() {
+    fn a_frame_parses_only_when_complete() {
         let bytes = frame(b"payload", b"body");
         for cut in 0..bytes.len() {
             assert_eq!(Frame::parse(&bytes[..cut], 1024), Ok(None), "cut at {cut}");
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_huge_length_is_refused_from_the_header_alone() {
+    fn an_oversized_frame_is_rejected_from_its_header() {
         let mut bytes = frame(b"", b"");
         bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
         let check = header_check(&bytes);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_refused_from_its_first_byte() {
+    fn another_protocol_is_rejected_at_its_first_byte() {
         assert_eq!(Frame::parse(b"G", 1024), Err(FrameError::Magic));
     }
 }

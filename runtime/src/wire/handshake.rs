@@ -13,9 +13,9 @@ pub enum Purpose {
     /// Protocol messages, and reports on snapshot transfers.
     #[default]
     Messages,
-    /// Snapshots. They have a connection of their own because they would delay messages.
+    /// Snapshots. They use a separate connection because they would delay messages.
     Snapshots,
-    /// The heartbeats of all cores of a node. Messages would delay them.
+    /// The heartbeats of all cores of a node. They use a separate connection because messages would delay them.
     Heartbeats,
 }
 
@@ -34,24 +34,24 @@ pub struct Hello {
     pub cores: u16,
     /// The id of its node's data directory.
     pub store: StoreId,
-    /// Random, new whenever the node's process starts.
+    /// A random number that changes whenever the node's process starts.
     pub boot: u64,
-    /// The node that it means to reach.
+    /// The node that the dialling core intends to reach.
     pub to_node: NodeId,
-    /// The core that it means to reach.
+    /// The core that the dialling core intends to reach.
     pub to_core: CoreId,
     /// Largest command that it may send, in bytes.
     pub entry_bytes_max: u32,
     /// Largest frame that it may send, in bytes.
     pub frame_bytes_max: u32,
-    /// For how many nanoseconds its replicas keep the promise in a heartbeat's answer even if its process restarts;
-    /// zero if a restart loses it.
+    /// The duration, in nanoseconds, for which the node's replicas keep the promise in a heartbeat response even across
+    /// a restart. This is the promise not to vote, on which leases depend. Zero means that a restart loses the promise.
     pub promise_nanos: u64,
     /// What the connection is used for.
     pub purpose: Purpose,
 }
 
-/// The answer of a core that accepts the connection.
+/// The reply of a core that accepts the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Welcome {
     /// The accepting node.
@@ -62,25 +62,25 @@ pub struct Welcome {
     pub cores: u16,
     /// The id of its node's data directory.
     pub store: StoreId,
-    /// Random, new whenever the node's process starts.
+    /// A random number that changes whenever the node's process starts.
     pub boot: u64,
 }
 
-/// What both sides send since version 6, in the payload of the same frames. Version 5 ignores the payload, and later
-/// versions append to it. Two nodes use the lower of their versions.
+/// Additional handshake data, which both sides send since version 6 in the payload of the handshake frames. Version 5
+/// ignores the payload, and later versions append to it. Two nodes use the lower of their versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Introduction {
     /// The newest wire version that the node supports.
     pub speaks: u8,
-    /// The number of this start of the node ([`raftyard_storage::starts`]); 0 if its starts are not numbered.
+    /// The node's startup number ([`raftyard_storage::starts`]), or 0 if the node does not number its startups.
     pub start: u64,
-    /// The names of this start and of those before it.
+    /// The names that identify this startup and the preceding startups.
     pub names: Names,
-    /// The last batch of the node's first log when this start had opened it; 0 if that is not known.
+    /// The last batch in the node's first log when this startup opened the log, or 0 if unknown.
     pub opened_at: BatchSeq,
 }
 
-/// Why a core refuses a connection.
+/// Why a core rejects a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The two nodes lay out messages differently.
@@ -89,44 +89,45 @@ pub enum Refusal {
     /// The accepting node belongs to another cluster, which has this id.
     #[error("the accepting node belongs to cluster {0}: check `cluster` and the peer addresses on both nodes")]
     Cluster(u64),
-    /// The dialling core meant another node than the accepting one, which has this id.
+    /// The dialling core intended to reach a different node. The value is the accepting node's id.
     #[error("the accepting node is node {0}: a peer address is wrong")]
     Node(NodeId),
-    /// The dialling core meant another core than the accepting one, which has this number.
+    /// The dialling core intended to reach a different core. The value is the accepting core's number.
     #[error("the accepting core is core {0}: a peer address is wrong")]
     Core(u16),
-    /// The dialling node is not among the peers of the accepting one.
+    /// The dialling node is not among the peers of the accepting node.
     #[error("the connecting node is not among the peers of the accepting node: add it to that node's peers")]
     Stranger,
-    /// The dialling node was removed from the cluster for good.
+    /// The dialling node was permanently removed from the cluster.
     #[error(
         "the connecting node was permanently removed from the cluster: stop it, or add it under a new id with an \
          empty data directory"
     )]
     Retired,
-    /// The data directory is not the one that was first seen under that node id.
+    /// The data directory differs from the directory that was first seen with this node id.
     #[error(
         "the peer has recorded another data directory for this node id, so the directory was emptied or replaced. \
          Restore the old directory, or remove this node from its groups and add it under a new node id. Starting with \
          an empty directory under the old id could lose acknowledged writes"
     )]
     Store,
-    /// The dialling node runs on an older copy of its data directory, as all its starts up to this number do.
+    /// The dialling node runs on an older copy of its data directory. The same applies to all its startups up to this
+    /// number.
     #[error(
         "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy. \
          Acknowledged writes are missing from that copy. The replicas in that directory will be discarded and \
          re-replicated from the other nodes"
     )]
     Outdated(u64),
-    /// The dialling node may send larger commands than the accepting one takes, which is this many bytes. Only older
-    /// releases refuse that.
+    /// The dialling node may send larger commands than the accepting node allows. The value is the limit in bytes. Only
+    /// older releases send this reason.
     #[error(
         "the accepting node limits commands to {0} bytes, but the connecting node may send larger commands: keep \
          `entry_bytes_max` within that limit until all nodes are upgraded"
     )]
     EntryLimit(u32),
-    /// The dialling node may send larger frames than the accepting one takes, which is this many bytes. Only older
-    /// releases refuse that.
+    /// The dialling node may send larger frames than the accepting node allows. The value is the limit in bytes. Only
+    /// older releases send this reason.
     #[error(
         "the accepting node limits frames to {0} bytes, but the connecting node may send larger frames: keep \
          `entry_bytes_max` within half of that limit until all nodes are upgraded"
@@ -135,19 +136,20 @@ pub enum Refusal {
 }
 
 impl Introduction {
-    /// What this build sends.
+    /// Creates the introduction that this build sends.
     #[must_use]
     pub const fn new(start: u64, names: Names, opened_at: BatchSeq) -> Introduction {
         Introduction { speaks: WIRE_VERSION_NEWEST, start, names, opened_at }
     }
 
-    /// The starts of the node that sent this, in a process with the name `boot`; `None` if its starts are not numbered.
+    /// Returns the sender's startup history, given the `boot` value of its process. Returns `None` if the sender does
+    /// not number its startups.
     #[must_use]
     pub const fn of(&self, boot: u64) -> Option<Lineage> {
         Lineage::new(self.start, boot, self.names)
     }
 
-    /// The bytes.
+    /// Returns the encoded payload.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.speaks];
@@ -157,10 +159,10 @@ impl Introduction {
         out
     }
 
-    /// Reads the payload of a handshake frame. An empty one is that of version 5.
+    /// Reads the payload of a handshake frame. An empty payload means version 5.
     ///
     /// # Errors
-    /// The payload is neither empty nor long enough.
+    /// Fails if the payload is truncated but not empty.
     pub fn read(mut payload: &[u8]) -> Result<Introduction, FrameError> {
         if payload.is_empty() {
             return Ok(Introduction { speaks: WIRE_VERSION, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) });
@@ -174,7 +176,7 @@ impl Introduction {
 }
 
 impl Hello {
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         put(out, &self.format.to_le_bytes());
         put(out, &self.cluster.to_le_bytes());
@@ -191,10 +193,10 @@ impl Hello {
         put(out, &[self.purpose as u8]);
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes, a core that the node doesn't have, or an unknown purpose.
+    /// Fails if the body has the wrong length, the core is out of range, or the purpose is unknown.
     pub fn read(mut bytes: &[u8]) -> Result<Hello, FrameError> {
         let hello = Hello {
             format: u32::from_le_bytes(take(&mut bytes)?),
@@ -223,7 +225,7 @@ impl Hello {
 }
 
 impl Welcome {
-    /// Appends the bytes.
+    /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         put(out, &self.node.0.to_le_bytes());
         put(out, &self.core.0.to_le_bytes());
@@ -232,10 +234,10 @@ impl Welcome {
         put(out, &self.boot.to_le_bytes());
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes, or a core that the node doesn't have.
+    /// Fails if the body has the wrong length or the core is out of range.
     pub fn read(mut bytes: &[u8]) -> Result<Welcome, FrameError> {
         let welcome = Welcome {
             node: NodeId(u64::from_le_bytes(take(&mut bytes)?)),
@@ -251,7 +253,7 @@ impl Welcome {
 }
 
 impl Refusal {
-    /// Appends the bytes: a reason and a value.
+    /// Appends the encoded frame body, a reason code and a value, to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let (reason, value) = match *self {
             Refusal::Format => (1u8, 0),
@@ -270,10 +272,10 @@ impl Refusal {
         put(out, &value.to_le_bytes());
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes, or an unknown reason.
+    /// Fails if the body has the wrong length or the reason is unknown.
     pub fn read(mut bytes: &[u8]) -> Result<Refusal, FrameError> {
         let [reason] = take(&mut bytes)?;
         let value = u64::from_le_bytes(take(&mut bytes)?);
@@ -325,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_version_3() {
+    fn handshake_encoding_matches_version_3() {
         let (node, core, store) = (NodeId(0x0102), CoreId(0x0304), StoreId(0x05));
         let hello = Hello {
             format: 0x0a0b_0c0d,
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn introductions_come_back_as_sent() {
+    fn hello_and_refusals_round_trip() {
         let hello = Hello {
             format: 1,
             cluster: 2,
@@ -395,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn who_says_nothing_speaks_version_5_and_later_ones_may_say_more() {
+    fn an_empty_introduction_means_version_5_and_extra_bytes_are_ignored() {
         assert_eq!(
             Introduction::read(&[]),
             Ok(Introduction { speaks: 5, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) })

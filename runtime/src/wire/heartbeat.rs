@@ -1,12 +1,12 @@
-//! The frames of coalesced heartbeats: what two cores exchange for all their groups at once. Encoded by hand, like the
-//! handshake. Why it is safe: docs/internals/heartbeats.md.
+//! The frames of coalesced heartbeats, which two cores exchange for all their groups at once. They are encoded by hand,
+//! like the handshake. The safety argument is in docs/internals/heartbeats.md.
 
 use super::frame::FrameError;
 use crate::core::port::CoreId;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Term};
 
-/// A coalesced heartbeat, which also acknowledges the peer's last one; or a coalescing request or answer, with the same
-/// fields.
+/// A coalesced heartbeat, which also acknowledges the peer's last heartbeat. Coalescing requests and their replies use
+/// the same fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreHeartbeat {
     /// The sender's id for the session.
@@ -15,19 +15,20 @@ pub struct CoreHeartbeat {
     pub heard: u64,
     /// When the last heartbeat was sent, by the sender's clock.
     pub sent: Instant,
-    /// When the receiver's last heartbeat was sent, by the receiver's clock: that one is acknowledged. Zero if none
-    /// has arrived since the receiver took its present id.
+    /// Acknowledges the receiver's last heartbeat by repeating its send time, on the receiver's clock. Zero if no
+    /// heartbeat has arrived since the receiver chose its current id.
     pub answered: Instant,
-    /// The highest number of a release that the sender has received from the receiver.
+    /// The highest release number that the sender has received from the receiver. A release ends coalescing for a
+    /// group.
     pub taken: u64,
-    /// Bytes that the sender has sent so far over its connection for messages to the receiver.
+    /// The number of bytes that the sender has sent so far on its message connection to the receiver.
     pub spoken: u64,
     /// The number of the receiver's last bucket that matched the sender's groups; zero if none did.
     pub same: u64,
-    /// In a heartbeat: released groups. In a request or answer: groups to coalesce.
+    /// In a heartbeat: released groups. In a request or reply: groups to coalesce.
     pub groups: Vec<CoalescedGroup>,
-    /// In a heartbeat: at most one, for the receiver to compare. In a request or answer: groups to coalesce, without
-    /// listing each.
+    /// In a heartbeat: at most one bucket, for the receiver to compare. In a request or reply: groups to coalesce,
+    /// without listing each group.
     pub buckets: Vec<Bucket>,
 }
 
@@ -40,16 +41,16 @@ pub struct CoalescedGroup {
     pub replica: ReplicaId,
     /// The leader's term.
     pub term: Term,
-    /// The number of the request or release. It rises with each of them that a core sends; an answer repeats that of
-    /// the request.
+    /// The sequence number of the request or release. It increases with each request or release that a core sends. A
+    /// reply repeats the number of its request.
     pub number: u64,
     /// The leader's last index, which is committed. A follower that agrees has that entry and knows that it is
     /// committed. Zero in a release.
     pub last: LogIndex,
 }
 
-/// A digest of groups with consecutive ids, of those that the sender's core leads and the receiver's core follows. All
-/// of them are idle. See `core/liveness/digests.rs`.
+/// A digest of the idle groups in a range of ids that the sender's core leads and the receiver's core follows. See
+/// `core/liveness/digests.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bucket {
     /// The lowest id that a group in it may have.
@@ -67,7 +68,7 @@ const GROUP_BYTES: usize = 40;
 const BUCKET_BYTES: usize = 40;
 
 impl CoreHeartbeat {
-    /// The bytes.
+    /// Returns the encoded heartbeat.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.bytes());
@@ -91,10 +92,10 @@ impl CoreHeartbeat {
         }
     }
 
-    /// Reads the bytes. The limit of a frame bounds how many there are.
+    /// Decodes a heartbeat. The frame size limit bounds the number of groups and buckets.
     ///
     /// # Errors
-    /// Too few bytes, or an incomplete group or bucket.
+    /// Fails if the input is too short, or ends in an incomplete group or bucket.
     pub fn read(bytes: &[u8]) -> Result<CoreHeartbeat, FrameError> {
         let wrong = FrameError::Body("invalid heartbeat length; expected 64 bytes plus a multiple of 40");
         let (head, rest) = bytes.split_first_chunk::<HEAD_BYTES>().ok_or(wrong)?;
@@ -137,10 +138,10 @@ impl Bucket {
     }
 }
 
-/// The heartbeat from one core to one core of another node. A frame holds those of all cores of a node.
+/// The heartbeat from one core to one core of another node. A frame contains the heartbeats of all cores of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatPart {
-    /// The other node: the receiver of a heartbeat to be sent, the sender of one that was received.
+    /// The other node, which is the receiver of an outgoing heartbeat or the sender of an incoming heartbeat.
     pub node: NodeId,
     /// The sending core.
     pub from: CoreId,
@@ -150,7 +151,7 @@ pub struct HeartbeatPart {
     pub beat: CoreHeartbeat,
 }
 
-/// The two cores, and the length of the heartbeat.
+/// Size of a part's header, which contains the two core numbers and the length of the heartbeat.
 const PART_HEAD_BYTES: usize = 8;
 
 impl HeartbeatPart {
@@ -160,19 +161,19 @@ impl HeartbeatPart {
         PART_HEAD_BYTES + self.beat.bytes()
     }
 
-    /// Appends the bytes.
+    /// Appends the encoded part to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let len = u32::try_from(self.beat.bytes()).expect("a session ends before it has so many releases");
+        let len = u32::try_from(self.beat.bytes()).expect("a session closes before its releases reach 4 GiB");
         out.extend_from_slice(&self.from.0.to_le_bytes());
         out.extend_from_slice(&self.to.0.to_le_bytes());
         out.extend_from_slice(&len.to_le_bytes());
         self.beat.write(out);
     }
 
-    /// Reads all heartbeats in a frame from `node`. The limit of a frame bounds how many there are.
+    /// Reads all heartbeats in a frame from `node`. The frame size limit bounds their number.
     ///
     /// # Errors
-    /// The last one is incomplete, or one is malformed.
+    /// Fails if a heartbeat is truncated or malformed.
     pub fn read_all(node: NodeId, mut bytes: &[u8]) -> Result<Vec<HeartbeatPart>, FrameError> {
         let wrong = FrameError::Body("the heartbeats of a node are truncated");
         let mut parts = Vec::new();
@@ -205,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_version_5() {
+    fn heartbeat_encoding_matches_version_5() {
         let group = CoalescedGroup {
             group: GroupId(5),
             replica: ReplicaId(6),

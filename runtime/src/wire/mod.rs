@@ -1,5 +1,5 @@
 //! The bytes between two cores: frames, the handshake, and batches of protocol messages. See docs/internals/wire.md for
-//! the layout. Everything that is read here comes from another machine and must not be trusted before it is parsed.
+//! the layout. Everything that is read here comes from another host and must not be trusted before it is parsed.
 
 mod apply_report;
 mod batch;

@@ -1,21 +1,22 @@
-//! Whether a core wants to lead. One that doesn't says so with every heartbeat, in the payload of a coalescing request of no
-//! session, which older versions ignore.
+//! Whether a core is willing to lead. An unwilling core reports this with every heartbeat. The report is the payload of
+//! a coalescing request that belongs to no session, which older versions ignore.
 
-/// Why a core would rather not lead. A leadership is handed only to a core that is less reluctant.
+/// The reason why a core prefers not to lead. Leadership is transferred only to a core that is less reluctant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Reluctance {
-    /// It takes leaderships.
+    /// The core accepts leadership.
     #[default]
     Willing = 0,
-    /// Its node is about to stop or to be removed.
+    /// The core's node is about to stop or to be removed.
     Draining = 1,
-    /// Its disk is full, so it takes no entries.
+    /// The core's disk is full, so it accepts no entries.
     DiskFull = 2,
 }
 
 impl Reluctance {
-    /// Reads the payload of a coalescing request; `None` if that is empty. A reason of a later version counts as draining.
+    /// Decodes the payload of a coalescing request, or returns `None` if the payload is empty. An unknown reason from a
+    /// later version counts as draining.
     #[must_use]
     pub fn read(payload: &[u8]) -> Option<Reluctance> {
         Some(match payload.first()? {

@@ -9,14 +9,14 @@ use raftyard_raft::{GroupId, ReplicaId};
 pub struct ReplacementRequest {
     /// The group.
     pub group: GroupId,
-    /// Identifies the request; the answer repeats it.
+    /// Identifies the request. The reply repeats it.
     pub token: u64,
-    /// The replica that is to take the place of the lost one. It exists already, empty and durable. Zero: there is none
-    /// yet, because the node doesn't know which replica ids are free.
+    /// The replica that will replace the lost replica. It already exists on disk, and is empty. Zero means that the
+    /// node has not created it yet, because the node does not know which replica ids are free.
     pub newcomer: ReplicaId,
 }
 
-/// The leader's answer if the new replica needs another id.
+/// The leader's reply if the new replica needs another id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplacementAnswer {
     /// The group.
@@ -28,16 +28,16 @@ pub struct ReplacementAnswer {
 }
 
 impl ReplacementRequest {
-    /// The bytes.
+    /// Returns the encoded frame body.
     #[must_use]
     pub fn encode(&self) -> [u8; 24] {
         encode([self.group.0, self.token, self.newcomer.0])
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes.
+    /// Fails if the body has the wrong length.
     pub fn read(bytes: &[u8]) -> Result<ReplacementRequest, FrameError> {
         let [group, token, newcomer] = decode(bytes)?;
         Ok(ReplacementRequest { group: GroupId(group), token, newcomer: ReplicaId(newcomer) })
@@ -45,16 +45,16 @@ impl ReplacementRequest {
 }
 
 impl ReplacementAnswer {
-    /// The bytes.
+    /// Returns the encoded frame body.
     #[must_use]
     pub fn encode(&self) -> [u8; 24] {
         encode([self.group.0, self.token, self.highest.0])
     }
 
-    /// Reads the bytes.
+    /// Decodes a frame body.
     ///
     /// # Errors
-    /// Too few or too many bytes.
+    /// Fails if the body has the wrong length.
     pub fn read(bytes: &[u8]) -> Result<ReplacementAnswer, FrameError> {
         let [group, token, highest] = decode(bytes)?;
         Ok(ReplacementAnswer { group: GroupId(group), token, highest: ReplicaId(highest) })
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_of_version_3() {
+    fn replacement_encoding_matches_version_3() {
         let request = ReplacementRequest { group: GroupId(0x0102), token: 3, newcomer: ReplicaId(4) };
         let mut golden = [0; 24];
         (golden[0], golden[1], golden[8], golden[16]) = (2, 1, 3, 4);

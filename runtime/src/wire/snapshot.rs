@@ -46,12 +46,12 @@ pub struct SnapshotEnd {
     pub checksum: u32,
 }
 
-/// The receiver's report on a transfer, sent over its own connection for messages to the sender's core.
+/// The receiver's report on a transfer, sent over the receiver's message connection to the sender's core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotAnswer {
     /// The transfer.
     pub transfer: TransferId,
-    /// What it reports.
+    /// The state that the receiver reports.
     pub said: Said,
 }
 
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_version_3() {
+    fn snapshot_frame_encoding_matches_version_3() {
         let mut bytes = Vec::new();
         begin().write(&mut bytes);
         let expected = "1100000000000000 1200000000000000 1300000000000000 1400000000000000 1500000000000000 \
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_as_sent_and_cut_ones_do_not() {
+    fn snapshot_frames_round_trip_and_truncated_frames_are_rejected() {
         let mut bytes = Vec::new();
         begin().write(&mut bytes);
         assert_eq!(format!("{:?}", SnapshotBegin::read(&bytes).unwrap()), format!("{:?}", begin()));
