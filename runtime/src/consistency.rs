@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_differs_and_the_leader_breaks_a_tie() {
+    fn the_minority_is_reported_as_differing_and_the_leader_breaks_ties() {
         assert!(differing(&[7, 7, 7]).is_empty());
         assert_eq!(differing(&[8, 7, 7]), [1]);
         assert_eq!(differing(&[8, 7]), [2]);

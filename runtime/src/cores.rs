@@ -1,8 +1,8 @@
-//! The mailboxes of a node's cores, and which core hosts which group. Used by every thread that has mail for a group,
-//! the cores included.
+//! The mailboxes of a node's cores, and which core hosts which group. Used by every thread that sends requests to a
+//! group, the cores included.
 //!
-//! A group may have moved to another core than the one that its id determines. The table of moved groups need not be up
-//! to date: a core forwards mail for a group that has moved away.
+//! A group may have moved to a core other than the default core for its id. The table of moved groups need not be up to
+//! date: a core forwards requests for a group that has moved away.
 
 use crate::core::core_of;
 use crate::core::port::CoreId;
@@ -19,12 +19,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 /// The mailboxes of all cores of a node.
 pub struct Cores {
     mailboxes: Vec<Arc<Mailbox>>,
-    /// Groups that are on another core than their ids determine.
+    /// The groups that are not on the default core for their id.
     moved: RwLock<FxHashMap<GroupId, CoreId>>,
-    /// Whether `moved` holds any group. As long as it does not, nobody takes the lock.
+    /// Whether `moved` contains any group. While it is empty, lookups skip the lock.
     any: AtomicBool,
     events: Arc<Publisher>,
-    /// One for each status query in progress.
+    /// One watch for each status query in progress.
     watches: Mutex<Vec<Weak<MovedGroups>>>,
 }
 
@@ -45,10 +45,10 @@ impl MovedGroups {
 }
 
 impl Cores {
-    /// `mailboxes` are those of all cores, in the order of their numbers.
+    /// `mailboxes` contains the mailbox of every core, ordered by core number.
     ///
     /// # Panics
-    /// If `mailboxes` is empty.
+    /// Panics if `mailboxes` is empty.
     #[must_use]
     pub fn new(mailboxes: Vec<Arc<Mailbox>>) -> Cores {
         assert!(!mailboxes.is_empty(), "a node has a core");
@@ -93,16 +93,16 @@ impl Cores {
     /// The mailbox of a core.
     ///
     /// # Panics
-    /// If there is no such core.
+    /// Panics if there is no such core.
     #[must_use]
     pub fn mailbox(&self, core: CoreId) -> &Mailbox {
         &self.mailboxes[usize::from(core.0)]
     }
 
-    /// Delivers mail from one core to another. A [`Mail::Core`] is accepted even if the mailbox is full.
+    /// Delivers a request from one core to another. A [`Mail::Core`] is accepted even if the mailbox is full.
     ///
     /// # Errors
-    /// The other core has stopped, or its mailbox is full. Returns the mail and the reason.
+    /// Fails if the other core has stopped or its mailbox is full. The error contains the request and the reason.
     pub fn deliver(&self, to: CoreId, mail: Mail) -> Result<(), (Mail, Unavailable)> {
         let mailbox = self.mailbox(to);
         if let Mail::Core(message) = &mail {
@@ -111,7 +111,8 @@ impl Cores {
             // Note the move before the post, because the destination may report the replica before this thread resumes.
             moved.into_iter().for_each(note);
             let posted = mailbox.post(mail).map_err(|mail| (mail, Unavailable::Stopped));
-            // Note it again for queries that began meanwhile. A later query reaches the destination after the replica.
+            // Note it again for queries that started in the meantime. A later query reaches the destination after the
+            // replica.
             moved.into_iter().for_each(note);
             return posted;
         }

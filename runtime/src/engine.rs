@@ -253,17 +253,18 @@ where
 pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
     threads: Threads,
-    /// Cores that may give them jobs.
+    /// The number of cores that may submit jobs.
     users: AtomicUsize,
     /// The number of completed jobs that opened or destroyed an engine.
     lifecycle_jobs: AtomicU64,
-    /// How many cores run, if the engines are on them.
+    /// The number of running cores, if the engines run on cores.
     #[cfg(feature = "executor")]
     cores: Option<Arc<AtomicUsize>>,
 }
 
-/// A core that may give jobs to the threads. The last one that is dropped waits for the engines that are still at work: a core
-/// that is lost or late ends without them, and the next node would open them a second time.
+/// Held by a core that may submit jobs to the threads. Dropping the last guard waits for the engines that are still
+/// running. A core that fails or misses its shutdown deadline stops without waiting for its engines, so the next node
+/// would otherwise open those engines a second time.
 pub(crate) struct ThreadsInUse<'a>(&'a ApplyThreads);
 
 impl Drop for ThreadsInUse<'_> {
@@ -274,13 +275,13 @@ impl Drop for ThreadsInUse<'_> {
     }
 }
 
-/// A core that engines are on, or may come to be on, until this is dropped.
+/// Counts a core as a possible host of engines until this guard is dropped.
 #[cfg(feature = "executor")]
 pub(crate) struct HostingCore(Arc<AtomicUsize>);
 
 #[cfg(feature = "executor")]
 impl HostingCore {
-    /// Ends this one, and returns how many are left.
+    /// Releases this guard, and returns the counter of the cores that are still running.
     pub(crate) fn end(self) -> Arc<AtomicUsize> {
         Arc::clone(&self.0)
     }
@@ -330,7 +331,7 @@ impl ApplyThreads {
         self.cores.is_some()
     }
 
-    /// A core begins, and may open engines that are to run on it.
+    /// Registers a starting core, which may then open engines that run on it.
     #[cfg(feature = "executor")]
     pub(crate) fn begin_core(&self) -> Option<HostingCore> {
         self.cores.as_ref().map(|cores| {
@@ -339,7 +340,7 @@ impl ApplyThreads {
         })
     }
 
-    /// Every core of the node must call this before any serves.
+    /// Every core of the node must call this before any core serves.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn begin_use(&self) -> ThreadsInUse<'_> {
         self.users.fetch_add(1, Ordering::AcqRel);
@@ -358,15 +359,15 @@ impl ApplyThreads {
         &self.engines
     }
 
-    /// Does a core's job, and mails it what came of that.
+    /// Runs a core's job, and posts the result to the core's mailbox.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn run(&self, job: Job, mailbox: &Arc<Mailbox>) {
         let (lane, mailbox) = (job.lane(), Arc::clone(mailbox));
-        // If the core has ended, nobody waits for the outcome.
+        // If the core has stopped, the result is no longer needed.
         self.threads.run(lane, Box::new(move || drop(mailbox.post(Mail::Done(job.run())))));
     }
 
-    /// Ends all engines whose core has ended without them. Waits for what they are doing.
+    /// Drops the queued jobs of engines whose core has already stopped, and waits for the jobs that are running.
     pub(crate) fn stop(&self) {
         self.threads.stop();
     }

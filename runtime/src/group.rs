@@ -679,7 +679,7 @@ impl Responses {
         self.responses.push(response);
     }
 
-    /// Makes the number of responses `count`: adds empty ones, or drops those beyond it.
+    /// Pads the list with empty responses, or truncates it, so that it has `count` responses.
     pub(crate) fn fill_up(&mut self, count: usize) {
         self.responses.resize(count, Bytes::new());
     }

@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct GroupIdentity(u64);
 
 impl GroupIdentity {
-    /// The identity of a replica that has joined and has not heard from a leader yet, and of replicas that were created
-    /// before wire version 7.
+    /// The identity of a replica that has joined and has not been contacted by a leader yet, and of replicas that were
+    /// created before wire version 7.
     pub const UNKNOWN: GroupIdentity = GroupIdentity(0);
 
     /// The lowest bit is not part of an identity. In the log it marks a replica that was created for an import.

@@ -1,4 +1,4 @@
-//! The core of a Raftyard node, and the driver that runs it on a real machine.
+//! The core of a Raftyard node, and the driver that runs it on a real host.
 #![deny(unsafe_code)]
 
 pub mod apply;

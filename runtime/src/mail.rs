@@ -1,4 +1,4 @@
-//! Requests to a core from other threads, and the answers to them.
+//! Requests to a core from other threads, and the replies to them.
 
 use crate::apply::ApplyStatus;
 use crate::consistency::{ConsistencyReport, VerifyError};
@@ -21,20 +21,20 @@ pub use crate::outcome::{
     ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
 };
 
-/// The sending half of a one-shot channel for an answer. If it is dropped without an answer, the receiver learns that
-/// the core is gone.
+/// The sending half of a one-shot reply channel. If it is dropped without a reply, the receiver learns that the core
+/// has stopped.
 pub type Reply<T> = oneshot::Sender<T>;
 
-/// Sends the answer to a request to create many groups. An error means that none was created.
+/// Sends the reply to a request to create many groups. An error means that no group was created.
 pub type BulkCreationReply = Reply<Result<Vec<NotCreated>, CreateGroupError>>;
 
-/// Sends the answer to a status query over many groups.
+/// Sends the reply to a status query over many groups.
 pub type StatusReply = Reply<Result<Vec<GroupStatus>, Unavailable>>;
 
-/// Sends the status of a core. It is a list of one, so that the answers of several cores can be joined.
+/// Sends the status of a core. The list has one element, so that the replies of several cores can be concatenated.
 pub type LoadReply = Reply<Result<Vec<CoreStatus>, Unavailable>>;
 
-/// Sends the health of a core, also as a list of one.
+/// Sends the health of a core, also as a list with one element.
 pub type HealthReply = Reply<Result<Vec<CoreHealth>, Unavailable>>;
 
 /// Which groups a status query covers.
@@ -42,35 +42,36 @@ pub type HealthReply = Reply<Result<Vec<CoreHealth>, Unavailable>>;
 pub enum Only {
     /// All groups.
     Everybody,
-    /// Groups that need attention: those without a known leader, those that failed or were lost on this node, and those
-    /// led here with a member that is down, unreachable, or needs a snapshot. Also groups with a stalled state machine
-    /// on this node or, if they are led here, on another node.
+    /// Groups that need attention. These are groups without a known leader, groups that failed or were lost on this
+    /// node, and groups led by this node with a member that is down, unreachable or needs a snapshot. Groups with a
+    /// stalled state machine are also included. For a group that this node leads, that state machine may be on another
+    /// node.
     Unhealthy,
 }
 
-/// A piece of a snapshot that a program reads.
+/// A chunk of a snapshot that the application exports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exported {
-    /// Names the snapshot in the requests for its next pieces.
+    /// Identifies the snapshot in the requests for its next chunks.
     pub number: u64,
     /// The position of the last entry that is in the snapshot.
     pub position: LogPosition,
-    /// The next piece; `None` at the end.
+    /// The next chunk, or `None` after the last chunk.
     pub piece: Option<Bytes>,
 }
 
-/// A step by which a replica is given its first state.
+/// A step in the import of a replica's initial state.
 #[derive(Clone, Debug)]
 pub enum ImportStep {
-    /// The position and the members that the group begins with: the same on all members.
+    /// The group's initial position and members, which must be the same on all members.
     Begin(Base),
-    /// The next piece.
+    /// The next chunk.
     Piece(Bytes),
-    /// That was all.
+    /// All chunks were sent.
     End,
 }
 
-/// Begins a task of the application. Dropping it tells whoever waits that it never ran.
+/// Starts an application task. Dropping it notifies the caller that the task never ran.
 pub struct Task(pub Box<dyn FnOnce() -> Pin<Box<dyn Future<Output = ()>>> + Send>);
 
 impl fmt::Debug for Task {
@@ -88,35 +89,35 @@ pub enum Mail {
         group: GroupId,
         /// The command.
         data: Bytes,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Applied, ProposeError>>,
     },
     /// Create this node's replica of a group.
     CreateGroup {
         /// The group.
         config: GroupConfig,
-        /// Receives the answer when the creation is durable.
+        /// Receives the reply when the creation is durable.
         reply: Reply<Result<(), CreateGroupError>>,
     },
-    /// Check whether a group may begin with these members, and create nothing.
+    /// Check whether a group may be created with these members, without creating it.
     CheckMembers {
         /// The group.
         config: GroupConfig,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<(), CreateGroupError>>,
     },
     /// Create this node's replicas of many groups.
     CreateGroups {
         /// The groups. Any number is allowed.
         configs: Vec<GroupConfig>,
-        /// Receives the answer when every creation is durable or refused: the groups that were refused.
+        /// Receives the list of rejected groups, once every creation is durable or has been rejected.
         reply: BulkCreationReply,
     },
     /// Create this node's replica of a group that exists elsewhere.
     JoinGroup {
         /// The group and the replica.
         joining: Joining,
-        /// Receives the answer when the creation is durable.
+        /// Receives the reply when the creation is durable.
         reply: Reply<Result<(), CreateGroupError>>,
     },
     /// Create this node's replica of a new group, whose initial state follows with [`Mail::Import`].
@@ -125,7 +126,7 @@ pub enum Mail {
         joining: Joining,
         /// The identity of the new group.
         identity: GroupIdentity,
-        /// Receives the answer when the creation is durable. After [`CreateGroupError::Exists`] the import may continue
+        /// Receives the reply when the creation is durable. After [`CreateGroupError::Exists`] the import may continue
         /// with the existing replica.
         reply: Reply<Result<(), CreateGroupError>>,
     },
@@ -135,7 +136,7 @@ pub enum Mail {
         group: GroupId,
         /// Remove it even if it is still a member. To the other members this is the same as a lost disk.
         anyway: bool,
-        /// Receives the answer when the removal is durable.
+        /// Receives the reply when the removal is durable.
         reply: Reply<Result<(), RemoveError>>,
     },
     /// Send a query to the state machine.
@@ -146,18 +147,18 @@ pub enum Mail {
         mode: ReadMode,
         /// The query.
         query: Bytes,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<ReadAnswer, ReadError>>,
     },
     /// Send a query to the state machine of this node's replica, whose state may be old.
     ReadStale {
         /// The group.
         group: GroupId,
-        /// Everything that was acknowledged longer ago than this must be in the state.
+        /// The state must include every write that was acknowledged longer ago than this.
         staleness_max: Duration,
         /// The query.
         query: Bytes,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<ReadAnswer, ReadError>>,
     },
     /// Read committed entries of the log.
@@ -168,11 +169,11 @@ pub enum Mail {
         first: LogIndex,
         /// The last entry.
         last: LogIndex,
-        /// About how many bytes of entries to return, but at least one entry.
+        /// The approximate maximum size of the entries. At least one entry is returned.
         bytes_max: usize,
         /// Whether to wait for the first entry if it is not committed here yet.
         wait: bool,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
     },
     /// Wait for the applied entries from `first` on, provided that this position belongs to the replica's history.
@@ -185,21 +186,21 @@ pub enum Mail {
         bytes_max: usize,
         /// The history that the caller has followed so far.
         pin: HistoryPin,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Vec<LogEntry>, EntriesError>>,
     },
-    /// Report where the log begins.
+    /// Report the first index of the log.
     FirstIndex {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<LogIndex, Unavailable>>,
     },
-    /// Report where the log ends.
+    /// Report the last position of the log.
     LastPosition {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<LogPosition, Unavailable>>,
     },
     /// Transfer the leadership to the replica on another node.
@@ -208,7 +209,7 @@ pub enum Mail {
         group: GroupId,
         /// The node that is to lead.
         to: NodeId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<(), TransferError>>,
     },
     /// Change the members.
@@ -219,20 +220,20 @@ pub enum Mail {
         changes: Vec<MemberChange>,
         /// Data passed to the state machines with the change.
         context: Bytes,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Changed, ChangeError>>,
     },
     /// Change the members, unless they have changed since the caller looked at them.
     ChangeMembershipIf {
         /// The group.
         group: GroupId,
-        /// Index of the configuration that must be the leader's.
+        /// The expected index of the leader's configuration.
         expected: LogIndex,
         /// The changes, made in one step.
         changes: Vec<MemberChange>,
         /// Data passed to the state machines with the change.
         context: Bytes,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Changed, ChangeIfError>>,
     },
     /// Compare the state machines of all replicas.
@@ -241,14 +242,14 @@ pub enum Mail {
         group: GroupId,
         /// How long to wait for the replicas.
         timeout: Duration,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<ConsistencyReport, VerifyError>>,
     },
     /// Campaign for leadership, unless a leader has sent heartbeats recently.
     Campaign {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<(), CampaignError>>,
     },
     /// Make this node's replica the only voter of a group that has lost its majority permanently.
@@ -257,7 +258,7 @@ pub enum Mail {
         group: GroupId,
         /// Replicas that become its learners.
         learners: Vec<Member>,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<Changed, ForceError>>,
     },
     /// Compact a group's log: discard the entries up to `index`.
@@ -266,34 +267,35 @@ pub enum Mail {
         group: GroupId,
         /// The last entry to discard.
         index: LogIndex,
-        /// Receives the answer when the compaction is durable.
+        /// Receives the reply when the compaction is durable.
         reply: Reply<Result<(), CompactError>>,
     },
-    /// Read a snapshot of this node's replica, piece by piece.
+    /// Read a snapshot of this node's replica, in chunks.
     Export {
         /// The group.
         group: GroupId,
-        /// The snapshot, as its first piece named it; 0 for a new one.
+        /// The snapshot's number, as returned with its first chunk, or 0 to start a new snapshot.
         number: u64,
-        /// Receives the next piece.
+        /// Receives the next chunk.
         reply: Reply<Result<Exported, SnapshotError>>,
     },
-    /// Give a replica that has just joined, and knows no members, the state with which its group begins.
+    /// Import the group's initial state into a replica that has just joined and knows no members.
     Import {
         /// The group.
         group: GroupId,
-        /// Names the attempt, among all of this node. One that begins ends the one before.
+        /// Identifies the attempt uniquely on this node. Starting a new attempt cancels the previous attempt.
         number: u64,
         /// The next step.
         step: ImportStep,
-        /// Receives the answer when the next step may follow. True: the replica holds the whole state durably.
+        /// Receives the reply when the next step may be sent. True means that the replica has durably stored the
+        /// complete state.
         reply: Reply<Result<bool, SnapshotError>>,
     },
-    /// Restart a group that failed on this node, from what the disk holds.
+    /// Restart a group that failed on this node, from its data on disk.
     Restart {
         /// The group.
         group: GroupId,
-        /// Receives the answer when the group is open.
+        /// Receives the reply when the group is open.
         reply: Reply<Result<(), RestartError>>,
     },
     /// Move this node's replica of a group to another core of the node.
@@ -302,86 +304,86 @@ pub enum Mail {
         group: GroupId,
         /// The core to move it to.
         to: CoreId,
-        /// Receives the answer when the group runs there.
+        /// Receives the reply when the group runs there.
         reply: Reply<Result<(), MoveError>>,
     },
     /// A message from another core of the node about a group that moves.
     Core(CoreMessage),
-    /// From the core that a group moved away from: a peer sent a message there for this replica, which should be on
-    /// this core. If the disk lost it, this core has it re-created.
+    /// Sent by the core that a group moved away from. That core received a peer's message for this replica, which
+    /// should be on this core. If the disk has lost the replica, this core requests a replacement.
     Missed {
         /// The group.
         group: GroupId,
         /// The replica.
         replica: ReplicaId,
     },
-    /// From another core of the node: it has learned of a start of a peer.
+    /// Sent by another core of the node that has learned of a peer's startup.
     Met {
         /// The peer.
         node: NodeId,
-        /// What the peer reported about its starts.
+        /// The startup history that the peer reported.
         lineage: Box<Lineage>,
     },
-    /// From another core of the node: a group names this node, or it has connected.
+    /// Sent by another core of the node when a group's membership includes `node`, or when `node` has connected.
     Named {
         /// The node.
         node: NodeId,
     },
-    /// Send and take fewer bytes of snapshots, or more.
+    /// Change the bandwidth limit for snapshots.
     LimitSnapshots {
-        /// So many in a second from now on, each way.
+        /// The new limit, which applies separately to sending and to receiving.
         bytes_per_second: u64,
     },
-    /// Give all leaderships away and avoid new ones, or end that.
+    /// Start or stop draining. A draining node transfers leadership of all its groups and avoids being elected.
     Drain {
         /// Whether the node is draining from now on.
         draining: bool,
     },
-    /// Disconnect another node, and never dial it or let it in again.
+    /// Disconnect another node, and never dial it or accept its connections again.
     Retire {
         /// The node.
         node: NodeId,
     },
     /// Run a task on the core's own thread.
     Spawn(Task),
-    /// What came of a [job](crate::core::port::Output::Job) of this core.
+    /// The result of a [job](crate::core::port::Output::Job) of this core.
     Done(Done),
     /// Report the status of a group.
     Status {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<GroupStatus, Unavailable>>,
     },
     /// Report how far the replicas of a group have applied its log.
     ApplyStatus {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<ApplyStatus, Unavailable>>,
     },
-    /// Report what this node knows of where a group is.
+    /// Report the location of a group, as far as this node knows it.
     Locate {
         /// The group.
         group: GroupId,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<Result<GroupLocation, Unavailable>>,
     },
     /// Report the status of the core itself.
     Load {
-        /// Receives the answer.
+        /// Receives the reply.
         reply: LoadReply,
     },
-    /// Report how the core, its log, its groups and its peers are doing.
+    /// Report the health of the core, its log, its groups and its peers.
     Health {
-        /// Receives the answer.
+        /// Receives the reply.
         reply: HealthReply,
     },
     /// Report the status of all groups of the core.
     StatusQuery {
         /// Which of them to include.
         only: Only,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: StatusReply,
     },
     /// Report the status of one group as [`Mail::StatusQuery`] would. The list is empty if the group is not here.
@@ -390,12 +392,12 @@ pub enum Mail {
         group: GroupId,
         /// Whether to include it only if it is unhealthy.
         only: Only,
-        /// Receives the answer.
+        /// Receives the reply.
         reply: StatusReply,
     },
-    /// Shut down: accept no more proposals, complete those under way, and answer every caller.
+    /// Shut down: stop accepting proposals, complete the proposals in flight, and reply to every caller.
     Shutdown {
-        /// Receives the answer.
+        /// Receives the reply.
         reply: Reply<()>,
     },
 }
@@ -413,65 +415,66 @@ impl Mail {
     }
 }
 
-/// An answer that is ready to be delivered. The core only produces it; the driver delivers it, which wakes the caller.
+/// A reply that is ready for delivery. The core only produces the reply. The driver delivers it, which wakes the
+/// caller.
 #[derive(Debug)]
 pub enum Answer {
-    /// To [`Mail::Propose`].
+    /// The reply to [`Mail::Propose`].
     Propose(Reply<Result<Applied, ProposeError>>, Result<Applied, ProposeError>),
-    /// To [`Mail::CreateGroup`], [`Mail::CheckMembers`] and [`Mail::JoinGroup`].
+    /// The reply to [`Mail::CreateGroup`], [`Mail::CheckMembers`] and [`Mail::JoinGroup`].
     CreateGroup(Reply<Result<(), CreateGroupError>>, Result<(), CreateGroupError>),
-    /// To [`Mail::CreateGroups`].
+    /// The reply to [`Mail::CreateGroups`].
     CreateGroups(BulkCreationReply, Result<Vec<NotCreated>, CreateGroupError>),
-    /// To [`Mail::RemoveGroup`].
+    /// The reply to [`Mail::RemoveGroup`].
     RemoveGroup(Reply<Result<(), RemoveError>>, Result<(), RemoveError>),
-    /// To [`Mail::Read`] and [`Mail::ReadStale`].
+    /// The reply to [`Mail::Read`] and [`Mail::ReadStale`].
     Read(Reply<Result<ReadAnswer, ReadError>>, Result<ReadAnswer, ReadError>),
-    /// To [`Mail::Entries`] and [`Mail::Follow`].
+    /// The reply to [`Mail::Entries`] and [`Mail::Follow`].
     Entries(Reply<Result<Vec<LogEntry>, EntriesError>>, Result<Vec<LogEntry>, EntriesError>),
-    /// To [`Mail::FirstIndex`].
+    /// The reply to [`Mail::FirstIndex`].
     FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),
-    /// To [`Mail::LastPosition`].
+    /// The reply to [`Mail::LastPosition`].
     LastPosition(Reply<Result<LogPosition, Unavailable>>, Result<LogPosition, Unavailable>),
-    /// To [`Mail::TransferLeadership`].
+    /// The reply to [`Mail::TransferLeadership`].
     Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
-    /// To [`Mail::ChangeMembership`].
+    /// The reply to [`Mail::ChangeMembership`].
     Change(Reply<Result<Changed, ChangeError>>, Result<Changed, ChangeError>),
-    /// To [`Mail::ChangeMembershipIf`].
+    /// The reply to [`Mail::ChangeMembershipIf`].
     ChangeIf(Reply<Result<Changed, ChangeIfError>>, Result<Changed, ChangeIfError>),
-    /// To [`Mail::Verify`].
+    /// The reply to [`Mail::Verify`].
     Verify(Reply<Result<ConsistencyReport, VerifyError>>, Result<ConsistencyReport, VerifyError>),
-    /// To [`Mail::Campaign`].
+    /// The reply to [`Mail::Campaign`].
     Campaign(Reply<Result<(), CampaignError>>, Result<(), CampaignError>),
-    /// To [`Mail::ForceMembership`].
+    /// The reply to [`Mail::ForceMembership`].
     Force(Reply<Result<Changed, ForceError>>, Result<Changed, ForceError>),
-    /// To [`Mail::Compact`].
+    /// The reply to [`Mail::Compact`].
     Compact(Reply<Result<(), CompactError>>, Result<(), CompactError>),
-    /// To [`Mail::Export`].
+    /// The reply to [`Mail::Export`].
     Export(Reply<Result<Exported, SnapshotError>>, Result<Exported, SnapshotError>),
-    /// To [`Mail::Import`].
+    /// The reply to [`Mail::Import`].
     Import(Reply<Result<bool, SnapshotError>>, Result<bool, SnapshotError>),
-    /// To [`Mail::Restart`].
+    /// The reply to [`Mail::Restart`].
     Restart(Reply<Result<(), RestartError>>, Result<(), RestartError>),
-    /// To [`Mail::MoveGroup`].
+    /// The reply to [`Mail::MoveGroup`].
     MoveGroup(Reply<Result<(), MoveError>>, Result<(), MoveError>),
-    /// To [`Mail::Status`].
+    /// The reply to [`Mail::Status`].
     Status(Reply<Result<GroupStatus, Unavailable>>, Result<Box<GroupStatus>, Unavailable>),
-    /// To [`Mail::ApplyStatus`].
+    /// The reply to [`Mail::ApplyStatus`].
     ApplyStatus(Reply<Result<ApplyStatus, Unavailable>>, Result<Box<ApplyStatus>, Unavailable>),
-    /// To [`Mail::Locate`].
+    /// The reply to [`Mail::Locate`].
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
-    /// To [`Mail::Load`].
+    /// The reply to [`Mail::Load`].
     Load(LoadReply, Result<Vec<CoreStatus>, Unavailable>),
-    /// To [`Mail::Health`].
+    /// The reply to [`Mail::Health`].
     Health(HealthReply, Result<Vec<CoreHealth>, Unavailable>),
-    /// To [`Mail::StatusQuery`].
+    /// The reply to [`Mail::StatusQuery`].
     StatusQuery(StatusReply, Result<Vec<GroupStatus>, Unavailable>),
-    /// To [`Mail::Shutdown`].
+    /// The reply to [`Mail::Shutdown`].
     Shutdown(Reply<()>),
 }
 
 impl Answer {
-    /// Sends the answer to the caller. If the caller no longer waits, the answer is dropped.
+    /// Sends the reply to the caller. If the caller is no longer waiting, the reply is dropped.
     pub fn deliver(self) {
         match self {
             Answer::Propose(reply, result) => drop(reply.send(result)),

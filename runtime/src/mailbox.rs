@@ -1,18 +1,18 @@
 //! The mailbox of a core: the only way for other threads to send it requests.
 //!
-//! It owns a bounded lock-free queue and the decision who must wake the core. It never blocks a sender and never grows:
-//! if it is full, the sender gets the mail back. Any thread may send. Only the core's driver receives, sleeps and
-//! closes.
+//! The mailbox owns a bounded lock-free queue, and decides which sender must wake the core. It never blocks a sender
+//! and never grows. If it is full, the sender gets its request back. Any thread may send. Only the core's driver may
+//! receive, sleep and close.
 //!
 //! **Waking.** Waking a core costs a system call, so only the first sender after the core went to sleep makes it. The
 //! core sets `asleep` and then checks the queue again; a sender pushes and then checks `asleep`. Each side has a
 //! sequentially consistent fence between its write and its read, so at least one of them sees the other's write: either
-//! the core finds the mail, or the sender finds the core asleep and wakes it. If both happen, one wake-up was
+//! the core finds the request, or the sender finds the core asleep and wakes it. If both happen, one wake-up was
 //! unnecessary.
 //!
-//! **Closing.** The same argument ensures that no mail stays in a mailbox that nobody reads. The core sets `closed` and
-//! then empties the queue; a sender pushes, then checks `closed`, and if it is set empties the queue itself. Dropping a
-//! mail drops its reply, which tells the caller that the core is gone.
+//! **Closing.** The same argument ensures that no request remains in a closed mailbox. The core sets `closed` and then
+//! drains the queue. A sender pushes and then checks `closed`, and drains the queue itself if the flag is set. Dropping
+//! a request drops its reply channel, which notifies the caller that the core has stopped.
 //!
 //! Heartbeats from other cores of the node have a separate queue, so that a flood of requests can't delay them and
 //! cause elections.
@@ -28,24 +28,25 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Heartbeats that may wait for a core. If there is no room, one is lost; the next one makes up for it.
+/// Maximum number of heartbeats queued for a core. If the queue is full, the new heartbeat is dropped, and a later
+/// heartbeat makes up for it.
 const AGGREGATES_MAX: usize = 1024;
 
 /// The bounded queue of requests to one core.
 pub struct Mailbox {
     queue: ArrayQueue<Mail>,
-    /// Total bytes of the mail in the queue.
+    /// The total size of the queued requests, in bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
-    /// The delay suggested to refused senders, in nanoseconds.
+    /// The delay suggested to rejected senders, in nanoseconds.
     retry_after: AtomicU64,
     aggregates: ArrayQueue<Aggregate>,
     /// Set by the core before it sleeps: from then on it must be woken to check the queue.
     asleep: AtomicBool,
-    /// Set once, when the core ends.
+    /// Set once, when the core stops.
     closed: AtomicBool,
-    /// Shutdown requests, and messages from other cores, which limit their number themselves. They are separate from
-    /// the queue, so that a full mailbox can't prevent a shutdown or block a group that is moving.
+    /// Shutdown requests and messages from other cores. Their senders limit how many they send. They bypass the main
+    /// queue, so that a full mailbox cannot prevent a shutdown or block a group that is moving.
     urgent: Mutex<VecDeque<Mail>>,
     /// Whether `urgent` holds anything. Saves the core from taking the lock in every turn.
     is_urgent: AtomicBool,
@@ -53,23 +54,23 @@ pub struct Mailbox {
     wake: Box<dyn Fn() + Send + Sync>,
 }
 
-/// The delay suggested to refused senders before the core has measured its pace.
+/// The delay suggested to rejected senders before the core has measured its throughput.
 const RETRY_AFTER_AT_FIRST: Duration = Duration::from_millis(10);
 
-/// Why a mail was not accepted. The sender gets it back, so that it can answer the caller.
+/// The reason why a request was not accepted. The sender gets the request back, so that it can reply to the caller.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// The mailbox holds as many mails, or as many bytes, as it may.
+    /// The mailbox has reached its limit of requests or of bytes.
     #[error("{1}")]
     Full(Mail, Overload),
-    /// The core is gone.
+    /// The core has stopped.
     #[error("the core has stopped")]
     Closed(Mail),
 }
 
 impl Mailbox {
-    /// Creates an empty mailbox for `mails_max` mails (at least one) of `bytes_max` bytes in total; a single mail may
-    /// be larger than that. `wake` wakes the core. It must be callable from any thread, must not block, and may be
+    /// Creates an empty mailbox for `mails_max` requests (at least one) of `bytes_max` bytes in total. A single request
+    /// may be larger than that. `wake` wakes the core. It must be callable from any thread, must not block, and may be
     /// called when the core is awake. The core counts as asleep until it receives for the first time.
     #[must_use]
     pub fn new(mails_max: usize, bytes_max: usize, wake: impl Fn() + Send + Sync + 'static) -> Mailbox {
@@ -90,7 +91,7 @@ impl Mailbox {
     /// Sends a request to the core. Costs about 50 ns, and a system call if the core sleeps.
     ///
     /// # Errors
-    /// The mailbox is full, or the core is gone. Returns the mail.
+    /// Fails if the mailbox is full or the core has stopped. The error contains the request.
     pub fn send(&self, mail: Mail) -> Result<(), SendError> {
         if self.closed.load(Ordering::Acquire) {
             return Err(SendError::Closed(mail));
@@ -110,8 +111,8 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Whether the queue is full, and when to try again. Checking this first avoids creating a mail in vain, and writes
-    /// to no memory that the core uses.
+    /// Whether the queue is full, and when to try again. Checking this first avoids creating a request that would be
+    /// rejected, and writes to no memory that the core uses.
     #[must_use]
     pub fn refuses(&self) -> Option<Overload> {
         #[cfg(feature = "executor")]
@@ -122,7 +123,7 @@ impl Mailbox {
         full.then(|| self.overload(Limit::Mailbox))
     }
 
-    /// Whether a mail of so many bytes may join those that wait.
+    /// Whether a request of size `bytes` fits when `waiting` bytes are already queued.
     pub(crate) fn has_room(&self, waiting: usize, bytes: usize) -> bool {
         waiting == 0 || bytes == 0 || waiting.saturating_add(bytes) <= self.bytes_max
     }
@@ -154,20 +155,21 @@ impl Mailbox {
         Some(mail)
     }
 
-    /// The number of mails that the queue can hold.
+    /// The number of requests that the queue can hold.
     #[must_use]
     pub fn capacity(&self) -> usize {
         self.queue.capacity()
     }
 
-    /// For the core: sets the delay suggested to senders that are refused from now on.
+    /// For the core: sets the delay suggested to senders that are rejected from now on.
     pub fn set_retry_after(&self, retry_after: Duration) {
         self.retry_after.store(u64::try_from(retry_after.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// For other cores of the node: leaves heartbeat data for this core. It is dropped if too much is waiting.
+    /// For other cores of the node: queues heartbeat data for this core. The data is dropped if the queue is full.
     pub fn leave(&self, aggregate: Aggregate) {
-        // Outgoing heartbeats are sent when the core next wakes for its own heartbeat, so only incoming ones wake it.
+        // Outgoing heartbeats are sent when the core next wakes for its own heartbeat, so only incoming heartbeats wake
+        // the core.
         let urgent = matches!(aggregate, Aggregate::Heard { .. });
         if self.aggregates.push(aggregate).is_ok() && urgent {
             fence(Ordering::SeqCst);
@@ -181,21 +183,21 @@ impl Mailbox {
         self.aggregates.pop()
     }
 
-    /// Asks the core to complete what is under way and to end. The receiver gets an answer when it has ended, or an
-    /// error if it was gone already.
+    /// Asks the core to complete its in-flight work and stop. The receiver gets a reply once the core has stopped, or
+    /// an error if the core had already stopped.
     #[must_use]
     pub fn shut_down(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
-        // If the core is gone, this drops the reply, and the receiver gets an error.
+        // If the core has stopped, this drops the reply, and the receiver gets an error.
         drop(self.post(Mail::Shutdown { reply }));
         answer
     }
 
-    /// Sends mail that is accepted even if the mailbox is full, so the caller must limit how much it sends. The core
-    /// receives it in order, and before mail that was [sent](Mailbox::send).
+    /// Sends a request that is accepted even if the mailbox is full, so the caller must limit how many it sends. The
+    /// core receives these requests in order, and before any request that was [sent](Mailbox::send) normally.
     ///
     /// # Errors
-    /// The core is gone. Returns the mail.
+    /// Returns the request if the core has stopped.
     pub fn post(&self, mail: Mail) -> Result<(), Mail> {
         if self.closed.load(Ordering::Acquire) {
             return Err(mail);
@@ -218,11 +220,11 @@ impl Mailbox {
         }
     }
 
-    /// For the core: the next mail.
+    /// For the core: returns the next request.
     #[must_use]
     pub fn receive(&self) -> Option<Mail> {
         if self.is_urgent.load(Ordering::Relaxed) {
-            // Before the queue, so that senders that keep the queue full can't prevent a shutdown.
+            // Check these requests first, so that senders that keep the main queue full cannot prevent a shutdown.
             let mut waiting = self.urgent.lock().unwrap_or_else(PoisonError::into_inner);
             let mail = waiting.pop_front();
             self.is_urgent.store(!waiting.is_empty(), Ordering::Relaxed);
@@ -233,8 +235,8 @@ impl Mailbox {
         self.pop()
     }
 
-    /// For the core: it is about to sleep until it is woken. False if something is waiting already; then the core must
-    /// stay awake.
+    /// For the core: announces that it is about to sleep. Returns false if input is already waiting, in which case the
+    /// core must stay awake.
     #[must_use]
     pub fn may_sleep(&self) -> bool {
         self.asleep.store(true, Ordering::Relaxed);
@@ -248,7 +250,8 @@ impl Mailbox {
         false
     }
 
-    /// For the core: it has ended. Drops waiting mail, which informs the callers, and refuses any more.
+    /// For the core: closes the mailbox when the core stops. This drops the queued requests, which notifies their
+    /// callers, and rejects further requests.
     pub fn close(&self) {
         self.closed.store(true, Ordering::Relaxed);
         // Pairs with the fences of the senders.
@@ -257,8 +260,8 @@ impl Mailbox {
     }
 
     fn wake_if_asleep(&self) {
-        // While the core is awake, senders only load the flag and do not compete for its cache line. Of several that
-        // see it asleep, the swap selects one to wake it.
+        // While the core is awake, senders only load the flag and do not compete for its cache line. If several senders
+        // find the core asleep, the swap selects a single sender to wake it.
         if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::AcqRel) {
             (self.wake)();
         }
@@ -300,9 +303,9 @@ mod tests {
     }
 
     #[test]
-    fn a_full_mailbox_gives_the_mail_back() {
+    fn a_full_mailbox_returns_the_request() {
         let mailbox = Mailbox::new(1, usize::MAX, || {});
-        mailbox.send(question(1).0).expect("there is room for one");
+        mailbox.send(question(1).0).expect("the mailbox has space for one request");
         let Err(SendError::Full(Mail::Status { group, .. }, overload)) = mailbox.send(question(2).0) else {
             panic!("the second mail must come back");
         };
@@ -310,47 +313,47 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_bounded_and_one_mail_of_any_size_passes() {
+    fn the_byte_limit_applies_except_to_a_single_oversized_request() {
         let mailbox = Mailbox::new(8, 100, || {});
         let proposal = |bytes| {
             let (reply, answer) = oneshot::channel();
             drop(answer);
             Mail::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply }
         };
-        mailbox.send(proposal(500)).expect("the only one");
+        mailbox.send(proposal(500)).expect("an empty mailbox accepts any size");
         mailbox.set_retry_after(Duration::from_millis(7));
         let Err(SendError::Full(_, overload)) = mailbox.send(proposal(1)) else { panic!("it holds too many bytes") };
         let retry_after = Duration::from_millis(7);
         assert_eq!(overload, Overload { limit: Limit::MailboxBytes, retry_after });
         mailbox.send(question(1).0).expect("it has no bytes");
         drop(mailbox.receive());
-        mailbox.send(proposal(60)).expect("there is room again");
-        mailbox.send(proposal(40)).expect("there is room for both");
+        mailbox.send(proposal(60)).expect("there is free space again");
+        mailbox.send(proposal(40)).expect("both requests fit");
         assert!(mailbox.send(proposal(1)).is_err());
     }
 
     #[test]
-    fn only_the_first_sender_after_a_sleep_wakes() {
+    fn only_the_first_sender_wakes_a_sleeping_core() {
         let wakes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&wakes);
         let mailbox = Mailbox::new(8, usize::MAX, move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
         for group in 1..=3 {
-            mailbox.send(question(group).0).expect("there is room");
+            mailbox.send(question(group).0).expect("there is free space");
         }
         assert_eq!(wakes.load(Ordering::Relaxed), 1);
         assert!(!mailbox.may_sleep(), "mail waits");
         while mailbox.receive().is_some() {}
         assert!(mailbox.may_sleep());
-        mailbox.send(question(4).0).expect("there is room");
+        mailbox.send(question(4).0).expect("there is free space");
         assert_eq!(wakes.load(Ordering::Relaxed), 2);
     }
 
     #[test]
     fn a_full_mailbox_still_shuts_down() {
         let mailbox = Mailbox::new(1, usize::MAX, || {});
-        mailbox.send(question(1).0).expect("there is room");
+        mailbox.send(question(1).0).expect("there is free space");
         let asked = mailbox.shut_down();
         let Some(Mail::Shutdown { reply }) = mailbox.receive() else { panic!("the request comes first") };
         assert!(matches!(mailbox.receive(), Some(Mail::Status { .. })));
@@ -360,10 +363,10 @@ mod tests {
     }
 
     #[test]
-    fn closing_tells_everybody_who_waits() {
+    fn closing_notifies_all_waiting_callers() {
         let mailbox = Mailbox::new(4, usize::MAX, || {});
         let (mail, answer) = question(1);
-        mailbox.send(mail).expect("there is room");
+        mailbox.send(mail).expect("there is free space");
         let asked = mailbox.shut_down();
         mailbox.close();
         assert!(answer.recv().is_err());
@@ -372,8 +375,7 @@ mod tests {
         assert!(mailbox.shut_down().recv().is_err());
     }
 
-    /// Many senders that wait for each answer, and a core that sleeps whenever it can. If a single wake-up is lost,
-    /// everybody waits and the test never ends.
+    /// Senders wait for each reply, and the core sleeps whenever it can. If a single wake-up is lost, the test hangs.
     #[test]
     fn no_wake_up_is_lost() {
         for senders in 1..=2 {
@@ -390,8 +392,8 @@ mod tests {
                 thread::spawn(move || {
                     for group in 0..mails {
                         let (mail, answer) = question(group);
-                        mailbox.send(mail).expect("there is room for all senders");
-                        // Spins, so that the next mail arrives while the core is about to sleep.
+                        mailbox.send(mail).expect("the mailbox has space for all senders");
+                        // Spin, so that the next request arrives while the core is about to sleep.
                         while matches!(answer.try_recv(), Err(oneshot::TryRecvError::Empty)) {
                             std::hint::spin_loop();
                         }
@@ -402,7 +404,7 @@ mod tests {
         let mut received = 0;
         while received < senders * mails {
             mailbox.stay_awake();
-            // Dropping a mail answers the sender.
+            // Dropping a request unblocks its sender.
             while mailbox.receive().is_some() {
                 received += 1;
             }
@@ -415,10 +417,10 @@ mod tests {
         }
     }
 
-    /// A core ends while others send as fast as they can. Every mail must be refused or dropped; none may stay in the
-    /// mailbox.
+    /// A core stops while other threads send as fast as they can. Every request must be rejected or dropped, and none
+    /// may remain in the mailbox.
     #[test]
-    fn nobody_waits_for_a_closed_mailbox() {
+    fn no_request_remains_in_a_closed_mailbox() {
         for round in 0..300 {
             let mailbox = Arc::new(Mailbox::new(1024, usize::MAX, || {}));
             let senders: Vec<_> = (0..2)

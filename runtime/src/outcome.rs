@@ -86,8 +86,8 @@ impl From<Unavailable> for NotProposed {
     }
 }
 
-/// The error for reads and other requests that change nothing, when a core can't complete what is under way for a
-/// group.
+/// The error for reads and other requests that change nothing, when a core cannot complete a group's in-flight
+/// requests.
 impl From<Unknown> for Unavailable {
     fn from(why: Unknown) -> Unavailable {
         match why {

@@ -1,13 +1,14 @@
-//! Computes when a refused caller should retry. Pure: times are inputs.
+//! Computes when a rejected caller should retry. This module is pure: all times are inputs.
 
 use std::time::Duration;
 
 /// The shortest suggested delay. Retrying sooner would cost more than it saves.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(1);
-/// The longest suggested delay. The present load says little about the time after that.
+/// The maximum suggested delay. The current load is a poor predictor beyond this time.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 
-/// A smoothed duration: each measurement moves it by an eighth, as TCP does with its round trips (RFC 6298).
+/// An exponentially weighted moving average. Each sample has a weight of 1/8, as in TCP's round-trip estimate (RFC
+/// 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Smoothed(pub(crate) Duration);
 
@@ -27,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measurement_moves_it_by_an_eighth() {
+    fn a_sample_has_a_weight_of_one_eighth() {
         let mut time = Smoothed::default();
         time.add(Duration::from_millis(8));
         time.add(Duration::from_millis(16));

@@ -1,19 +1,20 @@
-//! Keeps a complaint that recurs with every connection out of the log.
+//! Deduplicates warnings that would otherwise be logged for every connection.
 
 use raftyard_raft::Instant;
 use std::time::Duration;
 
-/// How long the same complaint is not logged again.
+/// How long a repeated warning is suppressed.
 const QUIET: Duration = Duration::from_secs(300);
-/// Different complaints that are logged in that time. A stranger can cause any number.
+/// Maximum number of distinct warnings that are logged within `QUIET`. An unauthenticated client can cause any number
+/// of them.
 const COMPLAINTS_MAX: usize = 64;
 
-/// The complaints that were logged lately.
+/// The warnings that were logged recently.
 #[derive(Debug, Default)]
 pub(crate) struct Repeats(Vec<(String, Instant)>);
 
 impl Repeats {
-    /// Whether to log a complaint now.
+    /// Whether to log this warning now.
     pub(crate) fn is_new(&mut self, now: Instant, complaint: &str) -> bool {
         self.0.retain(|(_, logged)| now.since(*logged) < QUIET);
         let is_new = self.0.len() < COMPLAINTS_MAX && self.0.iter().all(|(known, _)| known != complaint);
@@ -29,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_complaint_is_repeated_after_a_while_and_a_flood_is_cut_off() {
+    fn a_warning_is_logged_again_after_the_quiet_period_and_floods_are_capped() {
         let (mut repeats, now) = (Repeats::default(), Instant(1));
         assert_eq!([now, now, now.after(QUIET)].map(|now| repeats.is_new(now, "no")), [true, false, true]);
         let later = now.after(QUIET * 2);

@@ -357,7 +357,7 @@ impl Last {
     }
 }
 
-/// The id and the number of a session's command; `None`: it belongs to none.
+/// Returns the session id and the sequence number of a command, or `None` if the command belongs to no session.
 fn read_head(data: &[u8]) -> Option<(u64, u64)> {
     let rest = data.strip_prefix(&MARK)?;
     let (id, rest) = rest.split_first_chunk()?;
@@ -405,20 +405,24 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_comes_again_is_answered_as_before_and_not_applied() {
+    fn a_duplicate_command_gets_the_original_response_and_is_not_applied() {
         let mut log = Log::new(10);
         let mut session = log.open();
         let first = session.command("x");
         let answers = [(); 3].map(|()| Session::response(&log.apply(&first)));
         assert_eq!(answers, [(); 3].map(|()| Ok(Bytes::from_static(b"x1"))));
         assert_eq!(Session::response(&log.apply(&session.command("y"))), Ok(Bytes::from_static(b"y2")));
-        assert_eq!(Session::response(&log.apply(&first)), Err(SessionError::Expired), "its client has gone on");
-        assert_eq!(log.apply(&Bytes::from_static(b"z"))[..], *b"z3", "of no session");
+        assert_eq!(
+            Session::response(&log.apply(&first)),
+            Err(SessionError::Expired),
+            "its client has sent a later command"
+        );
+        assert_eq!(log.apply(&Bytes::from_static(b"z"))[..], *b"z3", "a command without a session");
         assert_eq!(log.apply(&Bytes::from_static(b""))[..], *b"4");
     }
 
     #[test]
-    fn the_session_that_was_unused_for_longest_is_forgotten_and_applies_nothing_more() {
+    fn the_least_recently_used_session_is_evicted_and_its_commands_are_rejected() {
         let mut log = Log::new(2);
         let [mut first, mut second] = [log.open(), log.open()];
         log.apply(&first.command("x"));
@@ -430,10 +434,10 @@ mod tests {
         assert_eq!((log.count, log.sessions.by_use.len()), (3, 2));
     }
 
-    /// A state machine with a disk of its own says what it has made durable, and its disk may have more after a restart. The
-    /// log gives it that once more: see `StateMachine::durable`.
+    /// After a restart, a state machine's storage may contain more than the position that it reported as durable. The
+    /// log then replays commands that were already applied. See `StateMachine::durable`.
     #[test]
-    fn what_a_restart_applies_again_changes_nothing() {
+    fn replay_after_a_restart_changes_nothing() {
         let mut log = Log::new(2);
         let mut commands = Vec::new();
         let mut apply = |log: &mut Log, command: &Bytes| {
@@ -444,7 +448,7 @@ mod tests {
             [(); 2].map(|()| Session::opened(&apply(&mut log, &Session::open())).expect("it is opened"));
         let one = first.command("x");
         let (two, three) = (first.command("y"), second.command("z"));
-        // One comes twice, and the third session takes the place of the second.
+        // One command is a duplicate, and the third session evicts the second session.
         for command in [&one, &two, &three, &two, &Session::open()] {
             apply(&mut log, command);
         }
@@ -452,14 +456,14 @@ mod tests {
         for durable in 0..commands.len() {
             log.index = durable as u64;
             commands[durable..].iter().for_each(|command| drop(log.apply(command)));
-            assert_eq!((log.count, &log.sessions.all), (3, &held), "again from {durable}");
+            assert_eq!((log.count, &log.sessions.all), (3, &held), "replay from {durable}");
             assert_eq!(log.sessions.by_use.len(), 2);
         }
         assert_eq!(Session::response(&log.apply(&first.command("a"))), Ok(Bytes::from_static(b"a4")));
     }
 
     #[test]
-    fn sessions_survive_a_snapshot_and_a_disk_that_gets_the_changes_alone() {
+    fn the_table_is_restored_from_a_snapshot_or_from_stored_changes() {
         let (mut log, mut disk) = (Log::new(3), BTreeMap::new());
         let mut all: Vec<Session> = (0..5).map(|_| log.open()).collect();
         for round in 0..40 {
@@ -477,7 +481,8 @@ mod tests {
                 Sessions::from_rows(3, disk.iter().map(|(id, row)| (*id, row))),
             ];
             for copy in copies {
-                let mut copy = Log { sessions: copy.expect("it was written so"), index: log.index, count: log.count };
+                let mut copy =
+                    Log { sessions: copy.expect("the encoding is valid"), index: log.index, count: log.count };
                 assert_eq!(copy.sessions.all, log.sessions.all);
                 assert_eq!(copy.apply(&command), response);
             }
@@ -585,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_export_ends_the_sessions_of_the_first() {
+    fn a_second_export_expires_the_sessions_of_the_first_export() {
         let mut log = exported(10, 1, 1000);
         let old = log.open().command("x");
         log.index = 500;

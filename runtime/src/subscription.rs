@@ -1,4 +1,4 @@
-//! Distributes a node's events: each subscriber has a queue of its own. Cores publish, and never wait for a subscriber.
+//! Distributes a node's events. Each subscriber has a separate queue, and cores never wait for a subscriber.
 
 use crate::event::Event;
 use std::collections::VecDeque;
@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// Events that may wait for one subscriber. A slower one misses the oldest.
+/// Maximum number of events queued per subscriber. A subscriber that falls further behind loses the oldest events.
 const BACKLOG_MAX: usize = 1 << 16;
 
 /// The subscribers of a node.
 #[derive(Debug, Default)]
 pub struct Publisher {
-    /// Whether there are any. As long as there are none, no core takes the lock.
+    /// Whether there are any subscribers. While there are none, cores skip the lock.
     any: AtomicBool,
     queues: Mutex<Vec<Arc<Queue>>>,
 }
@@ -38,9 +38,9 @@ struct Queue {
 #[derive(Debug, Default)]
 struct Backlog {
     events: VecDeque<Event>,
-    /// Events that were dropped since the last one was taken.
+    /// The number of events dropped since the subscriber last took an event.
     missed: u64,
-    /// The node has ended.
+    /// Whether the node has stopped.
     ended: bool,
     waker: Option<Waker>,
 }
@@ -55,14 +55,14 @@ impl Publisher {
         Events { queue, publisher: Arc::clone(self) }
     }
 
-    /// Gives an event to every subscriber. Without any it costs one load.
+    /// Sends an event to every subscriber. Without subscribers, this costs one atomic load.
     pub fn publish(&self, event: Event) {
         if self.any.load(Ordering::Acquire) {
             self.change_all(|backlog| backlog.push(event.clone()));
         }
     }
 
-    /// The node has ended: no more events come.
+    /// Signals that the node has stopped and will publish no further events.
     pub fn end(&self) {
         self.change_all(|backlog| backlog.ended = true);
     }
@@ -75,7 +75,7 @@ impl Publisher {
             wakers.extend(backlog.waker.take());
             queue.arrived.notify_all();
         }
-        // Without a lock: a waker may run the subscriber's own code.
+        // Wake only after releasing the locks, because a waker may run the subscriber's code.
         wakers.into_iter().for_each(Waker::wake);
     }
 }
@@ -145,7 +145,7 @@ impl Backlog {
     }
 }
 
-/// Nothing that holds one of these locks can leave its contents half changed.
+/// Poisoning is ignored, because no code that holds these locks can leave the data partially updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_subscriber_is_told_how_many_events_it_missed_and_gets_the_newest() {
+    fn a_slow_subscriber_gets_a_missed_count_and_the_newest_events() {
         let publisher = Arc::new(Publisher::default());
         let (mut slow, mut other) = (publisher.subscribe(), publisher.subscribe());
         let all = BACKLOG_MAX as u64 + 3;
         for group in 0..all {
             publisher.publish(event(group));
-            assert_eq!(other.wait(), Some(event(group)), "nobody waits for the slow one");
+            assert_eq!(other.wait(), Some(event(group)), "a slow subscriber delays no other subscriber");
         }
         assert_eq!(slow.wait(), Some(Event::Missed { events: 3 }));
         publisher.end();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_waits_is_woken_on_a_thread_and_on_an_executor() {
+    fn publishing_wakes_blocking_and_async_subscribers() {
         #[derive(Default)]
         struct Count(AtomicUsize);
         impl Wake for Count {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_subscriber_nothing_is_kept() {
+    fn no_events_are_queued_without_a_subscriber() {
         let publisher = Arc::new(Publisher::default());
         drop(publisher.subscribe());
         publisher.publish(event(1));

@@ -1,4 +1,5 @@
-//! Threads that do work which may block. Work of one lane is done in order, one at a time; lanes take turns.
+//! A thread pool for jobs that may block. The jobs of one lane run in order, one at a time, and lanes are served
+//! round-robin.
 
 use crate::core::jobs::Lane;
 use rustc_hash::FxHashMap;
@@ -8,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// A fixed number of threads. They end when this is dropped and nothing is left to do.
+/// A fixed number of threads. After the pool is dropped, the threads finish the queued jobs and exit.
 pub(crate) struct Threads {
     queue: Arc<Queue>,
     count: usize,
@@ -17,15 +18,15 @@ pub(crate) struct Threads {
 #[derive(Default)]
 struct Queue {
     state: Mutex<State>,
-    /// There is more to do, or never will be.
+    /// Signalled when a job is queued or the pool is dropped.
     news: Condvar,
-    /// Nothing is left to do.
+    /// Signalled when no job is queued or running.
     idle: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    /// What waits in each lane. A lane is here as long as it waits for a thread or has one.
+    /// The queued jobs of each lane. A lane has an entry while it waits for a thread or runs on a thread.
     lanes: FxHashMap<Lane, VecDeque<Work>>,
     /// The lanes that wait for a thread.
     ready: VecDeque<Lane>,
@@ -33,7 +34,7 @@ struct State {
 }
 
 impl Threads {
-    /// Starts the threads. If the system gives none, work is done by whoever brings it, as with `count` 0.
+    /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
     pub(crate) fn new(count: usize) -> Threads {
         let queue = Arc::new(Queue::default());
         let started = (0..count).take_while(|number| {
@@ -48,7 +49,7 @@ impl Threads {
         Threads { queue, count: started }
     }
 
-    /// Does this after everything that came before it in its lane.
+    /// Runs `work` after all earlier jobs of its lane.
     pub(crate) fn run(&self, lane: Lane, work: Work) {
         if self.count == 0 {
             return work();
@@ -63,10 +64,11 @@ impl Threads {
         self.queue.news.notify_one();
     }
 
-    /// Forgets what no thread has begun, and waits for the end of the rest.
+    /// Drops the jobs that have not started, and waits for the running jobs to finish.
     pub(crate) fn stop(&self) {
         let forgotten: Vec<_> = self.queue.lock().lanes.values_mut().map(std::mem::take).collect();
-        // Without the lock, because whatever it belongs to may end with it.
+        // Drop the jobs outside the lock, because dropping a job may also drop the values that it owns, such as an
+        // engine.
         drop(forgotten);
         let state = self.queue.idle.wait_while(self.queue.lock(), |state| !state.lanes.is_empty());
         drop(state.unwrap_or_else(PoisonError::into_inner));
@@ -85,7 +87,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What one thread does until the end.
+    /// The main loop of a worker thread.
     fn serve(&self) {
         let mut state = self.lock();
         loop {
@@ -103,7 +105,8 @@ impl Queue {
             }
             state = self.lock();
             if state.lanes.get(&lane).is_some_and(|waiting| !waiting.is_empty()) {
-                // Behind the others. This thread goes on at once, so nobody needs to be woken.
+                // Requeue the lane after the other lanes. This thread continues immediately, so no other thread needs
+                // to be woken.
                 state.ready.push_back(lane);
             } else {
                 state.lanes.remove(&lane);
@@ -128,7 +131,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn each_lane_keeps_its_order_and_none_waits_for_another() {
+    fn lanes_keep_their_order_and_do_not_block_each_other() {
         let threads = Threads::new(2);
         let (say, hear) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_stops_waits_for_what_was_begun_and_nothing_more_begins() {
+    fn stop_waits_for_running_jobs_and_drops_queued_jobs() {
         let threads = Threads::new(1);
         let (say, hear) = mpsc::channel();
         let (begin, began) = mpsc::channel();
@@ -168,14 +171,14 @@ mod tests {
         began.recv().expect("it begins");
         std::thread::scope(|scope| {
             let stopped = scope.spawn(|| threads.stop());
-            assert_eq!(hear.recv(), Err(mpsc::RecvError), "the others are forgotten");
+            assert_eq!(hear.recv(), Err(mpsc::RecvError), "the queued jobs are dropped");
             assert!(!stopped.is_finished());
             release.send(()).expect("it waits");
         });
     }
 
     #[test]
-    fn what_was_begun_is_done_after_the_end() {
+    fn queued_jobs_complete_after_the_pool_is_dropped() {
         let threads = Threads::new(1);
         let (say, hear) = mpsc::channel();
         for number in 0..10 {

@@ -65,7 +65,7 @@ impl Trace {
     /// Returns whether this entry is sampled.
     #[must_use]
     pub fn samples(&self, group: GroupId, index: LogIndex) -> bool {
-        // Hashed, or a group's batches of a regular size would always be sampled at the same position.
+        // Hash the index. Otherwise, batches of a regular size would always be sampled at the same position.
         const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
         let hash = (group.0.wrapping_mul(ODD) ^ index.0).wrapping_mul(ODD) >> 32;
         (hash * u64::from(self.one_in.get())) >> 32 == 0
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wanted_share_is_sampled_of_one_long_log_and_of_many_short_ones() {
+    fn the_sampling_rate_holds_for_one_long_log_and_for_many_short_logs() {
         for (one_in, expected) in [(1, 16_000..=16_000), (16, 900..=1100)] {
             let trace = Trace::new(NonZeroU32::new(one_in).expect("not zero"));
             let long = (0..16_000).filter(|n| trace.samples(GroupId(1), LogIndex(*n))).count();

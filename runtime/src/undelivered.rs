@@ -1,4 +1,5 @@
-//! For mail between the cores of a node: which group it is for, and how to answer it when it can't be delivered.
+//! Helpers for requests that travel between the cores of a node: finding a request's group, and rejecting a request
+//! that cannot be delivered.
 
 use crate::mail::{
     Answer, ChangeError, CreateGroupError, ForceError, Mail, NotChanged, ProposeError, ReadError, Unavailable,
@@ -6,7 +7,7 @@ use crate::mail::{
 use raftyard_raft::GroupId;
 
 impl Mail {
-    /// The group that the mail is for. `None` if it concerns no group or several.
+    /// The group that the request is for. `None` if it concerns no group or several.
     #[must_use]
     pub fn group(&self) -> Option<GroupId> {
         match self {
@@ -53,7 +54,7 @@ impl Mail {
         }
     }
 
-    /// The answer to the caller when the mail could not be processed, for the reason `why`. `None` if no caller waits.
+    /// Returns the reply for a request that could not be processed because of `why`, or `None` if no caller is waiting.
     #[must_use]
     pub fn refuse(self, why: Unavailable) -> Option<Answer> {
         let creation = || match why {
