@@ -1,4 +1,4 @@
-//! A core under its driver: how it ends, asked and unasked.
+//! A core with its real driver: how it stops, both on request and after a failure.
 #![cfg(feature = "driver")]
 
 use raftyard_raft::{GroupId, NodeId};
@@ -24,7 +24,7 @@ impl StateMachine for Nothing {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
 }
 
-/// A defect in a task of the core.
+/// A resolver that panics, to simulate a bug on the core's thread.
 struct Panics;
 
 impl Resolver for Panics {
@@ -62,17 +62,18 @@ fn status() -> Mail {
 }
 
 #[test]
-fn a_core_that_panics_is_lost_loudly() {
+fn a_panicking_core_reports_the_panic_and_closes_its_mailbox() {
     let dir = temp_dir();
     let core = run(dir.path(), vec![NodeId(2)], Arc::new(Panics));
     let mailbox = Arc::clone(&core.mailbox);
     assert!(matches!(core.join(), Err(CoreLost::Panicked { core: CoreId(0) })));
-    assert!(matches!(mailbox.send(status()), Err(SendError::Closed(_))), "nobody must wait for a lost core");
+    assert!(matches!(mailbox.send(status()), Err(SendError::Closed(_))), "a lost core must reject requests");
 }
 
-/// Where a peer is may not be known yet. The core was lost then: the failure came back in the turn that dialled.
+/// A peer's address may not be known yet. Dialling then fails in the same turn that requested it, which must not stop
+/// the core.
 #[test]
-fn a_core_waits_for_a_peer_that_nobody_knows_yet() {
+fn a_core_keeps_dialling_a_peer_whose_address_is_not_known_yet() {
     struct Late(Mutex<mpsc::Sender<()>>, SocketAddr, AtomicU32);
     impl Resolver for Late {
         fn address(&self, _: NodeId, _: CoreId) -> Option<SocketAddr> {
@@ -94,9 +95,9 @@ fn a_core_waits_for_a_peer_that_nobody_knows_yet() {
 }
 
 #[test]
-fn a_core_ends_with_connections_open_and_a_peer_that_does_not_answer() {
+fn a_core_stops_despite_open_connections_and_an_unresponsive_peer() {
     let dir = temp_dir();
-    // Accepts connections (the backlog does) and never says a word.
+    // This peer accepts connections through its backlog, but never sends anything.
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let peers = BTreeMap::from([(NodeId(2), silent.local_addr().expect("bound"))]);
     let core = run(dir.path(), vec![NodeId(2)], Arc::new(peers));
@@ -108,7 +109,7 @@ fn a_core_ends_with_connections_open_and_a_peer_that_does_not_answer() {
 }
 
 #[test]
-fn a_core_that_is_not_wanted_after_all_frees_its_port() {
+fn a_stopped_core_frees_its_port() {
     let dir = temp_dir();
     let core = run(dir.path(), Vec::new(), Arc::new(BTreeMap::new()));
     let address = core.address;
@@ -117,8 +118,8 @@ fn a_core_that_is_not_wanted_after_all_frees_its_port() {
     TcpListener::bind(address).expect("the port is free again");
 }
 
-/// Connections come and go faster than the core looks: each that ends frees its place for one that comes, and none may be
-/// taken for another.
+/// Connections open and close faster than the core polls. Each closed connection frees its slot for a new connection,
+/// and the core must not confuse the two.
 #[test]
 fn a_core_survives_a_flood_of_short_connections() {
     let dir = temp_dir();
@@ -141,7 +142,7 @@ fn a_core_survives_a_flood_of_short_connections() {
     }
     let (reply, answer) = oneshot::channel();
     core.mailbox.send(Mail::Status { group: GroupId(1), reply }).expect("the core lives");
-    assert_eq!(answer.recv().expect("the core answers"), Err(Unavailable::NoSuchGroup));
+    assert_eq!(answer.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
     core.shut_down();
     core.join().expect("not lost");
 }

@@ -1,4 +1,5 @@
-//! Leaders go back to where they should be: slowly, and only to nodes that have been well for a while.
+//! Leader balancing: leadership returns to the preferred nodes gradually, and only after they have been healthy for a
+//! while.
 
 use crate::house::House;
 use bytes::Bytes;
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const GROUPS: u64 = 600;
-/// A node must have been heard for so long, and a leader have led: five election time-outs.
+/// How long a node must be in contact, and a leader must have led, before a transfer: five election timeouts.
 const WELL_AFTER: Duration = Duration::from_secs(1);
 
 fn leaders(house: &House) -> BTreeMap<u64, NodeId> {
@@ -19,7 +20,7 @@ fn leaders(house: &House) -> BTreeMap<u64, NodeId> {
     leaders.collect()
 }
 
-/// How many groups are led by others than then.
+/// The number of groups whose leader differs from `before`.
 fn changed(house: &House, before: &BTreeMap<u64, NodeId>) -> usize {
     leaders(house).iter().filter(|(group, node)| before[*group] != **node).count()
 }
@@ -36,20 +37,20 @@ fn founded(handovers_per_second: u32) -> House {
     house
 }
 
-/// What the cores of a node say of themselves.
+/// Returns the status of each core of a node.
 fn statuses(house: &mut House, node: NodeId) -> Vec<CoreStatus> {
     let places: Vec<_> = house.cores.keys().copied().filter(|place| place.0 == node).collect();
     let told = places.into_iter().map(|place| {
         let (reply, answer) = oneshot::channel();
         house.input(place, Input::Mail(Mail::Load { reply }));
         house.pass(Duration::from_millis(1));
-        answer.try_recv().expect("answered in its turn").expect("told").remove(0)
+        answer.try_recv().expect("the reply arrives in the same turn").expect("told").remove(0)
     });
     told.collect()
 }
 
 #[test]
-fn after_a_node_was_killed_and_came_back_everybody_leads_what_it_led_before() {
+fn a_restarted_node_gradually_regains_the_groups_that_it_led() {
     let mut house = founded(50);
     let before = leaders(&house);
     house.kill(NodeId(1));
@@ -62,10 +63,10 @@ fn after_a_node_was_killed_and_came_back_everybody_leads_what_it_led_before() {
     assert_eq!(astray, before.values().filter(|node| node.0 == 1).count());
     house.start(NodeId(1));
     house.pass(WELL_AFTER - Duration::from_millis(50));
-    assert_eq!(led_by(&house, 1), 0, "it may go again soon");
+    assert_eq!(led_by(&house, 1), 0, "the node has not been healthy for long enough");
     house.pass(Duration::from_millis(1_050));
     let soon = led_by(&house, 1);
-    // Two nodes of two cores hand over fifty a second each.
+    // Two nodes with two cores each transfer fifty groups per second and core.
     assert!((50..=220).contains(&soon), "{soon} came back in a second");
     house.pass(Duration::from_secs(2));
     assert_eq!(changed(&house, &before), 0);
@@ -75,7 +76,7 @@ fn after_a_node_was_killed_and_came_back_everybody_leads_what_it_led_before() {
 }
 
 #[test]
-fn a_node_that_comes_and_goes_waits_longer_each_time() {
+fn a_flapping_node_waits_longer_for_its_groups_each_time() {
     let mut house = founded(1_000);
     house.pass(WELL_AFTER);
     let all = led_by(&house, 1);
@@ -83,7 +84,7 @@ fn a_node_that_comes_and_goes_waits_longer_each_time() {
         house.kill(NodeId(1));
         house.pass(Duration::from_millis(500));
         house.start(NodeId(1));
-        // Less the time that it was away and needed to be met.
+        // Subtract the time that the node was down and needed to reconnect.
         house.pass(waits - Duration::from_millis(600));
         assert_eq!(led_by(&house, 1), 0, "it waits for {waits:?}");
         house.pass(Duration::from_secs(2));
@@ -92,14 +93,14 @@ fn a_node_that_comes_and_goes_waits_longer_each_time() {
 }
 
 #[test]
-fn while_a_node_stays_away_its_groups_are_shared_by_the_others() {
+fn the_groups_of_a_node_that_stays_down_are_spread_over_the_other_nodes() {
     let mut house = founded(1_000);
     house.kill(NodeId(2));
     house.pass(Duration::from_secs(1));
     let elected = leaders(&house);
     house.pass(Duration::from_secs(5));
     assert_eq!(changed(&house, &elected), 0, "it may be back soon");
-    // Node 1 leads them all, until the other is well again.
+    // Node 1 leads all groups until node 3 is healthy again.
     house.kill(NodeId(3));
     house.start(NodeId(3));
     house.pass(Duration::from_secs(5));
@@ -111,7 +112,7 @@ fn while_a_node_stays_away_its_groups_are_shared_by_the_others() {
 }
 
 #[test]
-fn leaders_stay_where_they_are_if_that_is_switched_off() {
+fn leaders_do_not_move_if_balancing_is_disabled() {
     let mut house = founded(0);
     house.kill(NodeId(1));
     house.pass(Duration::from_secs(1));
@@ -122,7 +123,7 @@ fn leaders_stay_where_they_are_if_that_is_switched_off() {
 }
 
 #[test]
-fn whom_an_operator_names_leads_for_good() {
+fn the_preferred_leader_persists_across_restarts() {
     let mut house = House::new(3, 50);
     let group = GroupId(1);
     house.create(group);
@@ -136,7 +137,7 @@ fn whom_an_operator_names_leads_for_good() {
     house.pass(WELL_AFTER + Duration::from_millis(100));
     assert!(changed.try_recv().expect("answered").is_ok());
     assert_eq!(house.leader(group).map(|(leader, _)| leader), Some(named));
-    // Nobody tells the nodes again after their next start.
+    // The preference is not set again after the restart.
     (1..=3).for_each(|node| house.kill(NodeId(node)));
     [node.0, 6 - node.0 - named.0, named.0].into_iter().for_each(|node| {
         house.start(NodeId(node));
@@ -148,7 +149,7 @@ fn whom_an_operator_names_leads_for_good() {
 }
 
 #[test]
-fn a_group_that_never_rests_is_waited_for_and_then_handed_over_amid_its_proposals() {
+fn a_busy_group_is_transferred_after_a_delay_despite_its_proposals() {
     let mut house = House::new(3, 50);
     let group = GroupId(1);
     house.create(group);
@@ -174,7 +175,7 @@ fn a_group_that_never_rests_is_waited_for_and_then_handed_over_amid_its_proposal
 }
 
 #[test]
-fn whoever_proposes_while_a_leadership_is_on_its_way_hears_who_leads() {
+fn a_proposal_during_a_transfer_learns_the_new_leader() {
     let mut house = House::new(3, 0);
     let group = GroupId(1);
     house.create(group);
@@ -189,7 +190,7 @@ fn whoever_proposes_while_a_leadership_is_on_its_way_hears_who_leads() {
     assert!(before.try_recv().expect("answered").is_ok(), "the next leader commits it");
     let refused = ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(to) });
     assert_eq!(amid.try_recv(), Ok(Err(refused)));
-    // Whoever should take over is gone: this leader goes on.
+    // The target of the transfer is down, so the current leader continues.
     house.kill(to);
     let third = NodeId(6 - node.0 - to.0);
     house.pass(Duration::from_secs(1));
@@ -205,7 +206,7 @@ fn whoever_proposes_while_a_leadership_is_on_its_way_hears_who_leads() {
 }
 
 #[test]
-fn what_an_operator_has_moved_stays_for_a_while() {
+fn balancing_reverts_a_manual_transfer_only_after_a_delay() {
     let mut house = founded(50);
     let group = GroupId(1);
     let (node, term) = house.leader(group).expect("somebody leads");

@@ -1,4 +1,4 @@
-//! Changes of members that name the configuration they expect.
+//! Conditional membership changes, which specify the configuration that they expect.
 
 use crate::rig::{Rig, config};
 use bytes::Bytes;
@@ -15,7 +15,7 @@ fn change(rig: &mut Rig, expected: LogIndex, change: MemberChange) -> Result<Cha
 }
 
 #[test]
-fn members_change_only_if_they_are_those_that_the_caller_saw() {
+fn a_conditional_change_succeeds_only_with_the_expected_configuration() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
@@ -27,12 +27,12 @@ fn members_change_only_if_they_are_those_that_the_caller_saw() {
         assert_eq!(change(&mut rig, expected, remove()), Err(ChangeIfError::Changed { expected, index }));
     }
     assert_eq!(rig.status(1).expect("there").last_index, before, "nothing was proposed");
-    // What is wrong with the change itself is said only of the members that were expected.
+    // An invalid change is reported as invalid only if the expected configuration matches.
     let nobody = change(&mut rig, index, MemberChange::Promote(ReplicaId(9)));
     let wrong = |error: &NotChanged| matches!(error, NotChanged::Configuration(_));
     assert!(
         matches!(&nobody, Err(ChangeIfError::Change(ChangeError::NotChanged(error))) if wrong(error)),
         "{nobody:?}"
     );
-    assert!(change(&mut rig, index, remove()).expect("nobody changed them").index > index);
+    assert!(change(&mut rig, index, remove()).expect("the configuration is unchanged").index > index);
 }

@@ -1,4 +1,5 @@
-//! A node of two cores on one disk: groups move between them while they are written to, and the node ends at any step.
+//! A node with two cores on one disk. Groups move between the cores during writes, and the node crashes at every
+//! possible step.
 
 use crate::rig::engines;
 use crate::snapshots;
@@ -27,7 +28,7 @@ pub(crate) const GROUP: GroupId = GroupId(1);
 pub(crate) type Applies = Arc<Mutex<BTreeMap<GroupId, Vec<Bytes>>>>;
 pub(crate) type Proposed = oneshot::Receiver<Result<Applied, ProposeError>>;
 
-/// A command that a machine panics at, the first time.
+/// A command at which the state machine panics the first time.
 pub(crate) const STUMBLE: u64 = 1_000_000;
 
 struct Machine(GroupId, Applies);
@@ -36,10 +37,10 @@ impl StateMachine for Machine {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
         for command in commands {
             if *command.data == *STUMBLE.to_string().as_bytes() {
-                let before = self.1.lock().expect("no panic holds it").insert(GroupId(STUMBLE), Vec::new());
+                let before = self.1.lock().expect("the lock is not poisoned").insert(GroupId(STUMBLE), Vec::new());
                 assert!(before.is_some(), "told to");
             }
-            self.1.lock().expect("no panic holds it").entry(self.0).or_default().push(command.data.clone());
+            self.1.lock().expect("the lock is not poisoned").entry(self.0).or_default().push(command.data.clone());
             responses.push(command.data.clone());
         }
     }
@@ -49,7 +50,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// The same machine, beside its core.
+/// The same state machine as an engine.
 impl Engine for Machine {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
         StateMachine::apply(self, commands, responses);
@@ -61,7 +62,7 @@ impl Engine for Machine {
     }
 }
 
-/// A machine that gets its state from elsewhere: one command.
+/// Receives a snapshot, which becomes a single command of the new state machine.
 struct Staging(Machine, Vec<u8>);
 
 impl SnapshotSink for Staging {
@@ -88,36 +89,37 @@ impl EngineSink for Staging {
 impl Staging {
     fn made(self) -> Machine {
         let Staging(Machine(group, applied), state) = self;
-        applied.lock().expect("no panic holds it").insert(group, vec![state.into()]);
+        applied.lock().expect("the lock is not poisoned").insert(group, vec![state.into()]);
         Machine(group, applied)
     }
 }
 
-/// One node in one of its lives.
+/// A simulated node that can crash and restart.
 pub(crate) struct Node {
     disk: SimDisk,
     initialised: bool,
-    /// Records that a batch takes.
+    /// Maximum number of records in a batch.
     batch_groups_max: usize,
     pub(crate) cores: Vec<Core>,
-    /// Disk operations under way: by which core, and whether they write.
+    /// The disk operations in flight, each with its core and whether it is a write.
     held: VecDeque<(usize, IoId, bool)>,
-    /// Machines are engines, which work beside the cores.
+    /// Whether the state machines are engines, which run outside the cores.
     engines: bool,
-    /// What a core gave to its engines.
+    /// The pending engine jobs, each with its core.
     pub(crate) jobs: VecDeque<(usize, Job)>,
-    /// While set, no job is done.
+    /// While this is set, no job runs.
     pub(crate) hold_jobs: bool,
     pub(crate) applied: Applies,
     pub(crate) now: Instant,
-    /// Disk operations that may still end.
+    /// The number of disk operations that may still complete before the node crashes.
     left: usize,
     /// Writes to this core's log fail from now on.
     broken: Option<usize>,
-    /// If one is favoured, the disk takes its time with the other core's operations, and for how long by now.
+    /// The core whose disk operations complete first, if any. `delayed` counts the steps for which the other core's
+    /// operations have been delayed.
     favoured: Option<usize>,
     delayed: u32,
-    /// What becomes of operations under way when the power fails.
+    /// The random value that decides the fate of in-flight operations at a power failure.
     coins: u64,
 }
 
@@ -136,7 +138,7 @@ fn config(core: u16) -> CoreConfig {
     }
 }
 
-/// The cores' operations have numbers of their own.
+/// Makes an operation id unique across the cores, which number their operations independently.
 fn global(core: usize, id: IoId) -> IoId {
     IoId(id.0 << 1 | core as u64)
 }
@@ -176,7 +178,7 @@ impl Node {
         node
     }
 
-    /// Says which groups the disk has lost.
+    /// Starts the node, and returns the groups that the disk has lost.
     fn start(&mut self) -> Vec<GroupId> {
         self.applied = Applies::default();
         let mut opened = Vec::new();
@@ -184,7 +186,7 @@ impl Node {
             let config = WalConfig::new(WalId(core)).with_segment_bytes(1 << 20);
             let (initialised, batch_groups_max) = (self.initialised, self.batch_groups_max);
             let config = WalConfig { initialised, batch_groups_max, ..config };
-            opened.push(Wal::open(&mut self.disk, config, 7).expect("an honest disk opens"));
+            opened.push(Wal::open(&mut self.disk, config, 7).expect("a disk without faults opens"));
         }
         self.initialised = true;
         let settled = Settled::compare(&opened.iter().map(|(wal, _)| wal.places()).collect::<Vec<_>>());
@@ -193,7 +195,7 @@ impl Node {
         for (core, (mut wal, mut recovered)) in opened.into_iter().enumerate() {
             let lost = wal
                 .settle_moves(&mut self.disk, &mut recovered, &settled, &|group| WalId(core_of(group, 2).0))
-                .expect("the disk is honest");
+                .expect("the disk has no faults");
             missed.extend(lost);
             let applied = Arc::clone(&self.applied);
             let machine = move |group| Machine(group, Arc::clone(&applied));
@@ -205,12 +207,12 @@ impl Node {
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let config = config(core as u16);
             let core = Core::open(config, wal, recovered, machines, &mut load, self.now, 11);
-            self.cores.push(core.expect("what was written can be read"));
+            self.cores.push(core.expect("the stored data is readable"));
         }
         missed
     }
 
-    /// The power fails, and comes back.
+    /// Simulates a power failure and restarts the node.
     pub(crate) fn restart(&mut self) {
         self.crash();
         assert_eq!(self.start(), []);
@@ -236,7 +238,7 @@ impl Node {
         self.create_group(GROUP, nodes);
     }
 
-    /// Another group, on its own core.
+    /// Creates a group on its default core.
     pub(crate) fn create_group(&mut self, group: GroupId, nodes: &[u64]) {
         let members = nodes.iter().map(|&n| Member { replica: ReplicaId(n), node: NodeId(n) });
         let configuration = Configuration::new(members.collect()).expect("distinct");
@@ -274,7 +276,7 @@ impl Node {
         }
     }
 
-    /// One turn of a core. False: it had nothing to do.
+    /// Runs one turn of a core. Returns false if the core had nothing to do.
     pub(crate) fn turn(&mut self, core: usize) -> bool {
         let mut busy = self.end_jobs(core);
         self.cores[core].end_turn();
@@ -295,7 +297,7 @@ impl Node {
         busy
     }
 
-    /// The jobs of a core are done. False: it had none.
+    /// Runs the jobs of a core. Returns false if there were none.
     fn end_jobs(&mut self, core: usize) -> bool {
         let mut any = false;
         while let Some(place) = self.jobs.iter().position(|(of, _)| *of == core && !self.hold_jobs) {
@@ -306,7 +308,7 @@ impl Node {
         any
     }
 
-    /// The first disk operation of a core ends. False: it has none.
+    /// Completes the first disk operation of a core. Returns false if there is none.
     pub(crate) fn end_io(&mut self, core: usize) -> bool {
         let Some(place) = self.held.iter().position(|held| held.0 == core) else { return false };
         let (_, id, _) = self.held.remove(place).expect("it was found");
@@ -315,7 +317,7 @@ impl Node {
         true
     }
 
-    /// One turn of each core, and one disk operation. False: nothing happens any more, or the node ended.
+    /// Runs one turn of each core and completes one disk operation. Returns false if the node is idle or has crashed.
     fn step(&mut self) -> bool {
         let mut quiet = !(self.turn(0) | self.turn(1));
         let first = self.held.iter().position(|(core, ..)| Some(*core) == self.favoured);
@@ -344,7 +346,7 @@ impl Node {
     }
 
     pub(crate) fn applied(&self) -> Vec<u64> {
-        let applied = self.applied.lock().expect("no panic holds it");
+        let applied = self.applied.lock().expect("the lock is not poisoned");
         let numbers = applied.get(&GROUP).into_iter().flatten().map(|data| std::str::from_utf8(data));
         numbers.map(|data| data.expect("digits").parse().expect("a number")).collect()
     }
@@ -355,7 +357,7 @@ pub(crate) fn home() -> usize {
 }
 
 #[test]
-fn a_group_moves_with_its_leadership_and_all_who_wait() {
+fn a_move_preserves_leadership_and_pending_proposals() {
     let mut node = Node::new();
     node.create();
     let (home, away) = (home(), 1 - home());
@@ -363,7 +365,7 @@ fn a_group_moves_with_its_leadership_and_all_who_wait() {
     let before: Vec<Proposed> = (0..50).map(|n| node.propose(home, n)).collect();
     let moved = node.move_group(home, away);
     let mut during = Vec::new();
-    // Proposals come to the old core all the time, and some to the new one.
+    // Most proposals go to the old core, and some go to the new core.
     for n in 50..200 {
         during.push(node.propose(if n % 10 == 0 { away } else { home }, n));
         if !node.step() {
@@ -374,10 +376,10 @@ fn a_group_moves_with_its_leadership_and_all_who_wait() {
     moved.try_recv().expect("answered").expect("moved");
     assert!(node.hosts(away) && !node.hosts(home));
     let raft = node.cores[away].replica(GROUP).expect("it is there");
-    assert_eq!((raft.role(), raft.term()), (Role::Leader, term), "nobody had to be elected");
+    assert_eq!((raft.role(), raft.term()), (Role::Leader, term), "the move needs no election");
     for answer in before.into_iter().chain(during) {
-        // A core that never had the group knows nothing of it, until it begins to come.
-        match answer.try_recv().expect("every proposal is answered") {
+        // The new core does not know the group until the move reaches it.
+        match answer.try_recv().expect("every proposal gets a reply") {
             Ok(_) => {}
             Err(error) => assert_eq!(error, ProposeError::NotProposed(Unavailable::NoSuchGroup.into())),
         }
@@ -385,19 +387,19 @@ fn a_group_moves_with_its_leadership_and_all_who_wait() {
     let applied = node.applied();
     let in_order: Vec<u64> = applied.iter().copied().filter(|n| *n < 50 || n % 10 != 0).collect();
     assert!(in_order.len() > 50 && in_order.is_sorted(), "{applied:?}");
-    // It is there after a restart, and comes back.
+    // The group stays on the new core after a restart, and can move back.
     node.restart();
     assert!(node.hosts(away) && !node.hosts(home));
     node.pass(Duration::from_millis(400));
     assert_eq!(node.applied(), applied);
     let back = node.move_group(home, home);
     node.settle();
-    back.try_recv().expect("sent on, and answered").expect("moved");
+    back.try_recv().expect("the request is forwarded and gets a reply").expect("moved");
     assert!(node.hosts(home) && !node.hosts(away));
 }
 
 #[test]
-fn a_node_that_ends_at_any_step_of_a_move_goes_on_with_one_replica() {
+fn a_crash_at_any_step_of_a_move_leaves_exactly_one_replica() {
     let mut places = [0; 2];
     for end in 0.. {
         let mut node = Node::new();
@@ -425,7 +427,7 @@ fn a_node_that_ends_at_any_step_of_a_move_goes_on_with_one_replica() {
         assert!(applied.is_sorted(), "end {end}: {applied:?}");
         let again = node.propose(home, 100);
         node.settle();
-        assert!(matches!(again.try_recv(), Ok(Ok(_))), "end {end}: the group goes on");
+        assert!(matches!(again.try_recv(), Ok(Ok(_))), "end {end}: the group keeps serving");
         if ended {
             break;
         }
@@ -433,9 +435,9 @@ fn a_node_that_ends_at_any_step_of_a_move_goes_on_with_one_replica() {
     assert!(places[0] > 3 && places[1] > 3, "{places:?}");
 }
 
-/// The disk of one of the cores fails at any step: everybody is answered, and nothing that was acknowledged is lost.
+/// One core's disk fails at each possible step. Every caller gets a reply, and no acknowledged write is lost.
 #[test]
-fn a_log_that_fails_during_a_move_loses_nobody() {
+fn a_log_failure_during_a_move_loses_no_reply_and_no_acknowledged_write() {
     for broken in 0..2 {
         for end in 0..40 {
             let mut node = Node::new();
@@ -472,10 +474,10 @@ fn a_log_that_fails_during_a_move_loses_nobody() {
     }
 }
 
-/// A follower gets the end of a snapshot while somebody moves it. The batch of that turn may have no room for the record that the
-/// snapshot took the place of the log; the copy must have it all the same.
+/// A follower receives the end of a snapshot while it is being moved. That turn's batch may have no space for the
+/// record that replaces the log with the snapshot. The copy on the new core must still include that record.
 #[test]
-fn a_snapshot_that_ends_amid_a_move_is_in_the_new_log() {
+fn a_snapshot_that_completes_during_a_move_is_in_the_new_log() {
     for batch_groups_max in 1..8 {
         let mut node = Node::with_batches(batch_groups_max);
         let (home, away) = (home(), 1 - home());
@@ -500,11 +502,11 @@ fn a_snapshot_that_ends_amid_a_move_is_in_the_new_log() {
         node.settle();
         let raft = node.cores[away].replica(GROUP).expect("it moved");
         assert_eq!((raft.limit(), raft.applied()), (DiskLoss::None, LogIndex(70)), "batches of {batch_groups_max}");
-        assert_eq!(node.applied.lock().expect("no panic holds it")[&GROUP].concat().len(), 8000);
+        assert_eq!(node.applied.lock().expect("the lock is not poisoned")[&GROUP].concat().len(), 8000);
     }
 }
 
-/// What another leader than the last one says: its entries take the place of those behind `previous`, and go further.
+/// Encodes an append from the leader of `term`, whose entries replace and extend the entries after `previous`.
 fn append(term: u64, previous: LogPosition, count: u64) -> Vec<u8> {
     let entry = |index| Entry {
         term: Term(term),
@@ -517,7 +519,7 @@ fn append(term: u64, previous: LogPosition, count: u64) -> Vec<u8> {
     said(&Message { group: GROUP, from: ReplicaId(2), to: ReplicaId(1), term: Term(term), body })
 }
 
-/// A message as it is sent.
+/// Encodes a message as a frame.
 pub(crate) fn said(message: &Message<'_>) -> Vec<u8> {
     let (mut writer, mut bytes) = (BatchWriter::default(), Vec::new());
     writer.push(&mut bytes, message);
@@ -525,8 +527,8 @@ pub(crate) fn said(message: &Message<'_>) -> Vec<u8> {
     bytes
 }
 
-/// A follower has entries that nobody committed, and moves. So many steps later another leader puts its own in the place of some: those
-/// may have been copied already.
+/// A follower with uncommitted entries starts to move. After `steps` steps, a new leader replaces some of those
+/// entries, which may already have been copied.
 fn replace_amid_a_move(steps: usize) {
     let mut node = Node::new();
     let (home, away) = (home(), 1 - home());
@@ -552,16 +554,17 @@ fn replace_amid_a_move(steps: usize) {
     let held: Vec<u64> = terms(&node);
     assert!([&[1, 1, 1, 1][..], &[1, 1, 2, 2, 2]].contains(&&held[..]), "after {steps} steps: {held:?}");
     node.restart();
-    assert_eq!(terms(&node), held, "after {steps} steps: what is in the new log");
+    assert_eq!(terms(&node), held, "after {steps} steps: the contents of the new log");
 }
 
 #[test]
-fn entries_that_are_replaced_amid_a_move_are_not_in_the_new_log() {
+fn entries_that_are_replaced_during_a_move_are_not_in_the_new_log() {
     (0..40).for_each(replace_amid_a_move);
 }
 
-/// The new core's log loses its end, with all of the move, as if it had never been written: nothing on that disk alone can tell.
-/// Whatever was acknowledged there is missed all the same, because the old log knows that the group went away.
+/// The new core's log loses its tail, including the whole move, so that this log shows no sign of the loss. The loss of
+/// any write that was acknowledged there must still be detected, because the old core's log records that the group
+/// moved away.
 fn forget_the_move(end: usize) {
     let mut node = Node::new();
     node.coins = if end.is_multiple_of(2) { 0 } else { u64::MAX };
@@ -585,11 +588,14 @@ fn forget_the_move(end: usize) {
     node.pass(Duration::from_millis(400));
     let applied = node.applied();
     let has_all = acknowledged.iter().all(|n| applied.contains(n));
-    assert!(has_all || missed == [GROUP], "end {end}: {acknowledged:?}, and nobody misses what is not in {applied:?}");
+    assert!(
+        has_all || missed == [GROUP],
+        "end {end}: acknowledged {acknowledged:?}, but no loss is reported and only {applied:?} is applied"
+    );
 }
 
 #[test]
-fn a_group_that_a_disk_forgot_after_it_moved_there_is_missed() {
+fn the_loss_of_a_moved_group_is_detected_through_the_old_log() {
     (0..200).for_each(forget_the_move);
 }
 
@@ -610,8 +616,8 @@ fn planted_bugs_of_cores_are_found() {
 fn planted_bugs_of_cores_are_found_in_copies() {
     use raftyard_raft::planted::{BUGS_OF_COPIES, plant};
     let tests: [fn(); 2] = [
-        a_snapshot_that_ends_amid_a_move_is_in_the_new_log,
-        entries_that_are_replaced_amid_a_move_are_not_in_the_new_log,
+        a_snapshot_that_completes_during_a_move_is_in_the_new_log,
+        entries_that_are_replaced_during_a_move_are_not_in_the_new_log,
     ];
     for (bug, test) in BUGS_OF_COPIES.iter().zip(tests) {
         plant(Some(*bug));

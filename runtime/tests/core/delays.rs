@@ -1,4 +1,5 @@
-//! What comes late between the nodes of a house, and threads that stand still. Nothing is lost, and each connection keeps its order.
+//! Simulates delayed traffic between the nodes of a `House`, and paused threads. No data is lost, and each connection
+//! preserves its order.
 
 use crate::house::{End, Place};
 use raftyard_raft::Instant;
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 
 type Bytes = (LinkId, Vec<u8>);
 
-/// Something that was sent and has not come.
+/// Data that was sent but has not been delivered yet.
 struct Late {
     from: Place,
     to: Place,
@@ -17,7 +18,7 @@ struct Late {
     bytes: Vec<u8>,
 }
 
-/// A thread that has read the clock and stands still since, and what came for it.
+/// A thread that was paused just after it read the clock, and the input that has arrived for it since.
 struct Paused {
     place: Place,
     read: Instant,
@@ -27,11 +28,12 @@ struct Paused {
 
 #[derive(Default)]
 pub(crate) struct Delays {
-    /// From, to, and whether it is the beats that are late, or the messages.
+    /// The delayed routes. Each has a sender, a receiver, and a flag that selects heartbeats (true) or messages
+    /// (false).
     ways: Vec<(Place, Place, bool)>,
     late: Vec<Late>,
     paused: Option<Paused>,
-    /// The ends at which beats have come.
+    /// The connection ends that have received heartbeats.
     beaten: BTreeSet<End>,
 }
 
@@ -46,7 +48,7 @@ impl Delays {
         come.map(|late| (late.link, late.bytes)).collect()
     }
 
-    /// Whether a buffer that is sent has to wait, because the way is slow or others wait before it.
+    /// Whether a sent buffer must wait, because its route is delayed or earlier buffers are still waiting.
     pub(crate) fn holds_up(&mut self, from: Place, to: Place, link: LinkId, buffer: &[u8]) -> bool {
         let beats = kinds(buffer).contains(&(FrameKind::Heartbeats as u8));
         if beats {
@@ -60,12 +62,12 @@ impl Delays {
         holds
     }
 
-    /// Whether a connection is for beats, by the end at which they come.
+    /// Whether the connection with this receiving end carries heartbeats.
     pub(crate) fn carries_beats(&self, end: End) -> bool {
         self.beaten.contains(&end)
     }
 
-    /// Whether a frame of that kind is late.
+    /// Whether a frame of this kind is being delayed.
     pub(crate) fn has(&self, from: Place, to: Place, kind: FrameKind) -> bool {
         let late = self.late.iter().filter(|late| (late.from, late.to) == (from, to));
         late.into_iter().any(|late| kinds(&late.bytes).contains(&(kind as u8)))
@@ -79,7 +81,7 @@ impl Delays {
         self.paused.as_ref().is_some_and(|paused| paused.place == place)
     }
 
-    /// What comes for a thread that stands still waits. Gives back what is for others.
+    /// Queues the input if its thread is paused. Otherwise returns the input.
     pub(crate) fn keep<'a>(&mut self, place: Place, input: Input<'a>) -> Option<Input<'a>> {
         let Some(paused) = self.paused.as_mut().filter(|paused| paused.place == place) else { return Some(input) };
         match input {
@@ -92,7 +94,7 @@ impl Delays {
     }
 
     pub(crate) fn resume(&mut self) -> (Place, Instant, Vec<Aggregate>, Vec<Bytes>) {
-        let Paused { place, read, left, bytes } = self.paused.take().expect("it stands still");
+        let Paused { place, read, left, bytes } = self.paused.take().expect("it is paused");
         (place, read, left, bytes)
     }
 }

@@ -1,4 +1,4 @@
-//! A node that comes back with an empty directory, or an older copy of the one that it had, while a peer knows better.
+//! A node restarts with an empty data directory or with an older copy of its directory, and a peer detects that.
 
 use crate::rig::{Rig, config};
 use crate::snapshots::{frame, hello_of_start};
@@ -12,7 +12,7 @@ use raftyard_runtime::wire::{FrameKind, Refusal, Welcome};
 use raftyard_storage::wal::StoreId;
 use std::time::Duration;
 
-/// Node 2 refuses this one, because it knows another directory of it.
+/// Makes node 2 reject this node, because node 2 has recorded a different data directory for it.
 fn refuse(rig: &mut Rig) {
     refuse_for(rig, Refusal::Store);
 }
@@ -21,16 +21,16 @@ fn refuse_for(rig: &mut Rig, refusal: Refusal) {
     rig.takes_dials = true;
     rig.pass(Duration::from_millis(500));
     let links = std::mem::take(&mut rig.dialled);
-    assert!(!links.is_empty(), "it looks for its peer");
+    assert!(!links.is_empty(), "the core dials its peer");
     for link in links {
         rig.bytes(link, &frame(FrameKind::Refusal, &[], |body| refusal.write(body)));
     }
 }
 
 #[test]
-fn a_node_that_is_known_by_another_directory_founds_nothing() {
+fn a_node_whose_directory_was_replaced_cannot_create_groups() {
     let mut rig = Rig::new(config());
-    rig.create_group_with(1, &[1, 2]).expect("nobody has said anything yet");
+    rig.create_group_with(1, &[1, 2]).expect("no peer has rejected this node yet");
     rig.create_group(2, 1).expect("it concerns no other node");
     refuse(&mut rig);
     assert_eq!(rig.status(1).expect("it is there").role, RoleName::Lost, "it may have voted in this group");
@@ -39,11 +39,12 @@ fn a_node_that_is_known_by_another_directory_founds_nothing() {
     assert_eq!(error, CreateGroupError::Forgetful { group: GroupId(3) });
 }
 
-/// Its state machine can't be used at first. Whoever restarts it later gets no voter that may have voted before.
+/// The group's state machine cannot be opened at first. A later restart must not bring back a voter that may have voted
+/// before.
 #[test]
-fn a_group_that_stood_still_when_another_directory_was_known_is_lost_too() {
+fn a_failed_group_is_also_marked_lost_when_a_peer_reports_another_directory() {
     let mut rig = Rig::new(config());
-    rig.create_group_with(1, &[1, 2]).expect("nobody has said anything yet");
+    rig.create_group_with(1, &[1, 2]).expect("no peer has rejected this node yet");
     rig.machines_claim(u64::MAX);
     rig.restart();
     assert_eq!(rig.status(1).expect("it is there").role, RoleName::Failed);
@@ -53,9 +54,9 @@ fn a_group_that_stood_still_when_another_directory_was_known_is_lost_too() {
     assert_eq!(rig.status(1).expect("it is there").role, RoleName::Lost, "it may have voted in this group");
 }
 
-/// It was asked for before the peer said so, and no other node can have had a replica of it.
+/// The creation was requested before the peer's report, and no other node can have had a replica of the group.
 #[test]
-fn a_group_of_one_replica_that_is_being_created_is_no_other_nodes_concern() {
+fn a_replaced_directory_does_not_affect_a_single_replica_group_being_created() {
     let mut rig = Rig::new(config());
     rig.hold_disk = true;
     let member = Member { replica: ReplicaId(1), node: NodeId(1) };
@@ -68,9 +69,9 @@ fn a_group_of_one_replica_that_is_being_created_is_no_other_nodes_concern() {
     assert_eq!(rig.status(1).expect("it is there").role, RoleName::Leader);
 }
 
-/// The one that is wrong may be the peer: what is here is kept.
+/// The peer may be wrong, so the local data is kept.
 #[test]
-fn a_group_with_commands_is_not_given_up_for_what_a_peer_believes() {
+fn a_group_with_commands_is_kept_when_a_peer_reports_another_directory() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("created");
     rig.pass(Duration::from_millis(300));
@@ -88,12 +89,12 @@ fn a_group_with_commands_is_not_given_up_for_what_a_peer_believes() {
     assert_eq!(rig.applied(1), [&b"kept"[..]]);
 }
 
-/// Whether the core takes node 2 for who it was, which comes with a start of that number and name.
+/// Whether the core accepts node 2 when it connects with this startup number and name.
 fn takes(rig: &mut Rig, number: u64, boot: u64) -> bool {
     takes_after(rig, number, &[], boot)
 }
 
-/// The same, and its directory calls the starts before by these names.
+/// Like `takes`, but node 2 also sends the names of its earlier startups.
 fn takes_after(rig: &mut Rig, number: u64, before: &[u64], boot: u64) -> bool {
     let link = rig.accept();
     rig.bytes(link, &hello_of_start(number, before, boot));
@@ -102,50 +103,50 @@ fn takes_after(rig: &mut Rig, number: u64, before: &[u64], boot: u64) -> bool {
 }
 
 #[test]
-fn a_peer_with_an_older_copy_of_its_directory_is_refused_also_after_a_restart() {
+fn a_peer_with_an_older_directory_is_rejected_even_after_a_restart() {
     let mut rig = Rig::new(config());
     assert!(takes(&mut rig, 5, 100));
-    assert!(takes(&mut rig, 5, 100), "another connection of the same start");
+    assert!(takes(&mut rig, 5, 100), "another connection from the same startup");
     assert!(!takes(&mut rig, 4, 200));
-    assert!(!takes(&mut rig, 5, 200), "of two starts with one number the second began from a copy");
+    assert!(!takes(&mut rig, 5, 200), "a second startup with the same number must come from a copy");
     rig.restart();
     assert!(!takes(&mut rig, 5, 200));
     assert!(takes(&mut rig, 6, 300));
     assert!(!takes(&mut rig, 5, 100));
 }
 
-/// Its starts count on while nobody hears them, or nobody who knows better.
+/// The copy's startup number keeps increasing while it has no contact with a peer that could detect the copy.
 #[test]
-fn a_peer_with_an_older_copy_is_refused_also_when_it_was_started_more_often_than_was_met() {
+fn a_peer_with_an_older_directory_is_rejected_despite_a_higher_startup_number() {
     let mut rig = Rig::new(config());
     assert!(takes_after(&mut rig, 5, &[80, 90], 100));
-    assert!(!takes_after(&mut rig, 6, &[80, 90, 101], 200), "it was another start that was met");
+    assert!(!takes_after(&mut rig, 6, &[80, 90, 101], 200), "the core has seen a different startup with number 5");
     assert!(!takes_after(&mut rig, 7, &[80, 90, 101, 200], 300));
-    assert!(takes_after(&mut rig, 8, &[80, 90, 100, 400, 500], 600), "this one has all that was there");
+    assert!(takes_after(&mut rig, 8, &[80, 90, 100, 400, 500], 600), "this history includes the known startup");
     let many: Vec<u64> = (1000..1100).collect();
-    assert!(takes_after(&mut rig, 108, &many, 1100), "that is too long ago to tell");
+    assert!(takes_after(&mut rig, 108, &many, 1100), "the known startup is too old to compare");
 }
 
 #[test]
-fn a_node_on_an_older_copy_of_its_directory_says_nothing_more() {
+fn a_node_stops_communicating_when_its_directory_is_reported_outdated() {
     let mut rig = Rig::new(CoreConfig { start: 5, ..config() });
     rig.create_group(1, 1).expect("created");
     refuse_for(&mut rig, Refusal::Outdated(4));
-    assert!(!rig.notices.iter().any(Notice::is_fatal), "that was an earlier start");
-    // It asks again after a while.
+    assert!(!rig.notices.iter().any(Notice::is_fatal), "the rejection concerns an earlier startup");
+    // The node reconnects after a while.
     rig.pass(Duration::from_secs(5));
     refuse_for(&mut rig, Refusal::Outdated(5));
     let met = |notice: &Notice| matches!(notice, Notice::Outdated { met: 5, .. });
     assert!(rig.notices.iter().any(met), "{:?}", rig.notices);
     rig.dialled.clear();
     rig.pass(Duration::from_secs(10));
-    assert_eq!(rig.dialled, [], "it looks for nobody any more");
+    assert_eq!(rig.dialled, [], "the core no longer dials");
     assert_ne!(rig.status(1).map(|status| status.role), Some(RoleName::Leader));
 }
 
-/// A copy of a node with a disk of its own answers at its address. It has more cores than the node.
+/// A clone of a node, with a different data directory and more cores, responds at that node's address.
 #[test]
-fn nothing_is_believed_of_a_node_before_it_is_known_by_its_directory() {
+fn a_peer_is_not_trusted_before_its_directory_is_verified() {
     let mut rig = Rig::new(config());
     rig.takes_dials = true;
     (1..9).for_each(|group| rig.create_group_with(group, &[1, 2]).expect("a new group"));
@@ -166,9 +167,10 @@ fn nothing_is_believed_of_a_node_before_it_is_known_by_its_directory() {
     assert!(welcome(2, 1) <= connections, "only cores that the node has are dialled");
 }
 
-/// The copy is from before its groups with that peer, which is the only one to know better, and is cut off for long.
+/// The copy predates the node's groups with this peer. Only this peer can detect the copy, and it is unreachable for a
+/// long time.
 #[test]
-fn a_node_asks_each_configured_peer_about_its_directory_however_late() {
+fn a_node_keeps_dialling_each_configured_peer_until_its_directory_is_checked() {
     let mut rig = Rig::new(CoreConfig { start: 5, ..config() });
     rig.pass(Duration::from_secs(10));
     rig.takes_dials = true;

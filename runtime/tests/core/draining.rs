@@ -1,4 +1,4 @@
-//! Nodes that give their leaderships away, because they are draining or their disks are full.
+//! Nodes that transfer leadership of their groups, because they are draining or their disks are full.
 
 use crate::house::House;
 use raftyard_raft::{GroupId, NodeId};
@@ -52,7 +52,7 @@ fn fill_disk(house: &mut House, group: GroupId) {
 }
 
 #[test]
-fn a_draining_node_hands_over_amid_proposals_and_gets_nothing_back_until_the_drain_ends() {
+fn a_draining_node_transfers_busy_groups_and_regains_them_only_after_the_drain() {
     let mut house = cluster();
     let led = led_by(&house, ONE);
     let answers: Vec<_> = led.iter().map(|group| house.propose(ONE, *group)).collect();
@@ -67,7 +67,7 @@ fn a_draining_node_hands_over_amid_proposals_and_gets_nothing_back_until_the_dra
 }
 
 #[test]
-fn a_leadership_that_is_handed_to_a_draining_node_is_passed_on() {
+fn leadership_transferred_to_a_draining_node_is_passed_on() {
     let mut house = cluster();
     drain(&mut house, ONE, true);
     house.pass(MOMENT);
@@ -115,7 +115,7 @@ fn a_core_with_a_full_disk_hands_over_and_names_the_new_leader() {
 }
 
 #[test]
-fn a_core_with_a_full_disk_goes_on_reading_where_the_others_are_no_majority() {
+fn a_leader_with_a_full_disk_keeps_serving_reads_if_the_others_lack_a_majority() {
     let mut house = cluster();
     let group = led_by(&house, ONE)[0];
     house.kill(NodeId(3));

@@ -1,5 +1,5 @@
-//! A core beside engines that take their time. Everything else that engines have to do is in the other tests, which can be run
-//! with them: see docs/internals/testing.md.
+//! A core with slow engines. The other tests cover the remaining behaviour of engines, because they can also run with
+//! engines. See docs/internals/testing.md.
 
 use super::rig::{Rig, config};
 use crate::cores::{self, GROUP, Node, STUMBLE, said};
@@ -27,7 +27,7 @@ fn rig(config: CoreConfig) -> Rig {
 }
 
 #[test]
-fn what_an_engine_is_too_slow_for_takes_no_memory_from_the_others() {
+fn the_backlog_of_a_slow_engine_does_not_exhaust_the_log_memory() {
     let mut rig = rig(config());
     rig.hold_jobs = true;
     let command = [7; 4000];
@@ -44,14 +44,14 @@ fn what_an_engine_is_too_slow_for_takes_no_memory_from_the_others() {
     rig.hold_jobs = false;
     rig.settle();
     assert!(rig.answer(&other).expect("it was taken").is_ok());
-    assert_eq!(rig.applied(1).len(), 150, "what had left memory was read again");
-    // Whoever had waited for too long was told so.
+    assert_eq!(rig.applied(1).len(), 150, "evicted entries were read from disk");
+    // The oldest proposals have timed out.
     assert!(rig.answer(&answers[0]).expect("answered").is_err());
     assert!(rig.answer(&answers[149]).expect("answered").is_ok());
 }
 
 #[test]
-fn a_removed_group_is_created_anew_only_when_its_engine_has_ended() {
+fn a_removed_group_can_be_recreated_only_after_its_engine_has_closed() {
     let mut rig = rig(config());
     rig.machines_lock();
     rig.hold_jobs = true;
@@ -60,16 +60,16 @@ fn a_removed_group_is_created_anew_only_when_its_engine_has_ended() {
     let removed = rig.remove_anyway(1);
     rig.settle();
     assert!(removed.try_recv().is_err(), "its engine is busy");
-    assert!(rig.answer(&late).expect("nobody waits for it").is_err());
+    assert!(rig.answer(&late).expect("the proposal has failed").is_err());
     rig.hold_jobs = false;
     rig.settle();
     removed.try_recv().expect("answered").expect("removed");
-    rig.join_group(1, 2).expect("its engine has the files for itself");
+    rig.join_group(1, 2).expect("the old engine has released its files");
     assert!(rig.core().replica(GroupId(1)).is_some());
 }
 
 #[test]
-fn a_core_ends_when_its_engines_are_closed() {
+fn a_core_stops_only_after_its_engines_have_closed() {
     let mut rig = rig(config());
     rig.hold_jobs = true;
     let ended = rig.begin_shutdown();
@@ -96,10 +96,10 @@ fn a_core_whose_log_fails_before_or_during_a_shutdown_closes_its_engines() {
     }
 }
 
-/// A newcomer waits for its place, and hears that its id is taken. While the engine of the next one is being opened, somebody removes the
-/// group.
+/// A joining replica learns that its id is taken. The group is removed while the engine of the replacement replica is
+/// being opened.
 #[test]
-fn a_group_that_is_removed_while_its_replica_is_replaced_stays_away_and_leaves_one_place() {
+fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_slot() {
     let mut rig = Rig::with_engines(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");
@@ -110,19 +110,19 @@ fn a_group_that_is_removed_while_its_replica_is_replaced_stays_away_and_leaves_o
     rig.hold_jobs = false;
     rig.settle();
     assert_eq!(removed.try_recv().expect("answered"), Ok(()));
-    assert_eq!(rig.status(1).map(|status| status.replica), None, "nobody created it again");
+    assert_eq!(rig.status(1).map(|status| status.replica), None, "the group was not recreated");
     for group in 2..=4 {
         rig.create_group(group, 1).expect("a new group");
     }
     for group in 2..=4 {
-        assert_eq!(rig.status(group).expect("there").group, GroupId(group), "it has a place of its own");
+        assert_eq!(rig.status(group).expect("there").group, GroupId(group), "each group has a separate slot");
     }
 }
 
-/// The same newcomer hears from a leader while the engine of the next one is being opened. Its engine is told, and that comes to an end when
-/// the next one is there, which has the same engine.
+/// A leader contacts the joining replica while its replacement's engine is being opened. The old engine's notification
+/// completes only after the replacement exists.
 #[test]
-fn what_an_engine_did_for_a_replica_is_not_taken_for_the_next_one() {
+fn a_late_job_result_is_not_attributed_to_the_replacement_replica() {
     let mut rig = Rig::with_engines(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");
@@ -139,9 +139,9 @@ fn what_an_engine_did_for_a_replica_is_not_taken_for_the_next_one() {
     assert_eq!(rig.status(1).expect("there").failure, None);
 }
 
-/// The same newcomer is given a command meanwhile.
+/// The joining replica receives a command while it is being replaced.
 #[test]
-fn a_new_replica_begins_with_an_engine_that_has_applied_nothing() {
+fn a_replacement_replica_starts_with_an_empty_engine() {
     let mut rig = Rig::with_engines(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");
@@ -157,7 +157,7 @@ fn a_new_replica_begins_with_an_engine_that_has_applied_nothing() {
     assert_eq!(rig.applied(1), Vec::<Bytes>::new());
 }
 
-/// Engines are opened, and more groups wait than may be created at a time.
+/// Engines are being opened, and more groups are waiting than can be created concurrently.
 #[test]
 fn a_core_sleeps_while_engines_are_opened() {
     let mut rig = Rig::with_engines(CoreConfig { creations_max: 2, ..config() });
@@ -176,9 +176,9 @@ fn a_core_sleeps_while_engines_are_opened() {
     assert_eq!(founded.try_recv().expect("answered"), Ok(Vec::new()));
 }
 
-/// The node stops while the engine of a removed group deletes what it has.
+/// The node stops while the engine of a removed group deletes its data.
 #[test]
-fn a_removal_under_way_is_completed_by_a_core_that_stops() {
+fn a_shutdown_completes_a_removal_in_progress() {
     let mut rig = rig(config());
     rig.hold_jobs = true;
     let removed = rig.remove_anyway(1);
@@ -191,14 +191,15 @@ fn a_removal_under_way_is_completed_by_a_core_that_stops() {
     assert_eq!(removed.try_recv().expect("answered"), Ok(()));
 }
 
-/// A log grew too long, and its engine makes a snapshot for that. Somebody wants the log to begin behind what is in it.
+/// An engine takes a snapshot because its log has grown too long. Meanwhile, a caller requests a compaction beyond that
+/// snapshot.
 #[test]
-fn a_log_begins_where_somebody_was_told_that_it_does() {
+fn a_requested_compaction_is_not_satisfied_by_an_older_snapshot() {
     let mut rig = Rig::with_engines(CoreConfig { retain_entries: 10, ..config() });
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
     for number in 0..20 {
-        // The last one is one too many.
+        // The last proposal exceeds the retention limit.
         rig.hold_jobs = number == 19;
         let _applied = rig.propose(1, b"x");
         rig.settle();
@@ -212,12 +213,12 @@ fn a_log_begins_where_somebody_was_told_that_it_does() {
     rig.settle();
     assert_eq!(compacted.try_recv().expect("answered"), Ok(()));
     let base = rig.core().replica(GroupId(1)).expect("there").base().position.index;
-    assert!(base >= LogIndex(22), "it begins after {base}");
+    assert!(base >= LogIndex(22), "the log starts after {base}");
 }
 
-/// A group is to move to another core as soon as its engine has done what it was given; but that fails.
+/// A move waits for the group's engine to finish its pending work, but that work fails.
 #[test]
-fn a_group_whose_engine_fails_on_its_way_has_failed() {
+fn an_engine_failure_during_a_move_leaves_the_group_failed_on_its_old_core() {
     let mut node = Node::with_engines();
     node.create();
     let (home, away) = (cores::home(), 1 - cores::home());
@@ -234,9 +235,10 @@ fn a_group_whose_engine_fails_on_its_way_has_failed() {
     assert_eq!(node.cores[home].failures().count(), 1, "an operator can restart it");
 }
 
-/// A newcomer moves to another core while the engine of the one that is to replace it is being opened. Its place is another group's by then.
+/// A joining replica moves to another core while its replacement's engine is being opened. By the time the engine is
+/// open, another group uses the old slot.
 #[test]
-fn a_replica_that_moved_away_is_not_replaced_in_its_old_place() {
+fn a_replica_that_moved_away_is_not_replaced_in_its_old_slot() {
     let mut node = Node::with_engines();
     let (home, away) = (cores::home(), 1 - cores::home());
     let (reply, joined) = oneshot::channel();
@@ -251,7 +253,7 @@ fn a_replica_that_moved_away_is_not_replaced_in_its_old_place() {
         node.cores[home].handle(node.now, Input::Bytes { link, bytes: &bytes });
         node.settle();
     }
-    let opens = node.jobs.pop_front().expect("the next one's engine is opened");
+    let opens = node.jobs.pop_front().expect("the replacement's engine is being opened");
     node.hold_jobs = false;
     let moved = node.move_group(home, away);
     node.settle();
@@ -263,18 +265,19 @@ fn a_replica_that_moved_away_is_not_replaced_in_its_old_place() {
     assert!(node.cores[home].replica(other).is_some(), "it has nothing to do with that; the move: {moved:?}");
 }
 
-/// What an engine has can't be the state of a new group, so it is closed again, which may take as long as anything that it does.
+/// An engine contains data that cannot belong to a new group, so it is closed again. Closing can take as long as any
+/// other engine call.
 #[test]
-fn no_core_waits_until_an_engine_that_it_can_not_use_is_closed() {
+fn a_core_does_not_block_while_an_unusable_engine_closes() {
     let mut rig = Rig::with_engines(config());
     rig.machines_claim(5);
-    rig.create_group(1, 1).expect_err("somebody else's files");
+    rig.create_group(1, 1).expect_err("the engine contains foreign data");
     assert_eq!((rig.open_machines(), rig.waited_for()), (0, 0));
 }
 
-/// Many logs grow too long at the same time. An engine in memory copies all that it has for a snapshot.
+/// Many logs grow too long at the same time. An in-memory engine copies its whole state for each snapshot.
 #[test]
-fn engines_make_snapshots_as_they_can_be_saved() {
+fn engines_take_snapshots_no_faster_than_they_are_saved() {
     let mut rig = Rig::with_engines(CoreConfig { retain_entries: 10, snapshots_max: 1, ..config() });
     for group in 1..=20 {
         rig.create_group(group, 1).expect("a new group");
@@ -288,9 +291,9 @@ fn engines_make_snapshots_as_they_can_be_saved() {
     assert!((1..=2).contains(&rig.pictures_most()), "{} at a time", rig.pictures_most());
 }
 
-/// An engine stands still. Those who read from it were told that it takes too long, and somebody reads from another one.
+/// The reads of a stalled engine have timed out, and a caller then reads from another engine.
 #[test]
-fn an_engine_that_stands_still_takes_no_places_from_readers_of_others() {
+fn a_stalled_engine_does_not_hold_the_read_slots_of_other_groups() {
     let mut rig = rig(CoreConfig { reads_max: 4, ..config() });
     let read = |rig: &mut Rig, group| {
         let (reply, answer) = oneshot::channel();
@@ -305,12 +308,12 @@ fn an_engine_that_stands_still_takes_no_places_from_readers_of_others() {
     let answer = read(&mut rig, 2);
     rig.hold_jobs = false;
     rig.settle();
-    answer.try_recv().expect("answered").expect("nobody else waits");
+    answer.try_recv().expect("answered").expect("no other read is waiting");
 }
 
-/// A snapshot is being read, which takes long, and its engine fails. An operator restarts the group.
+/// An engine fails while its snapshot is being read slowly. An operator then restarts the group.
 #[test]
-fn an_engine_is_opened_again_when_nobody_reads_its_snapshot_any_more() {
+fn an_engine_is_reopened_only_after_its_snapshot_is_released() {
     let mut rig = Rig::with_engines(config());
     rig.machines_lock();
     rig.create_group(1, 1).expect("a new group");
@@ -324,12 +327,12 @@ fn an_engine_is_opened_again_when_nobody_reads_its_snapshot_any_more() {
     let fails = rig.propose(1, b"panic once");
     rig.settle();
     while rig.answer(&fails).is_none() {
-        // What is read of the snapshot takes longest.
+        // Make the job that reads the snapshot finish last.
         rig.delay_job();
         rig.finish_job();
         rig.settle();
     }
-    compacted.try_recv().expect("answered").expect("what is read of an engine comes before what it is given later");
+    compacted.try_recv().expect("answered").expect("the snapshot is read before later commands are applied");
     let restarted = rig.begin_restart(1);
     rig.settle();
     rig.delay_job();

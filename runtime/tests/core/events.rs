@@ -1,4 +1,4 @@
-//! What programs are told that watch a node.
+//! The events that a node's subscribers receive.
 
 use crate::rig::{Rig, config};
 use crate::snapshots::{Leader, introduced};
@@ -10,7 +10,7 @@ use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
 #[test]
-fn a_group_that_fails_and_comes_back_is_reported_and_no_other() {
+fn failure_and_restart_events_name_only_the_affected_group() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.create_group(2, 1).expect("a new group");
@@ -35,7 +35,7 @@ fn a_group_that_fails_and_comes_back_is_reported_and_no_other() {
 }
 
 #[test]
-fn a_snapshot_that_replaces_the_machine_is_reported() {
+fn an_installed_snapshot_is_reported() {
     let mut rig = Rig::new(config());
     rig.create_group_with(1, &[1, 2]).expect("a new group");
     let leader = Leader::new(&mut rig);
@@ -46,10 +46,9 @@ fn a_snapshot_that_replaces_the_machine_is_reported() {
     assert_eq!(rig.events.iter().filter(installed).count(), 1, "{:?}", rig.events);
 }
 
-/// The disk lost part of a group, which is opened again by itself; but its machine can't be. Or an operator restarts it, and
-/// it fails again.
+/// A group is reopened, either automatically after data loss or by an operator, but its state machine cannot be opened.
 #[test]
-fn a_group_that_can_not_be_opened_again_is_reported_with_the_reason() {
+fn a_failed_restart_is_reported_with_its_reason() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     let answer = rig.propose(1, b"panic once");
@@ -62,9 +61,9 @@ fn a_group_that_can_not_be_opened_again_is_reported_with_the_reason() {
     assert!(failure.reason.contains("an invalid position"), "{failure:?}");
 }
 
-/// A new replica takes the place of one that stands still for it, because the next engine needs the same files.
+/// A replica is stopped so that a new replica can replace it, because the new engine needs the same files.
 #[test]
-fn a_replica_that_was_replaced_counts_as_failed_no_longer() {
+fn a_replaced_replica_is_no_longer_reported_as_failed() {
     let mut rig = Rig::with_engines(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");

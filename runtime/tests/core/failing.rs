@@ -1,4 +1,4 @@
-//! Groups that fail on their core, and come back from what its disk holds.
+//! Groups that fail on their core and restart from their data on disk.
 
 use crate::rig::{Rig, config};
 use crate::standing::a_group;
@@ -9,7 +9,7 @@ use raftyard_runtime::mail::{ReadMode, RestartError, Unavailable};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Time enough for a lonely replica to elect itself.
+/// Enough time for a single voter to elect itself.
 const ELECTED: Duration = Duration::from_millis(400);
 
 fn failure(rig: &mut Rig, group: u64) -> Option<Failure> {
@@ -24,7 +24,7 @@ fn write(rig: &mut Rig, group: u64, commands: &[&str]) {
     }
 }
 
-/// Lets the machine of a group panic at a command that it takes the next time.
+/// Makes a group's state machine panic at a command that succeeds when it is replayed.
 fn fail(rig: &mut Rig, group: u64) {
     let answer = rig.propose(group, b"panic once");
     rig.settle();
@@ -33,7 +33,7 @@ fn fail(rig: &mut Rig, group: u64) {
 }
 
 #[test]
-fn a_restarted_group_has_everything_and_goes_on() {
+fn a_restarted_group_keeps_its_data_and_resumes_serving() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.create_group(2, 1).expect("a new group");
@@ -53,11 +53,11 @@ fn a_restarted_group_has_everything_and_goes_on() {
     assert_eq!(rig.applied(2), ["elsewhere"].map(|text| Bytes::from_static(text.as_bytes())));
     rig.restart();
     rig.pass(ELECTED);
-    assert_eq!(rig.applied(1).len(), 4, "its log is whole");
+    assert_eq!(rig.applied(1).len(), 4, "its log is intact");
 }
 
 #[test]
-fn an_entry_that_no_restart_helps_against_is_named() {
+fn an_entry_that_fails_after_every_restart_is_reported() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     write(&mut rig, 1, &["a"]);
@@ -73,7 +73,7 @@ fn an_entry_that_no_restart_helps_against_is_named() {
 }
 
 #[test]
-fn a_restart_begins_with_the_snapshot_that_the_log_keeps() {
+fn a_restart_restores_the_snapshot_in_the_log() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     write(&mut rig, 1, &["a", "b", "c"]);
@@ -86,9 +86,9 @@ fn a_restart_begins_with_the_snapshot_that_the_log_keeps() {
     assert_eq!(rig.applied(1), ["a", "b", "c", "panic once"].map(|text| Bytes::from_static(text.as_bytes())));
 }
 
-/// What was recorded of the replica before it failed may not be durable yet: nothing is read from the disk before that.
+/// The replica's last records may not be durable yet, so the restart must wait for them before it reads from disk.
 #[test]
-fn a_restart_waits_for_the_disk_and_a_removal_ends_it() {
+fn a_restart_waits_for_the_disk_and_a_removal_cancels_it() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     write(&mut rig, 1, &["a"]);
@@ -96,7 +96,7 @@ fn a_restart_waits_for_the_disk_and_a_removal_ends_it() {
     rig.hold_disk = true;
     let first = rig.begin_restart(1);
     rig.settle();
-    assert!(first.try_recv().is_err(), "the disk has not answered");
+    assert!(first.try_recv().is_err(), "the disk is stalled");
     assert_eq!(rig.restart_group(1), Some(Err(RestartError::InProgress)));
     let removed = rig.remove_anyway(1);
     rig.hold_disk = false;
@@ -109,7 +109,7 @@ fn a_restart_waits_for_the_disk_and_a_removal_ends_it() {
 }
 
 #[test]
-fn whoever_waits_for_a_restart_hears_of_a_failed_log() {
+fn a_pending_restart_fails_when_the_log_fails() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     fail(&mut rig, 1);
@@ -117,9 +117,9 @@ fn whoever_waits_for_a_restart_hears_of_a_failed_log() {
     assert_eq!(rig.restart_group(1), Some(Err(Unavailable::WalFailed.into())));
 }
 
-/// Its core asks another replica to take over, so nobody waits for an election time-out.
+/// The failed leader's core asks another replica to take over, so the group does not wait for an election timeout.
 #[test]
-fn another_replica_leads_at_once_when_the_leaders_machine_fails() {
+fn another_replica_takes_over_immediately_when_the_leaders_state_machine_fails() {
     let (mut house, group, [leader, ..]) = a_group(0);
     let (_, term) = house.leader(group).expect("it leads");
     house.fails[&leader].store(true, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! Nodes that forget what they said they had: a directory that is gone, a snapshot that never reached the disk.
+//! Nodes that lose data which they have acknowledged: a whole data directory, or a snapshot that never reached the
+//! disk.
 
 use crate::house::{House, Place};
 use crate::standing::{a_group, lag, write};
@@ -6,13 +7,13 @@ use raftyard_raft::{LogIndex, NodeId};
 use raftyard_runtime::core::port::Input;
 use std::time::Duration;
 
-/// Two of three nodes have what was acknowledged. One loses its disk, the other ends: the third, which was away, and an empty disk are a
-/// majority that must not count. These nodes' starts have no numbers, like those of version 5, so nothing but the name of the directory
-/// tells the empty one.
+/// Two of three nodes have the acknowledged writes. One of them loses its disk and the other stops. The third node,
+/// which missed the writes, must not form a majority with the emptied node. As in wire version 5, these nodes do not
+/// number their startups, so only the directory's id reveals the empty disk.
 fn an_empty_disk_elects_nobody() {
     let (mut house, group, [leader, emptied, away]) = a_group(0);
     house.kill(away);
-    assert!(write(&mut house, group, 20) > 10, "two of three live");
+    assert!(write(&mut house, group, 20) > 10, "two of three nodes are up");
     house.kill(emptied);
     house.replace_disks(emptied);
     house.kill(leader);
@@ -20,18 +21,18 @@ fn an_empty_disk_elects_nobody() {
     house.create(group);
     house.start(away);
     house.pass(Duration::from_secs(3));
-    assert_eq!(house.leader(group), None, "it leads without what was acknowledged");
+    assert_eq!(house.leader(group), None, "a leader was elected without the acknowledged writes");
     house.start(leader);
     house.pass(Duration::from_secs(3));
     assert_eq!(house.leader(group).map(|(node, _)| node), Some(leader), "it has everything");
 }
 
-/// How many snapshots a core has put in the place of a log.
+/// The number of snapshots that a core has installed.
 fn installed(house: &House, place: Place) -> u64 {
     house.cores[&place].0.counters().snapshots_installed
 }
 
-/// Passes time until a core has installed a snapshot. From then on its disk stands still.
+/// Advances time until a core has installed a snapshot, and then stalls that core's disk.
 fn install_and_stall(house: &mut House, there: Place) {
     for _ in 0..1_000 {
         let places: Vec<Place> = house.cores.keys().copied().collect();
@@ -53,8 +54,8 @@ fn install_and_stall(house: &mut House, there: Place) {
     panic!("it gets no snapshot");
 }
 
-/// A follower says that it has its snapshot, and its power fails before the disk has it. Nothing is written, and nobody else leads: its
-/// leader has to find out by itself.
+/// A follower acknowledges a snapshot, and loses power before the snapshot is durable. There are no further writes and
+/// no leader change, so the leader must detect the loss unprompted.
 fn a_snapshot_that_its_receiver_lost_is_sent_again() {
     let (mut house, group, [leader, away, _]) = lag(a_group(0), 0);
     house.start(away);
@@ -62,21 +63,21 @@ fn a_snapshot_that_its_receiver_lost_is_sent_again() {
     install_and_stall(&mut house, there);
     house.pass(Duration::from_millis(5));
     let sent = |house: &House| house.cores[&house.place_of(leader, group)].0.counters().snapshots_sent;
-    assert_eq!(sent(&house), 1, "its leader believes that it is there");
+    assert_eq!(sent(&house), 1, "the leader considers the snapshot sent");
     house.kill(away);
     house.stalled = None;
     house.start(away);
     let has = |house: &House, node: NodeId| {
         house.cores[&house.place_of(node, group)].0.replica(group).map_or(LogIndex(0), |raft| raft.last().index)
     };
-    assert!(has(&house, away) < has(&house, leader), "its disk had nothing of it");
+    assert!(has(&house, away) < has(&house, leader), "the snapshot was not durable");
     house.pass(Duration::from_secs(20));
     assert_eq!(house.leader(group).map(|(node, _)| node), Some(leader));
     assert_eq!(has(&house, away), has(&house, leader), "it is sent nothing more");
 }
 
 #[test]
-fn an_empty_disk_is_no_voter() {
+fn a_node_with_an_emptied_disk_cannot_vote() {
     an_empty_disk_elects_nobody();
 }
 

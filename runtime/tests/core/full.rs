@@ -1,4 +1,4 @@
-//! A core whose disk is full: what needs no write goes on, and nobody waits for room that doesn't come.
+//! A core with a full disk. Requests that need no write still succeed, and no caller waits indefinitely for free space.
 
 use super::rig::{Rig, config};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use raftyard_runtime::group::RoleName;
 use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadMode};
 use std::time::Duration;
 
-/// Two groups on a disk that has no room for another file.
+/// Two groups on a disk that has no space for another file.
 fn limited(new: fn(CoreConfig) -> Rig) -> Rig {
     let mut config = config();
     config.raft.uncommitted_bytes_max = 10 << 20;
@@ -21,7 +21,7 @@ fn limited(new: fn(CoreConfig) -> Rig) -> Rig {
     rig
 }
 
-/// One of them has proposed more than there is room for.
+/// Like `limited`, but one group has proposed more data than fits on the disk.
 fn full() -> Rig {
     let mut rig = limited(Rig::new);
     let mut refused = 0;
@@ -31,12 +31,12 @@ fn full() -> Rig {
         let is_refused = |answer| matches!(answer, Some(Err(ProposeError::NotProposed(NotProposed::DiskFull))));
         refused += answers.iter().filter(|answer| is_refused(rig.answer(answer))).count();
     }
-    assert!(refused > 0, "there is no room for all of that");
+    assert!(refused > 0, "the proposals exceed the free space");
     rig
 }
 
 #[test]
-fn a_full_disk_stops_no_reads() {
+fn reads_succeed_on_a_full_disk() {
     let mut rig = full();
     for round in 0..20 {
         rig.pass(Duration::from_millis(100));
@@ -45,7 +45,7 @@ fn a_full_disk_stops_no_reads() {
                 let (reply, answer) = oneshot::channel();
                 rig.input(Input::Mail(Mail::Read { group: GroupId(group), mode, query: Bytes::new(), reply }));
                 rig.settle();
-                let answered = answer.try_recv().expect("a read is answered in its turn");
+                let answered = answer.try_recv().expect("a read completes in the same turn");
                 assert!(answered.is_ok(), "round {round}, group {group}, {mode:?}: {answered:?}");
             }
             assert_eq!(rig.status(group).expect("it is here").role, RoleName::Leader);
@@ -59,7 +59,7 @@ fn a_full_disk_stops_no_reads() {
 }
 
 #[test]
-fn slow_reads_on_a_full_disk_wait_for_no_timer() {
+fn slow_reads_on_a_full_disk_do_not_wait_for_a_timer() {
     let mut rig = limited(Rig::without_engines);
     // These are accepted before the core knows that the disk is full, so they fill the last segment.
     rig.hold_disk = true;
@@ -81,7 +81,7 @@ fn slow_reads_on_a_full_disk_wait_for_no_timer() {
 }
 
 #[test]
-fn a_full_disk_holds_up_no_shutdown() {
+fn a_full_disk_does_not_block_shutdown() {
     let mut rig = full();
     rig.shut_down();
 }
@@ -97,7 +97,7 @@ fn a_core_starts_on_a_full_disk() {
         }
         let answer = rig.propose(1, &[7; 4000]);
         rig.settle();
-        // It may fit what a start has room for.
+        // The proposal may fit into the space that is available after a restart.
         let answer = rig.answer(&answer).expect("answered");
         let refused = matches!(answer, Err(ProposeError::NotProposed(NotProposed::DiskFull)));
         assert!(refused || answer.is_ok(), "{answer:?}");

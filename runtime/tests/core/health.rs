@@ -1,4 +1,4 @@
-//! What a core says of its own health.
+//! The health report of a core.
 
 use crate::house::House;
 use crate::rig::{Rig, config};
@@ -17,9 +17,9 @@ fn health(rig: &mut Rig) -> CoreHealth {
 }
 
 #[test]
-fn all_groups_are_counted_and_the_worst_are_named() {
+fn health_counts_all_groups_and_lists_the_worst_first() {
     let mut rig = Rig::new(config());
-    // Their other voter never lived.
+    // The other voter of these groups never starts.
     (1..=30).for_each(|group| rig.create_group_with(group, &[1, 2]).expect("a new group"));
     (31..=35).for_each(|group| rig.create_group(group, 1).expect("a new group"));
     drop((rig.propose(34, b"panic"), rig.remove_anyway(35)));
@@ -31,7 +31,7 @@ fn all_groups_are_counted_and_the_worst_are_named() {
 }
 
 #[test]
-fn a_write_that_hangs_is_seen_before_it_ends_and_counted_afterwards() {
+fn a_hanging_write_is_reported_while_pending_and_counted_on_completion() {
     const HANGS: Duration = Duration::from_millis(700);
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
@@ -51,7 +51,7 @@ fn a_write_that_hangs_is_seen_before_it_ends_and_counted_afterwards() {
 }
 
 #[test]
-fn a_follower_is_down_then_lagging_then_well() {
+fn a_follower_is_reported_down_then_lagging_then_healthy() {
     let (mut house, group, [leader, away, _]) = lag(a_group(0), 1_000);
     let after = |house: &mut House, millis| {
         house.pass(Duration::from_millis(millis));

@@ -20,7 +20,7 @@ fn ask<T>(house: &mut House, node: u64, mail: impl FnOnce(oneshot::Sender<T>) ->
     answer.try_recv().expect("answered")
 }
 
-/// Creates the group on a node, with these replicas on nodes 1 to 3. Node 1 is to lead.
+/// Creates the group on a node, with these replicas on nodes 1 to 3. Node 1 is the preferred leader.
 fn create(house: &mut House, node: u64, replicas: [u64; 3]) {
     let members = (1..).zip(replicas).map(|(node, id)| Member { replica: ReplicaId(id), node: NodeId(node) });
     let configuration = Configuration::new(members.collect()).expect("distinct members");
@@ -72,7 +72,7 @@ fn assert_leftover_is_stopped(house: &mut House, compacts: bool) {
 }
 
 #[test]
-fn a_leftover_replica_takes_neither_entries_nor_a_snapshot_also_after_a_move() {
+fn a_leftover_replica_accepts_no_entries_or_snapshots_even_after_a_move() {
     for compacts in [false, true] {
         let mut house = House::new(3, 0);
         house.pictures.bytes.store(100, Ordering::Relaxed);
@@ -104,7 +104,7 @@ fn nodes_of_the_previous_release_work_in_a_new_group_and_are_not_asked_for_check
 }
 
 #[test]
-fn a_removed_learner_is_told_by_its_leader_without_waiting_for_a_timeout() {
+fn a_removed_learner_is_notified_without_waiting_for_a_timeout() {
     use raftyard_raft::MemberChange;
     let mut house = House::new(3, 0);
     (1..=3).rev().for_each(|node| create(&mut house, node, [1, 2, 3]));
@@ -118,7 +118,7 @@ fn a_removed_learner_is_told_by_its_leader_without_waiting_for_a_timeout() {
 }
 
 #[test]
-fn replicas_that_a_forced_membership_left_out_cannot_take_the_survivor_back() {
+fn replicas_excluded_by_a_forced_membership_cannot_override_the_survivor() {
     let mut house = House::new(3, 0);
     (1..=3).rev().for_each(|node| create(&mut house, node, [1, 2, 3]));
     write(&mut house, 5);

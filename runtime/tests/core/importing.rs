@@ -1,4 +1,4 @@
-//! Groups that are given their first state, by callers who give up and begin again.
+//! Imports of a group's initial state, including attempts that are abandoned and retried.
 
 use crate::rig::{Rig, config};
 use crate::snapshots::{self, introduced};
@@ -16,7 +16,7 @@ const GROUP: u64 = 1;
 
 type Answer = oneshot::Receiver<Result<bool, SnapshotError>>;
 
-/// The state begins with this.
+/// The first step of an import.
 fn begin() -> ImportStep {
     let members = vec![Member { replica: ReplicaId(1), node: NodeId(1) }];
     let configuration = Arc::new(Configuration::new(members).expect("one member"));
@@ -28,7 +28,7 @@ fn piece(data: &'static str) -> ImportStep {
     ImportStep::Piece(Bytes::from_static(data.as_bytes()))
 }
 
-/// The next step of this attempt.
+/// Sends the next step of the attempt `number`.
 fn import(rig: &mut Rig, number: u64, step: ImportStep) -> Answer {
     let (reply, answer) = oneshot::channel();
     rig.input(Input::Mail(Mail::Import { group: GroupId(GROUP), number, step, reply }));
@@ -42,25 +42,29 @@ fn rig() -> Rig {
     rig
 }
 
-/// Whoever gives up an import, because it takes long, leaves a thread behind that goes on with it. That and the next attempt
-/// both send pieces, and the state must not be made of both.
+/// A caller that abandons a slow import leaves behind a thread that continues it. That thread and the next attempt both
+/// send chunks, and the state must not mix them.
 #[test]
-fn a_state_is_made_of_the_pieces_of_one_attempt() {
+fn an_import_uses_the_chunks_of_only_one_attempt() {
     let mut rig = rig();
     assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));
     assert_eq!(import(&mut rig, 1, piece("first\n")).try_recv(), Ok(Ok(false)));
     assert_eq!(import(&mut rig, 2, begin()).try_recv(), Ok(Ok(false)));
     let late = import(&mut rig, 1, piece("late\n"));
-    assert_eq!(import(&mut rig, 2, piece("second")).try_recv(), Ok(Ok(false)), "the late one is in nobody's way");
+    assert_eq!(
+        import(&mut rig, 2, piece("second")).try_recv(),
+        Ok(Ok(false)),
+        "the late chunk does not block the new attempt"
+    );
     assert_eq!(late.try_recv(), Ok(Err(SnapshotError::Interrupted)));
     assert_eq!(import(&mut rig, 1, ImportStep::End).try_recv(), Ok(Err(SnapshotError::Interrupted)));
     assert_eq!(import(&mut rig, 2, ImportStep::End).try_recv(), Ok(Ok(true)));
     assert_eq!(rig.applied(GROUP), ["second"]);
 }
 
-/// The file comes from a node with larger entries, or from a machine that gives large pieces.
+/// The file may come from a node with a larger entry limit, or from a state machine that produces large chunks.
 #[test]
-fn a_piece_may_be_larger_than_this_node_s_entries() {
+fn an_imported_chunk_may_exceed_the_entry_size_limit() {
     let mut rig = rig();
     let large = vec![b'x'; 10 * config().entry_bytes_max];
     assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));
@@ -69,26 +73,28 @@ fn a_piece_may_be_larger_than_this_node_s_entries() {
     assert_eq!(rig.applied(GROUP), [large]);
 }
 
-/// The first attempt has given everything, and its caller gives up just then. The next one finds it done, and must not be
-/// told so before it is durable: after a power failure the group would have no state anywhere.
+/// The first attempt has sent all data when its caller abandons it. The second attempt finds the import complete, but
+/// must not report success before the state is durable. Otherwise a power failure could leave the group without its
+/// state on any node.
 #[test]
-fn nobody_hears_that_a_group_has_its_state_before_that_is_durable() {
+fn an_import_succeeds_only_after_its_state_is_durable() {
     let mut rig = rig();
     assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));
     assert_eq!(import(&mut rig, 1, piece("all")).try_recv(), Ok(Ok(false)));
     rig.hold_disk = true;
     let first = import(&mut rig, 1, ImportStep::End);
-    assert!(first.try_recv().is_err(), "the disk stands still");
+    assert!(first.try_recv().is_err(), "the disk is stalled");
     let second = import(&mut rig, 2, begin());
-    assert_eq!(second.try_recv(), Err(oneshot::TryRecvError::Empty), "it still does");
+    assert_eq!(second.try_recv(), Err(oneshot::TryRecvError::Empty), "the disk is still stalled");
     rig.hold_disk = false;
     rig.settle();
     assert_eq!(second.try_recv(), Ok(Ok(true)));
 }
 
-/// An engine takes its time to install the state. The other members were sooner, and their leader offers its own just then.
+/// An engine is slow to install the imported state. The other members have finished first, and their leader offers a
+/// snapshot at that moment.
 #[test]
-fn a_leader_s_snapshot_does_not_fail_an_import_that_is_being_installed() {
+fn a_leaders_snapshot_does_not_fail_an_import_that_is_being_installed() {
     let mut rig = Rig::with_engines(config());
     rig.join_group(GROUP, 1).expect("a new replica");
     let link = introduced(&mut rig, Purpose::Snapshots);
@@ -104,7 +110,7 @@ fn a_leader_s_snapshot_does_not_fail_an_import_that_is_being_installed() {
 }
 
 #[test]
-fn an_import_that_is_refused_does_not_end_a_leader_s_snapshot() {
+fn a_rejected_import_does_not_abort_a_leaders_snapshot() {
     let mut rig = Rig::new(config());
     rig.create_group_with(GROUP, &[1, 2]).expect("a new group");
     let link = introduced(&mut rig, Purpose::Snapshots);
@@ -115,9 +121,9 @@ fn an_import_that_is_refused_does_not_end_a_leader_s_snapshot() {
     assert_eq!(rig.applied(GROUP), ["sent"]);
 }
 
-/// By mistake the other members were created empty, and their leader's first entry comes amid the import.
+/// The other members were mistakenly created empty, and their leader's first entry arrives during the import.
 #[test]
-fn an_import_whose_state_was_not_taken_does_not_succeed() {
+fn an_import_fails_if_its_state_was_not_installed() {
     let mut rig = rig();
     let link = introduced(&mut rig, Purpose::Messages);
     assert_eq!(import(&mut rig, 1, begin()).try_recv(), Ok(Ok(false)));

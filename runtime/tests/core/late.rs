@@ -1,5 +1,5 @@
-//! Nodes whose words come late, and threads that stand still: no leader may count a follower that follows somebody else, and nobody
-//! be asked for ever.
+//! Delayed messages and paused threads. A leader must never count a follower that follows another leader, and no
+//! request may be repeated forever.
 
 use crate::house::{House, Place};
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
@@ -9,7 +9,7 @@ use raftyard_runtime::mail::{CampaignError, Mail, ReadMode};
 use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
-/// The leader, who takes over from it, and the follower whose vote that takes.
+/// `A` is the leader, `H` is its successor, and `F` is the follower whose vote the successor needs.
 const A: NodeId = NodeId(1);
 const H: NodeId = NodeId(2);
 const F: NodeId = NodeId(3);
@@ -28,7 +28,7 @@ fn groups_on(core: u16, count: usize) -> Vec<GroupId> {
     (1..).map(GroupId).filter(|&group| core_of(group, 2) == CoreId(core)).take(count).collect()
 }
 
-/// Three nodes at rest, whose last group is led by the first.
+/// Three idle nodes. The first node leads the last group.
 fn at_rest(groups: &[GroupId]) -> (House, GroupId) {
     let mut house = House::beating(3, 0, ms(100), TIMEOUT);
     groups.iter().for_each(|&group| house.create(group));
@@ -48,7 +48,7 @@ fn lead(house: &mut House, group: GroupId, node: NodeId) {
     }
 }
 
-/// Writes, and says at which index.
+/// Writes a command and returns its index.
 fn write(house: &mut House, node: NodeId, group: GroupId) -> u64 {
     let written = house.propose(node, group);
     house.pass(ms(3));
@@ -63,8 +63,8 @@ fn pass_until(house: &mut House, what: &str, done: impl Fn(&House) -> bool) {
     }
 }
 
-/// Another node takes the leadership over, with the vote of the third, and acknowledges a write; no message of theirs comes to the old
-/// leader. A read there must not be answered by what it had before.
+/// Another node becomes the leader with the third node's vote, and acknowledges a write. None of their messages reaches
+/// the old leader. The old leader must not serve a read from its stale state.
 fn old_leader_serves_nothing(house: &mut House, group: GroupId) {
     let old = house.place_of(A, group);
     for node in [H, F] {
@@ -79,12 +79,12 @@ fn old_leader_serves_nothing(house: &mut House, group: GroupId) {
     house.pass(ms(350));
     if let Ok(Ok(answer)) = read.try_recv() {
         let served = answer.index.0;
-        assert!(served >= written, "index {written} was acknowledged, then a read began and was served at {served}");
+        assert!(served >= written, "index {written} was acknowledged, but a later read was served at {served}");
     }
 }
 
-/// A follower's core agrees to be covered, and the word of it is late. The group moves away from its leader's core and back, which
-/// ends the cover, and asks anew.
+/// A follower's core agrees to coalesce a group's heartbeats, but its reply is delayed. Meanwhile the group moves away
+/// from the leader's core and back, which ends the coalescing, and the leader requests it again.
 fn agreement_from_before_a_move() {
     let (mut house, group) = at_rest(&groups_on(0, 1));
     write(&mut house, A, group);
@@ -102,12 +102,12 @@ fn agreement_from_before_a_move() {
 }
 
 #[test]
-fn an_agreement_from_before_a_move_counts_for_nothing_after_it() {
+fn a_coalescing_agreement_from_before_a_move_is_ignored() {
     agreement_from_before_a_move();
 }
 
-/// A leader moves home from another core of its node. What it said there to a follower comes late: the follower's core takes it for
-/// where the leader is now.
+/// A leader moves back to its default core. A request that it sent from the other core arrives late, so the follower's
+/// core assumes that the leader is still on that other core.
 fn question_of_the_core_that_the_leader_left() {
     let (mut house, group) = at_rest(&groups_on(0, 1));
     house.move_group(A, group, CoreId(1));
@@ -118,7 +118,7 @@ fn question_of_the_core_that_the_leader_left() {
     pass_until(&mut house, "it was not asked", |house| {
         house.delays.has(on(A, 1), on(F, 0), FrameKind::CoalesceRequest)
     });
-    // So is the beat that ends this cover.
+    // Also delay the heartbeat that ends this coalescing.
     house.delays.begin(on(A, 0), on(F, 0), true);
     house.move_group(A, group, CoreId(0));
     let covered = |house: &House| house.cores[&on(A, 0)].0.counters().groups_covered;
@@ -133,12 +133,13 @@ fn question_of_the_core_that_the_leader_left() {
 }
 
 #[test]
-fn who_agrees_with_another_core_of_a_node_tells_the_first() {
+fn a_follower_that_coalesces_with_another_core_notifies_the_previous_core() {
     question_of_the_core_that_the_leader_left();
 }
 
-/// A leader on a first core reads, and is heard by nobody: one follower's words are late, and the core of the other stands still. That
-/// one's machine loses its power and is back with its first core alone, which has answered for groups of its own.
+/// A leader on a first core starts a read that no follower confirms: one follower's messages are delayed, and the other
+/// follower's core is paused. The second follower's host then loses power and restarts with only its first core, which
+/// has acknowledged heartbeats for other groups.
 fn back_with_fewer_cores() {
     let (mut house, group) = at_rest(&groups_on(1, 1));
     house.move_group(A, group, CoreId(0));
@@ -153,23 +154,23 @@ fn back_with_fewer_cores() {
     let lost = house.lose_power(F);
     house.start_with(F, 1);
     house.pass(ms(150));
-    // The leader's node finds out about its connection for beats, and hears how many cores there are now.
+    // The leader's node notices that its heartbeat connection is down, and learns the peer's new number of cores.
     let beats = lost.into_iter().find(|(gone, other)| other.0 == on(A, 0) && house.delays.carries_beats(*gone));
     let (_, (place, link)) = beats.expect("it had one");
     house.input(place, Input::LinkDown(link));
     house.pass(ms(100));
     let _ = house.read(A, group, ReadMode::Index);
     house.pass(ms(10));
-    assert!(!matches!(read.try_recv(), Ok(Ok(_))), "a read is served that nobody confirmed");
+    assert!(!matches!(read.try_recv(), Ok(Ok(_))), "a read was served without confirmation");
 }
 
 #[test]
-fn a_node_that_is_back_with_fewer_cores_confirms_nothing() {
+fn a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_read() {
     back_with_fewer_cores();
 }
 
-/// The thread of a follower's core reads the clock, stands still, and then takes what the first core has left for it. What it answers
-/// to that is a promise from when the beat was sent, at least.
+/// The thread of a follower's core reads the clock, pauses, and then handles the heartbeats that the first core has
+/// queued for it. The promise in its reply must be timed from no earlier than when the heartbeat was sent.
 fn promise_of_a_thread_that_stood_still() {
     let (mut house, group) = at_rest(&groups_on(1, 1));
     house.delays.pause(on(F, 1), house.now);
@@ -180,7 +181,7 @@ fn promise_of_a_thread_that_stood_still() {
         house.delays.begin(on(A, core), on(F, core), false);
     }
     house.pass(ms(110));
-    // Whoever asks for something has the replica told what beats have said.
+    // A request makes the core update the replica with the results of coalesced heartbeats.
     let _ = house.read(A, group, ReadMode::Index);
     let leader = house.cores[&on(A, 1)].0.replica(group).expect("it leads");
     let acked = leader.peers().find(|peer| peer.member.node == F).expect("a follower").acked;
@@ -198,11 +199,12 @@ fn promise_of_a_thread_that_stood_still() {
 }
 
 #[test]
-fn a_promise_counts_from_when_the_heartbeat_came() {
+fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
     promise_of_a_thread_that_stood_still();
 }
 
-/// One core of a node says that a replica moved to the other, and that one, from which it was removed, that its id says the first.
+/// One core of a node redirects to the other core, because the replica moved there. The replica has since been removed,
+/// so that core redirects back to the group's default core.
 fn sent_to_and_fro() {
     let (mut house, group) = at_rest(&groups_on(0, 1));
     house.move_group(F, group, CoreId(1));
@@ -214,17 +216,17 @@ fn sent_to_and_fro() {
     house.sent.clear();
     house.pass(ms(100));
     let told: u64 = house.sent.iter().filter(|((place, _), _)| place.0 == F).map(|(_, frames)| frames).sum();
-    assert!(told < 20, "from beat to beat the follower's node said something {told} times");
+    assert!(told < 20, "the follower's node sent {told} frames within one heartbeat interval");
 }
 
 #[test]
-fn nobody_is_sent_to_and_fro_for_a_replica_that_is_gone() {
+fn redirects_for_a_removed_replica_do_not_loop() {
     sent_to_and_fro();
 }
 
-/// The others beat their groups by themselves meanwhile.
+/// While the first core is paused, the other cores send the heartbeats for their groups themselves.
 #[test]
-fn a_first_core_that_stands_still_takes_no_other_leaders_along() {
+fn a_paused_first_core_does_not_depose_the_leaders_on_other_cores() {
     for stands in [600, 1_100, 2_000] {
         let groups = groups_on(1, 20);
         let (mut house, _) = at_rest(&groups);

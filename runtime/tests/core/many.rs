@@ -1,4 +1,4 @@
-//! Groups by the thousand on one core: how they are created, and how many campaign at a time.
+//! Thousands of groups on one core: how they are created, and how many campaign at a time.
 
 use crate::rig::{Rig, config};
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId, Role};
@@ -20,14 +20,14 @@ fn leading(rig: &Rig) -> usize {
 }
 
 #[test]
-fn a_call_of_any_length_is_fed_and_not_refused() {
+fn a_bulk_creation_may_exceed_the_limit_of_concurrent_creations() {
     let mut rig = Rig::new(CoreConfig { creations_max: 10, ..config() });
     let mut configs = groups(1..=3_000, &[1]);
     configs.extend(groups([5, 0].into_iter(), &[1]));
     configs.extend(groups([4_000].into_iter(), &[7]));
     let answer = rig.create_groups(configs);
     rig.settle();
-    let refused = answer.try_recv().expect("one answer for all").expect("they were begun");
+    let refused = answer.try_recv().expect("one reply covers all groups").expect("the request was accepted");
     let (group, node) = (GroupId(4_000), NodeId(1));
     let expected = [
         NotCreated { group: GroupId(5), error: CreateGroupError::Exists(GroupId(5)) },
@@ -37,7 +37,7 @@ fn a_call_of_any_length_is_fed_and_not_refused() {
     assert_eq!(refused, expected);
     assert_eq!(leading(&rig), 3_000);
     rig.restart();
-    assert_eq!(rig.core().replicas().count(), 3_000, "what was answered was durable");
+    assert_eq!(rig.core().replicas().count(), 3_000, "acknowledged creations are durable");
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn many_creations_are_durable_with_few_writes() {
 }
 
 #[test]
-fn what_many_groups_write_at_once_takes_few_writes() {
+fn concurrent_proposals_to_many_groups_share_few_disk_writes() {
     let mut rig = Rig::new(config());
     let created = rig.create_groups(groups(1..=200, &[1]));
     rig.settle();
@@ -64,12 +64,12 @@ fn what_many_groups_write_at_once_takes_few_writes() {
 }
 
 #[test]
-fn whoever_waits_for_many_groups_hears_of_a_failed_log() {
+fn a_bulk_creation_reports_a_failed_log_for_every_group() {
     let mut rig = Rig::new(config());
     rig.disk.inject_fault(FaultTarget::Write, 0, 5);
     let answer = rig.create_groups(groups(1..=3_000, &[1]));
     rig.settle();
-    let refused = answer.try_recv().expect("answered").expect("with every group");
+    let refused = answer.try_recv().expect("answered").expect("the reply lists every group");
     assert_eq!(refused.len(), 3_000);
     assert!(refused.iter().all(|refused| refused.error == CreateGroupError::WalFailed));
     let late = rig.create_groups(groups(1..=2, &[1]));
@@ -78,15 +78,15 @@ fn whoever_waits_for_many_groups_hears_of_a_failed_log() {
 }
 
 #[test]
-fn a_shutdown_amid_many_creations_ends_and_answers() {
+fn a_shutdown_during_a_bulk_creation_completes_and_replies() {
     let mut rig = Rig::new(config());
     let answer = rig.create_groups(groups(1..=5_000, &[1]));
     rig.shut_down();
-    let refused = answer.try_recv().expect("answered").expect("with every group that is not there");
+    let refused = answer.try_recv().expect("answered").expect("the reply lists the groups that were not created");
     assert!(refused.iter().all(|refused| refused.error == CreateGroupError::Stopped));
 }
 
-/// Their peer is not there, so no campaign succeeds: the worst that can happen.
+/// The peer is down, so no campaign succeeds. This is the worst case.
 #[test]
 fn groups_without_leaders_campaign_a_few_at_a_time() {
     const MOST_AT_ONCE: usize = 1024;
@@ -96,7 +96,7 @@ fn groups_without_leaders_campaign_a_few_at_a_time() {
     assert_eq!(answer.try_recv().expect("answered"), Ok(Vec::new()));
     let campaigns = |rig: &Rig| rig.core().replicas().filter(|raft| raft.role() == Role::PreCandidate).count();
     let mut before = campaigns(&rig);
-    assert_eq!(before, 0, "whoever is to lead at first waits until it can win, or for its deadline");
+    assert_eq!(before, 0, "the preferred leader waits until it can win, or for its deadline");
     for _ in 0..200 {
         rig.pass(Duration::from_millis(10));
         let now = campaigns(&rig);
@@ -121,7 +121,7 @@ fn slow_commands_of_all_groups_share_one_turn() {
 }
 
 #[test]
-fn slow_commands_hold_up_no_election_and_no_quick_command() {
+fn slow_commands_do_not_delay_elections_or_fast_commands() {
     let mut rig = Rig::without_engines(config());
     let _created = rig.create_groups(groups(1..=100, &[1]));
     rig.settle();

@@ -6,7 +6,7 @@ use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::Mail;
 use std::time::Duration;
 
-/// The next of some numbers that look random.
+/// Returns the next pseudo-random number.
 fn draw(seed: &mut u64) -> u64 {
     *seed ^= *seed << 13;
     *seed ^= *seed >> 7;
@@ -14,7 +14,7 @@ fn draw(seed: &mut u64) -> u64 {
     *seed >> 20
 }
 
-/// Time passes, and the other core's disk does not answer.
+/// Advances time while the other core's disk is stalled.
 fn pass_at_home(node: &mut Node) {
     for _ in 0..50 {
         node.now = node.now.after(Duration::from_millis(10));
@@ -23,7 +23,7 @@ fn pass_at_home(node: &mut Node) {
     }
 }
 
-/// The group begins to move, fails before the other core's disk has answered, and is restarted.
+/// The group starts to move, fails before the other core's disk operations complete, and is restarted.
 fn fail_amid_a_move(node: &mut Node) {
     let (home, away) = (home(), 1 - home());
     drop(node.move_group(home, away));
@@ -32,14 +32,14 @@ fn fail_amid_a_move(node: &mut Node) {
     drop(node.propose(home, STUMBLE));
     while node.turn(home) | node.end_io(home) {}
     node.turn(away);
-    node.applied.lock().expect("no panic holds it").remove(&GROUP);
+    node.applied.lock().expect("the lock is not poisoned").remove(&GROUP);
     let (reply, restarted) = oneshot::channel();
     node.mail(home, Mail::Restart { group: GROUP, reply });
     while node.turn(home) | node.end_io(home) {}
     restarted.try_recv().expect("answered").expect("restarted");
 }
 
-/// What was acknowledged, and what is there after the power failed.
+/// Returns the acknowledged commands, the commands that survive a power failure, and whether the group moved.
 fn live(seed: u64) -> (Vec<u64>, Vec<u64>, bool) {
     let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut node = Node::new();
@@ -68,16 +68,16 @@ fn live(seed: u64) -> (Vec<u64>, Vec<u64>, bool) {
     let acknowledged = proposed.iter().filter(|(_, answer)| matches!(answer.try_recv(), Ok(Ok(_))));
     let acknowledged = acknowledged.map(|(number, _)| *number).collect();
     node.restart();
-    // The machine has stumbled once.
-    node.applied.lock().expect("no panic holds it").insert(GroupId(STUMBLE), Vec::new());
+    // Record that the state machine has already panicked once.
+    node.applied.lock().expect("the lock is not poisoned").insert(GroupId(STUMBLE), Vec::new());
     node.pass(Duration::from_millis(600));
     (acknowledged, node.applied(), moved)
 }
 
-/// What the other core had to say of the first move was taken for an answer to the second: two messages were under way at once, and the
-/// group moved without the entries of one of them.
+/// The other core's reply to the first move must not be mistaken for a reply to the second move. Otherwise two messages
+/// would be in flight at once, and the group would move without the entries of one message.
 #[test]
-fn a_group_that_fails_amid_a_move_can_be_moved_again() {
+fn a_group_that_fails_during_a_move_can_be_moved_again() {
     let mut moves = 0;
     for seed in 0..300 {
         let (acknowledged, applied, moved) = live(seed);

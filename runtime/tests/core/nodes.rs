@@ -1,5 +1,5 @@
-//! Nodes of two cores each: who leads at first and after a start, how they hear of each other, and whose groups move when a
-//! disk stands still.
+//! Nodes with two cores each: leadership at creation and after a restart, heartbeats between nodes, and which groups
+//! change their leader when a disk stalls.
 
 use crate::house::{House, Place};
 use crate::rig::{Rig, config};
@@ -20,9 +20,9 @@ pub(crate) fn group_of(core: u16) -> GroupId {
     (1..).map(GroupId).find(|&group| core_of(group, 2) == CoreId(core)).expect("cores share the groups")
 }
 
-/// Long before any deadline passes: nobody campaigns before it can win.
+/// The elections finish long before any timeout, because no replica campaigns before it can win.
 #[test]
-fn voters_take_turns_in_leading_and_begin_at_once() {
+fn new_groups_elect_evenly_spread_leaders_immediately() {
     let mut house = House::new(2, 0);
     (1..=900).map(GroupId).for_each(|group| house.create(group));
     house.pass(Duration::from_millis(50));
@@ -34,7 +34,7 @@ fn voters_take_turns_in_leading_and_begin_at_once() {
 }
 
 #[test]
-fn a_node_at_rest_sends_one_frame_a_beat() {
+fn an_idle_node_sends_one_frame_per_heartbeat() {
     let mut house = House::new(2, 0);
     house.create(group_of(0));
     house.create(group_of(1));
@@ -43,11 +43,11 @@ fn a_node_at_rest_sends_one_frame_a_beat() {
     house.sent.clear();
     house.pass(Duration::from_secs(1));
     let speaks: Vec<_> = house.sent.iter().map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
-    assert_eq!(speaks, [(1, 0, 50), (2, 0, 50)], "a second has fifty beats of 20 ms");
+    assert_eq!(speaks, [(1, 0, 50), (2, 0, 50)], "one second has fifty heartbeats of 20 ms");
 }
 
 #[test]
-fn a_node_at_rest_sends_no_more_bytes_for_more_groups() {
+fn the_traffic_of_an_idle_node_does_not_grow_with_its_groups() {
     let [few, many] = [20, 1_000].map(|groups| {
         let mut house = House::new(2, 0);
         (1..=groups).map(GroupId).for_each(|group| house.create(group));
@@ -62,7 +62,7 @@ fn a_node_at_rest_sends_no_more_bytes_for_more_groups() {
 }
 
 #[test]
-fn heartbeats_have_a_connection_of_their_own() {
+fn heartbeats_use_a_separate_connection() {
     // The first core sends the heartbeats, too.
     let (mut house, group) = (House::new(2, 0), group_of(0));
     house.create(group);
@@ -80,7 +80,7 @@ fn heartbeats_have_a_connection_of_their_own() {
 }
 
 #[test]
-fn a_core_whose_log_failed_carries_the_beats_of_the_others() {
+fn a_core_whose_log_failed_still_relays_the_heartbeats_of_other_cores() {
     let mut house = House::new(2, 0);
     house.create(group_of(1));
     house.pass(Duration::from_secs(1));
@@ -95,7 +95,7 @@ fn a_core_whose_log_failed_carries_the_beats_of_the_others() {
 }
 
 #[test]
-fn a_follower_that_was_away_hears_its_leader_again_though_nothing_is_written() {
+fn a_restarted_follower_finds_its_leader_without_any_writes() {
     let mut house = House::new(2, 0);
     let group = group_of(0);
     house.create(group);
@@ -116,9 +116,10 @@ fn a_follower_that_was_away_hears_its_leader_again_though_nothing_is_written() {
     assert_eq!(house.leader(group), before);
 }
 
-/// It lacks nothing, so it could win an election; and once it can't be told at first who leads.
+/// The follower's log is complete, so it could win an election. In the second round, the leader cannot connect to it at
+/// first.
 #[test]
-fn a_follower_of_an_idle_group_that_was_away_leaves_its_leader_in_office() {
+fn a_returning_follower_does_not_depose_the_leader_of_an_idle_group() {
     let mut house = House::new(3, 0);
     let group = group_of(0);
     house.create(group);
@@ -141,9 +142,9 @@ fn a_follower_of_an_idle_group_that_was_away_leaves_its_leader_in_office() {
     }
 }
 
-/// Who is asked to campaign disturbs no leader that is heard, and takes over when that is gone.
+/// A requested campaign does not disturb a leader that is in contact, but succeeds once that leader is down.
 #[test]
-fn a_replica_campaigns_when_it_is_asked_to_and_its_leader_is_gone() {
+fn a_requested_campaign_succeeds_only_when_the_leader_is_down() {
     let mut house = House::new(3, 0);
     let group = group_of(0);
     house.create(group);
@@ -155,7 +156,7 @@ fn a_replica_campaigns_when_it_is_asked_to_and_its_leader_is_gone() {
         let (reply, answer) = oneshot::channel();
         house.input((node, CoreId(0)), Input::Mail(Mail::Campaign { group, reply }));
         house.pass(Duration::from_millis(2));
-        answer.try_recv().expect("answered in its turn")
+        answer.try_recv().expect("the reply arrives in the same turn")
     };
     assert_eq!(campaign(&mut house, leader), Err(Refused::Leads.into()));
     let refused = campaign(&mut house, next);
@@ -164,14 +165,14 @@ fn a_replica_campaigns_when_it_is_asked_to_and_its_leader_is_gone() {
     assert_eq!(house.leader(group), before);
 
     house.kill(leader);
-    // What it promised its leader binds it for one election time-out.
-    (0..100).find(|_| campaign(&mut house, next).is_ok()).expect("nothing binds it any more");
+    // The replica's promise to its leader lasts for one election timeout.
+    (0..100).find(|_| campaign(&mut house, next).is_ok()).expect("the promise has expired");
     house.pass(Duration::from_millis(5));
     assert_eq!(house.leader(group).map(|(node, _)| node), Some(next));
 }
 
-/// What is proposed all the time tells followers that their leader lives: it has to go all the same. `begin` makes trouble for
-/// the second core of the first node, `end` ends it.
+/// Continuous proposals show the followers that their leader is alive, but a faulty leader must still be replaced.
+/// `begin` injects a fault into the second core of the first node, and `end` removes the fault.
 fn only_its_leaders_go(begin: fn(&mut House, Place), lasts: Duration, end: fn(&mut House)) {
     let mut house = House::new(3, 0);
     let groups: Vec<GroupId> = (1..=24).map(GroupId).collect();
@@ -196,13 +197,13 @@ fn only_its_leaders_go(begin: fn(&mut House, Place), lasts: Duration, end: fn(&m
         assert_eq!((before.0 != during.0, before.1 != during.1), (*concerned, *concerned), "{before:?} {during:?}");
     }
     for (answer, concerned) in answers.iter().zip(&concerned) {
-        let answer = answer.try_recv().expect("nobody waits for long");
+        let answer = answer.try_recv().expect("no proposal waits for long");
         assert_eq!(answer.err(), concerned.then_some(ProposeError::Unknown(Unknown::LeaderChanged)));
     }
 
     end(&mut house);
     house.pass(Duration::from_secs(1));
-    assert_eq!(leaders(&house), during, "nobody is unseated by what comes back");
+    assert_eq!(leaders(&house), during, "the recovered core deposes no leader");
     for &group in &groups {
         let commits =
             [1, 2, 3].map(|n| house.cores[&(NodeId(n), core_of(group, 2))].0.replica(group).map(Raft::commit));
@@ -211,19 +212,19 @@ fn only_its_leaders_go(begin: fn(&mut House, Place), lasts: Duration, end: fn(&m
 }
 
 #[test]
-fn a_disk_that_stands_still_loses_the_leaders_of_its_core() {
+fn a_stalled_disk_deposes_only_the_leaders_on_its_core() {
     // Twice the longest election time-out.
     let lasts = Duration::from_millis(400);
     only_its_leaders_go(|house, place| house.stalled = Some(place), lasts, House::go_on);
 }
 
-/// Its beats come all the same, by way of the first core: they must not speak for messages that don't come.
+/// The core's heartbeats still arrive through the first core. They must not hide that its messages are not arriving.
 #[test]
-fn a_core_that_hears_no_messages_loses_its_leaders() {
-    // Three times the longest election time-out. A leader that commits nothing gives up after four.
+fn a_core_that_receives_no_messages_loses_leadership() {
+    // Three times the longest election time-out. A leader that commits nothing steps down after four.
     let lasts = Duration::from_millis(600);
     let end = |house: &mut House| {
-        let place = house.deaf.take().expect("it hears nothing");
+        let place = house.deaf.take().expect("a core is deaf");
         for (link, bytes) in std::mem::take(&mut house.unheard) {
             house.input(place, Input::Bytes { link, bytes: &bytes });
         }
@@ -231,9 +232,10 @@ fn a_core_that_hears_no_messages_loses_its_leaders() {
     only_its_leaders_go(|house, place| house.deaf = Some(place), lasts, end);
 }
 
-/// Each core of a peer dials the first one of every node, to learn how many there are, and one of them once more, for the beats.
+/// Each core of a peer dials the first core of every node to learn its number of cores. One of the peer's cores dials
+/// once more, for the heartbeats.
 #[test]
-fn every_core_of_every_peer_is_let_in_and_strangers_are_few() {
+fn all_cores_of_all_peers_are_accepted_but_unidentified_connections_are_limited() {
     let (peers, cores) = (2..=9, 32);
     let mut rig = Rig::new(CoreConfig { peers: peers.clone().map(NodeId).collect(), ..config() });
     for node in peers {

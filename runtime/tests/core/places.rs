@@ -1,4 +1,4 @@
-//! New replicas for lost ones, as one node sees it. The test plays the group's leader, on node 2.
+//! The replacement of lost replicas, as seen from one node. The test acts as the group's leader, on node 2.
 
 use crate::rig::{Rig, config};
 use crate::snapshots::{Leader, frame, introduced};
@@ -17,40 +17,41 @@ fn replica(rig: &mut Rig) -> Option<ReplicaId> {
     rig.status(1).map(|status| status.replica)
 }
 
-/// The first question of a core that was started with boot id 0.
+/// The token of the first request from a core that was started with boot id 0.
 const FIRST: u64 = 1;
 
 #[test]
-fn no_message_creates_a_replica_that_nobody_asked_for() {
+fn an_unsolicited_replacement_reply_creates_no_replica() {
     let mut rig = Rig::new(config());
     let link = introduced(&mut rig, Purpose::Messages);
     (0..4).for_each(|token| tell(&mut rig, link, token, 7));
     assert_eq!(replica(&mut rig), None, "it never had one");
     rig.create_group_with(1, &[1, 2]).expect("a new group");
     (0..4).for_each(|token| tell(&mut rig, link, token, 7));
-    assert_eq!(replica(&mut rig), Some(ReplicaId(1)), "it has one that is whole");
+    assert_eq!(replica(&mut rig), Some(ReplicaId(1)), "the existing replica is intact");
 }
 
 #[test]
-fn a_newcomer_whose_id_is_taken_gets_the_next_one_once() {
+fn a_joining_replica_whose_id_is_taken_gets_the_next_id_once() {
     let mut rig = Rig::new(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");
     tell(&mut rig, link, FIRST + 1, 9);
-    assert_eq!(replica(&mut rig), Some(ReplicaId(3)), "that was no question of this node");
+    assert_eq!(replica(&mut rig), Some(ReplicaId(3)), "this node sent no request with that token");
     tell(&mut rig, link, FIRST, 5);
     assert_eq!(replica(&mut rig), Some(ReplicaId(6)));
     tell(&mut rig, link, FIRST, 5);
     tell(&mut rig, link, FIRST, 8);
-    assert_eq!(replica(&mut rig), Some(ReplicaId(6)), "an answer counts once");
+    assert_eq!(replica(&mut rig), Some(ReplicaId(6)), "a reply takes effect once");
     rig.restart();
     assert_eq!(replica(&mut rig), Some(ReplicaId(6)));
-    assert!(rig.join_group(1, 3).is_err(), "the old one is gone for good");
+    assert!(rig.join_group(1, 3).is_err(), "the old replica is permanently removed");
 }
 
-/// The change that gave it its place was replaced by another leader's, and whatever is committed names the replica before it.
+/// Another leader has overwritten the membership change that added the new replica, so the committed configuration
+/// still contains its predecessor.
 #[test]
-fn a_newcomer_asks_on_while_the_members_are_those_before_it() {
+fn a_replacement_keeps_asking_while_its_predecessor_is_a_member() {
     let mut rig = Rig::new(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 5).expect("a new replica");
@@ -63,9 +64,10 @@ fn a_newcomer_asks_on_while_the_members_are_those_before_it() {
     assert_eq!(replica(&mut rig), Some(ReplicaId(8)));
 }
 
-/// Nobody would fill the place that it was made for: the members name its predecessor, who is gone for good.
+/// If the replacement were removed, the member could never be restored, because the configuration still names the lost
+/// predecessor.
 #[test]
-fn a_replica_made_for_a_place_is_not_removed_before_it_has_it() {
+fn a_replacement_cannot_be_removed_before_it_becomes_a_member() {
     let mut rig = Rig::new(config());
     rig.join_group(1, 5).expect("a new replica");
     let mut leader = Leader::new(&mut rig);

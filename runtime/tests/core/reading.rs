@@ -1,4 +1,4 @@
-//! Callers who read the log of a group.
+//! Reads of a group's log.
 
 use super::rig::{Rig, config};
 use raftyard_raft::{GroupId, LogIndex};
@@ -16,7 +16,7 @@ fn ask(rig: &mut Rig, first: u64, wait: bool) -> Read {
     answer
 }
 
-/// The index of the entry that somebody was told.
+/// Returns the index of the single entry in a reply.
 fn told(answer: &Read) -> u64 {
     let entries = answer.try_recv().expect("answered").expect("it is there");
     assert_eq!(entries.len(), 1);
@@ -24,7 +24,7 @@ fn told(answer: &Read) -> u64 {
 }
 
 #[test]
-fn all_who_wait_for_an_entry_get_it_when_it_is_applied() {
+fn all_waiting_readers_get_an_entry_when_it_is_applied() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     let waiting: Vec<Read> = (0..10_000).map(|_| ask(&mut rig, 2, true)).collect();
@@ -39,7 +39,7 @@ fn all_who_wait_for_an_entry_get_it_when_it_is_applied() {
 }
 
 #[test]
-fn all_who_read_what_is_on_disk_alone_get_it() {
+fn concurrent_readers_get_entries_that_are_only_on_disk() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     for number in 0..50_u8 {

@@ -1,4 +1,4 @@
-//! Groups whose state machine lost its storage, and which the other members refill.
+//! Groups whose state machine has lost its storage and is re-replicated from the other members.
 
 use crate::house::House;
 use crate::rig::{Rig, config};
@@ -17,7 +17,8 @@ fn raft(house: &House, node: NodeId, group: GroupId) -> Option<&Raft> {
     house.cores[&(node, CoreId(0))].0.replica(group)
 }
 
-/// A group of three, and of the second its log begins after entry 40. Then its node ends, and its machine's storage is lost.
+/// A group of three in which the second node has compacted its log up to entry 40. That node then restarts and loses
+/// its state machine's storage.
 fn one_lost_its_storage() -> (House, GroupId, [NodeId; 3]) {
     let (mut house, group, nodes) = a_group(0);
     house.pictures.durable.store(true, Ordering::Relaxed);
@@ -29,7 +30,7 @@ fn one_lost_its_storage() -> (House, GroupId, [NodeId; 3]) {
     assert_eq!(compacted.try_recv(), Ok(Ok(())));
     house.kill(nodes[1]);
     house.start(nodes[1]);
-    assert!(raft(&house, nodes[1], group).is_none(), "it can't go on with what it has");
+    assert!(raft(&house, nodes[1], group).is_none(), "the replica cannot resume without its storage");
     (house, group, nodes)
 }
 
@@ -40,22 +41,22 @@ fn restart(house: &mut House, node: NodeId, group: GroupId) -> Result<(), Restar
     restarted.try_recv().expect("answered")
 }
 
-/// The others' logs still begin with the first entry, and none of them says who the first members are.
+/// The other members' logs still start at the first entry, and no entry contains the initial membership.
 #[test]
-fn a_refilled_replica_can_lead() {
+fn a_re_replicated_replica_can_lead() {
     let (mut house, group, [leader, refilled, third]) = one_lost_its_storage();
     assert_eq!(restart(&mut house, refilled, group), Ok(()));
     house.kill(third);
-    assert!(write(&mut house, group, 20) > 10, "two of three live");
+    assert!(write(&mut house, group, 20) > 10, "two of three nodes are up");
     house.kill(leader);
     house.start(third);
     house.pass(Duration::from_secs(3));
-    assert_eq!(house.leader(group).map(|(node, _)| node), Some(refilled), "nobody else has everything");
+    assert_eq!(house.leader(group).map(|(node, _)| node), Some(refilled), "no other replica has all entries");
 }
 
-/// The same, and it is needed.
+/// The replica does not know the initial membership either, but the group still needs it.
 #[test]
-fn a_refilled_replica_is_not_removed_like_a_stranger() {
+fn a_re_replicated_replica_still_counts_as_a_member_and_cannot_be_removed() {
     let (mut house, group, [_, refilled, _]) = one_lost_its_storage();
     assert_eq!(restart(&mut house, refilled, group), Ok(()));
     let (reply, removed) = oneshot::channel();
@@ -65,9 +66,9 @@ fn a_refilled_replica_is_not_removed_like_a_stranger() {
     assert!(matches!(removed, Err(RemoveError::Member { .. })), "{removed:?}");
 }
 
-/// The machine of a replica that takes the place of a lost one says that it is where no log can be.
+/// The state machine of a replacement replica reports an impossible log position.
 #[test]
-fn a_new_replica_whose_machine_is_damaged_fails_alone() {
+fn a_corrupt_state_machine_fails_only_the_replacement_replica() {
     let mut rig = Rig::new(config());
     let link = introduced(&mut rig, Purpose::Messages);
     rig.join_group(1, 3).expect("a new replica");

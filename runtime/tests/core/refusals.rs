@@ -1,4 +1,4 @@
-//! Peers that are not let in: they are told why, and the operator is told once.
+//! Rejected peers. Each rejection tells the peer the reason, but is logged only once.
 
 use crate::rig::{Rig, config};
 use crate::snapshots::{frame, introduction};
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const PEER: NodeId = NodeId(2);
 
-/// The log marks the record of a node's start with the highest bit of its id.
+/// The log marks the record of a node's startup with the highest bit of its id.
 const LARGE: NodeId = NodeId(1 << 63 | PEER.0);
 
 fn hello(store: u128) -> Vec<u8> {
@@ -29,8 +29,8 @@ fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
 fn connect(rig: &mut Rig, hello: &[u8]) -> Result<LinkId, Refusal> {
     let link = rig.accept();
     rig.bytes(link, hello);
-    let answer = rig.sent.pop().expect("it is answered");
-    let (frame, _) = Frame::parse(&answer, answer.len()).expect("a frame").expect("a whole one");
+    let answer = rig.sent.pop().expect("the core replies");
+    let (frame, _) = Frame::parse(&answer, answer.len()).expect("a frame").expect("a complete frame");
     if frame.kind == FrameKind::Welcome { Ok(link) } else { Err(Refusal::read(frame.body).expect("a reason")) }
 }
 
@@ -55,7 +55,7 @@ fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
 }
 
 #[test]
-fn a_stranger_is_told_every_time_and_logged_once() {
+fn an_unknown_node_is_rejected_every_time_but_logged_once() {
     let mut rig = Rig::new(CoreConfig { peers: Vec::new(), ..config() });
     for _ in 0..5 {
         assert_eq!(connect(&mut rig, &hello(5)), Err(Refusal::Stranger));
@@ -65,7 +65,7 @@ fn a_stranger_is_told_every_time_and_logged_once() {
 }
 
 #[test]
-fn a_peer_of_another_wire_version_is_answered() {
+fn a_peer_with_another_wire_version_gets_a_rejection() {
     let mut hello = hello(5);
     hello[4] = 99;
     assert_eq!(connect(&mut Rig::new(config()), &hello), Err(Refusal::Format));
@@ -83,7 +83,7 @@ fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
 }
 
 #[test]
-fn retiring_a_large_id_makes_no_older_copy_of_another() {
+fn retiring_a_large_id_does_not_mark_another_node_as_outdated() {
     let mut rig = Rig::new(config());
     assert_eq!(connect(&mut rig, &hello_of(PEER, 5)).map(drop), Ok(()));
     rig.input(Input::Mail(Mail::Retire { node: LARGE }));
@@ -96,7 +96,7 @@ fn retiring_a_large_id_makes_no_older_copy_of_another() {
 }
 
 #[test]
-fn garbage_does_not_hide_that_a_peer_is_refused() {
+fn garbage_does_not_suppress_the_notice_about_a_rejected_peer() {
     let mut rig = Rig::new(config());
     for version in 100..200 {
         let link = rig.accept();

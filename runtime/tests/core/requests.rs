@@ -1,5 +1,5 @@
-//! What callers are told while the members of their group change, and when it is removed; and that a read concerns its own
-//! group alone.
+//! The replies that callers get during membership changes and group removals, and the isolation of reads between
+//! groups.
 
 use crate::house::House;
 use crate::rig::{Rig, config};
@@ -22,9 +22,9 @@ fn change(rig: &mut Rig, change: MemberChange) -> oneshot::Receiver<Result<Chang
     answer
 }
 
-/// The second one would be possible if the first were done.
+/// The second change would be valid if the first change had completed.
 #[test]
-fn a_change_of_members_is_refused_while_another_is_under_way() {
+fn a_membership_change_is_rejected_while_another_is_in_progress() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
@@ -41,7 +41,7 @@ fn a_change_of_members_is_refused_while_another_is_under_way() {
 }
 
 #[test]
-fn whoever_waits_for_a_group_that_is_removed_is_told_so() {
+fn pending_requests_fail_when_their_group_is_removed() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
@@ -61,7 +61,7 @@ fn whoever_waits_for_a_group_that_is_removed_is_told_so() {
 }
 
 #[test]
-fn a_removed_replica_never_comes_back_and_the_next_one_begins_with_nothing() {
+fn a_removed_replica_never_returns_and_its_successor_starts_empty() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     let written = rig.propose(1, b"old");
@@ -80,9 +80,9 @@ fn a_removed_replica_never_comes_back_and_the_next_one_begins_with_nothing() {
     assert_eq!(rig.status(1).expect("there").last_index, LogIndex(0));
 }
 
-/// Each of them writes as much as two segments of the log hold.
+/// Each group writes enough data to fill two log segments.
 #[test]
-fn removed_groups_leave_their_room_to_others() {
+fn removed_groups_free_their_disk_space() {
     let mut rig = Rig::new(config());
     for group in 1..=12 {
         rig.create_group(group, 1).expect("a new group");
@@ -96,12 +96,12 @@ fn removed_groups_leave_their_room_to_others() {
         assert_eq!(removed.try_recv(), Ok(Ok(())));
     }
     let used = rig.disk.used();
-    assert!(used < 12 << 20, "of 24 MB that nobody needs {used} bytes are still there");
+    assert!(used < 12 << 20, "the removed groups wrote 24 MB, and {used} bytes are still in use");
 }
 
 /// The same cores have both groups, and the same heartbeats confirm their reads.
 #[test]
-fn a_read_moves_no_other_group() {
+fn a_read_does_not_advance_the_indexes_of_another_group() {
     let mut house = House::new(3, 0);
     let mut on_first_core = (1..).map(GroupId).filter(|&group| core_of(group, 2) == CoreId(0));
     let [long, short] = [(); 2].map(|()| on_first_core.next().expect("cores share the groups"));

@@ -1,4 +1,4 @@
-//! Two cores that lost their connections for a moment, with groups between them.
+//! Two cores that share groups and briefly lose their connections.
 
 use crate::house::House;
 use raftyard_raft::{GroupId, NodeId};
@@ -7,7 +7,7 @@ use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::mail::{Mail, ReadMode};
 use std::time::{Duration, Instant};
 
-/// A house in which so many groups of the nodes' second cores are at rest.
+/// A cluster with `count` idle groups on the second core of each node.
 fn at_rest(count: usize) -> (House, Vec<GroupId>) {
     let groups: Vec<GroupId> = (1..).map(GroupId).filter(|&group| core_of(group, 2) == CoreId(1)).take(count).collect();
     let mut house = House::beating(2, 0, Duration::from_millis(100), Duration::from_secs(1));
@@ -23,9 +23,10 @@ fn covered(house: &House) -> u64 {
     [1, 2].map(|node| house.cores[&(NodeId(node), CoreId(1))].0.counters().groups_covered).iter().sum()
 }
 
-/// Before, each took a heartbeat, an answer, a question and an agreement. Prints what it takes; `RAFTYARD_GROUPS` says how many.
+/// Handling each group individually would cost a heartbeat, a response, a coalescing request and a reply per group. The
+/// test prints the actual cost. `RAFTYARD_GROUPS` sets the number of groups.
 #[test]
-fn groups_that_did_not_change_are_covered_again_with_a_few_frames() {
+fn unchanged_groups_are_coalesced_again_with_a_few_frames() {
     let count: usize = std::env::var("RAFTYARD_GROUPS").map_or(1_000, |count| count.parse().expect("a number"));
     let (mut house, _) = at_rest(count);
     let (before, bytes) = (covered(&house), house.bytes);
@@ -40,7 +41,7 @@ fn groups_that_did_not_change_are_covered_again_with_a_few_frames() {
     assert!(bytes < 5_000 + count, "{bytes} B: not one by one");
 }
 
-/// Who agrees that beats speak for a group has promised nothing with that, nor with what it answered before.
+/// An agreement to coalesce a group's heartbeats is not a lease promise, and neither are earlier heartbeat responses.
 fn agree_again() {
     let (mut house, groups) = at_rest(1);
     let (leader, _) = house.leader(groups[0]).expect("somebody leads");
@@ -53,7 +54,7 @@ fn agree_again() {
     let agreed = house.now;
     let mut acked = reset;
     for _ in 0..400 {
-        // Whoever asks for something has the replica told what beats have said.
+        // A request makes the core update the replica with the results of coalesced heartbeats.
         let (mode, query, reply) = (ReadMode::Lease, bytes::Bytes::new(), oneshot::channel().0);
         house.input(place, Input::Mail(Mail::Read { group: groups[0], mode, query, reply }));
         house.pass(Duration::from_millis(1));
@@ -61,11 +62,11 @@ fn agree_again() {
         acked = raft.peers().next().expect("one follower").acked;
         assert!(acked <= reset || acked >= agreed, "{acked:?} counts, and the agreement came at {agreed:?}");
     }
-    assert!(acked > agreed, "later beats count");
+    assert!(acked > agreed, "later heartbeats count");
 }
 
 #[test]
-fn only_beats_that_are_sent_after_an_agreement_count() {
+fn only_heartbeats_sent_after_a_coalescing_agreement_count() {
     agree_again();
 }
 

@@ -1,4 +1,4 @@
-//! What one group's greed leaves to the others of its core.
+//! Fairness between a greedy group and the other groups on its core.
 
 use super::rig::{Answer, Rig, config, engines};
 use super::{not_proposed, overload};
@@ -24,11 +24,11 @@ fn answered(rig: &Rig, answers: &[Answer]) -> usize {
 }
 
 #[test]
-fn a_greedy_group_is_passed_by_and_keeps_its_order() {
+fn other_groups_overtake_a_greedy_group_whose_order_is_preserved() {
     let mut rig = rig(CoreConfig { turn_share: 10, ..config() });
     let greedy: Vec<_> = (0..100u8).map(|n| rig.propose(1, &[n])).collect();
     let light = rig.propose(2, b"one");
-    // One turn to record it, one to answer it. Engines are heard in the next.
+    // One turn writes the proposal, and the second turn replies. An engine's result needs a third turn.
     let turns = 2 + usize::from(engines());
     for _ in 0..turns {
         rig.turn();
@@ -45,7 +45,7 @@ fn a_greedy_group_is_passed_by_and_keeps_its_order() {
 }
 
 #[test]
-fn a_greedy_group_leaves_places_to_the_others() {
+fn a_greedy_group_leaves_proposal_slots_for_other_groups() {
     let mut rig = rig(CoreConfig { proposals_max: 90, ..config() });
     rig.hold_disk = true;
     let greedy: Vec<_> = (0..100).map(|_| rig.propose(1, b"x")).collect();
@@ -60,9 +60,9 @@ fn a_greedy_group_leaves_places_to_the_others() {
     assert_eq!((answered(&rig, taken), answered(&rig, &light), rig.load().proposals), (80, 5, 0));
 }
 
-/// While a write is under way there are many turns, and one batch.
+/// While a write is in flight, many turns add to the same batch.
 #[test]
-fn a_greedy_group_has_its_share_of_a_batch_and_no_more() {
+fn a_greedy_group_gets_only_its_share_of_a_batch() {
     let mut rig = rig(CoreConfig { turn_share: 10, ..config() });
     rig.hold_disk = true;
     let greedy: Vec<_> = (0..30).map(|_| rig.propose(1, &[7; 500])).collect();
@@ -82,7 +82,7 @@ fn a_greedy_group_has_its_share_of_a_batch_and_no_more() {
 type End = fn(&mut Rig);
 
 #[test]
-fn whoever_waits_for_a_turn_that_never_comes_is_answered() {
+fn deferred_proposals_get_a_reply_on_timeout_removal_and_shutdown() {
     let ends: [(&str, End); 3] = [
         ("time passes", |rig| rig.pass(Duration::from_millis(1_300))),
         ("the group is removed", |rig| drop(rig.remove_anyway(1))),
@@ -90,7 +90,7 @@ fn whoever_waits_for_a_turn_that_never_comes_is_answered() {
     ];
     for (what, end) in ends {
         let mut rig = rig(CoreConfig { turn_share: 1, ..config() });
-        // Without a turn in between: nine of them wait for the next ones.
+        // No turn runs between these proposals, so nine of them are deferred.
         let answers: Vec<_> = (0..10).map(|_| rig.propose(1, b"x")).collect();
         end(&mut rig);
         rig.settle();
@@ -104,7 +104,7 @@ fn whoever_waits_for_a_turn_that_never_comes_is_answered() {
 }
 
 #[test]
-fn a_failed_group_refuses_what_waits_for_its_turn() {
+fn a_failed_group_rejects_its_deferred_proposals() {
     let mut rig = rig(CoreConfig { turn_share: 1, ..config() });
     drop(rig.propose(1, b"panic"));
     let answers: Vec<_> = (0..10).map(|_| rig.propose(1, b"x")).collect();
@@ -112,9 +112,9 @@ fn a_failed_group_refuses_what_waits_for_its_turn() {
     assert_eq!(answered(&rig, &answers), 10);
 }
 
-/// A member whose disk stands still may need what the others have applied.
+/// A member with a stalled disk may need entries that the other members have already applied.
 #[test]
-fn what_everybody_has_leaves_memory_and_the_rest_in_small_steps() {
+fn fully_replicated_entries_leave_memory_at_once_and_others_gradually() {
     let mut house = House::new(3, 0);
     let group = group_of(0);
     house.create(group);
@@ -125,7 +125,7 @@ fn what_everybody_has_leaves_memory_and_the_rest_in_small_steps() {
         let replica = house.cores[&(leader, CoreId(0))].0.replica(group).expect("here");
         last(house).next().0 - replica.first_in_memory().0
     };
-    assert_eq!(in_memory(&house), 0, "everybody has all");
+    assert_eq!(in_memory(&house), 0, "all members have all entries");
 
     house.stalled = (1..=3).map(|node| (NodeId(node), CoreId(0))).find(|(node, _)| *node != leader);
     while last(&house) < LogIndex(70_000) {
@@ -134,16 +134,16 @@ fn what_everybody_has_leaves_memory_and_the_rest_in_small_steps() {
         }
         let before = in_memory(&house);
         house.pass(Duration::from_millis(5));
-        assert!(in_memory(&house) + 2_000 > before, "no turn drops very many");
+        assert!(in_memory(&house) + 2_000 > before, "no turn evicts many entries at once");
     }
     assert!((65_000..67_000).contains(&in_memory(&house)), "{}", in_memory(&house));
     house.go_on();
     house.pass(Duration::from_secs(2));
-    assert_eq!(in_memory(&house), 0, "everybody has all again");
+    assert_eq!(in_memory(&house), 0, "all members have caught up");
 }
 
 #[test]
-fn the_busiest_groups_are_told() {
+fn the_busiest_groups_are_reported() {
     let mut rig = rig(config());
     for _ in 0..10 {
         drop(rig.propose(2, &[7; 1000]));

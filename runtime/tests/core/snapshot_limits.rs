@@ -152,7 +152,7 @@ fn a_sender_without_a_free_slot_returns_its_reservation_and_asks_again() {
 }
 
 #[test]
-fn the_reservation_of_a_sender_that_has_gone_silent_expires() {
+fn the_reservation_of_a_silent_sender_expires() {
     let mut cluster = one_slot(3);
     cluster.copy(1, 1, 3, KIB);
     cluster.engine(1, 1).get().hung = true;

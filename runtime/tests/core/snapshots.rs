@@ -1,4 +1,4 @@
-//! Logs that begin later, and snapshots that come from a leader, which the test plays.
+//! Log compaction, and snapshots from a leader that the test simulates.
 
 use crate::house::House;
 use crate::rig::{Rig, config};
@@ -32,19 +32,22 @@ fn base(rig: &Rig) -> LogIndex {
 }
 
 #[test]
-fn a_log_is_compacted_by_itself_and_a_restart_has_all_of_it() {
+fn a_log_is_compacted_automatically_and_a_restart_restores_the_full_state() {
     let mut rig = Rig::new(CoreConfig { retain_entries: 10, ..config() });
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
     write(&mut rig, 0, 500);
     let begins = base(&rig);
     let last = rig.status(1).expect("there").last_index;
-    assert!(begins.0 > last.0 - 25 && begins.0 <= last.0 - 10, "it keeps what peers may lack: {begins} of {last}");
+    assert!(
+        begins.0 > last.0 - 25 && begins.0 <= last.0 - 10,
+        "the log retains entries for lagging peers: {begins} of {last}"
+    );
     let before = rig.applied(1);
     rig.restart();
     rig.pass(Duration::from_secs(1));
     assert_eq!(rig.applied(1), before);
-    assert!(base(&rig) >= begins, "what was given up is gone");
+    assert!(base(&rig) >= begins, "compacted entries stay compacted");
     write(&mut rig, 500, 600);
     rig.restart();
     rig.pass(Duration::from_secs(1));
@@ -52,7 +55,7 @@ fn a_log_is_compacted_by_itself_and_a_restart_has_all_of_it() {
 }
 
 #[test]
-fn a_log_is_compacted_by_hand_when_that_is_durable() {
+fn a_manual_compaction_completes_when_it_is_durable() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
     rig.settle();
@@ -73,7 +76,7 @@ fn a_log_is_compacted_by_hand_when_that_is_durable() {
         rig.settle();
         assert_eq!(answer.try_recv(), Ok(Err(error)));
     }
-    // Now the log has a snapshot that goes far enough.
+    // The log now has a snapshot that covers this index.
     rig.hold_disk = true;
     let answer = rig.compact(1, 45);
     rig.settle();
@@ -87,7 +90,7 @@ fn a_log_is_compacted_by_hand_when_that_is_durable() {
 }
 
 #[test]
-fn a_log_is_not_compacted_beyond_what_a_machine_with_a_disk_holds() {
+fn a_log_is_not_compacted_beyond_the_durable_index_of_its_state_machine() {
     let mut rig = Rig::new(CoreConfig { retain_entries: 10, ..config() });
     rig.machines_on_disk();
     rig.create_group(1, 1).expect("a new group");
@@ -100,10 +103,10 @@ fn a_log_is_not_compacted_beyond_what_a_machine_with_a_disk_holds() {
     assert_eq!(answer.try_recv(), Ok(Err(error)));
 }
 
-/// The leader that the test plays: node 2, in term 5, with a snapshot up to index 70.
+/// The leader that the test simulates: node 2, in term 5, with a snapshot up to index 70.
 pub(crate) struct Leader {
     link: LinkId,
-    /// Whom it speaks to. Its configuration has replica 1 there.
+    /// The replica that the leader sends to. The leader's configuration has replica 1 on that node.
     pub(crate) to: ReplicaId,
 }
 
@@ -118,19 +121,19 @@ pub(crate) fn frame(kind: FrameKind, payload: &[u8], write: impl FnOnce(&mut Vec
     out
 }
 
-/// A connection of node 2, which has said who it is.
+/// Accepts a connection from node 2 and completes its handshake.
 pub(crate) fn introduced(rig: &mut Rig, purpose: Purpose) -> LinkId {
     let link = rig.accept();
     rig.bytes(link, &hello(purpose, CoreId(0)));
     link
 }
 
-/// What node 2 says first to a core.
+/// The `Hello` frame that node 2 sends to a core.
 pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
     frame(FrameKind::Hello, &[], |body| Hello { to_core, ..introduction(purpose) }.write(body))
 }
 
-/// The same, and which start of its directory this is; `before`: the names of those before it, the last one last.
+/// Like `hello`, but with a startup number. `before` contains the names of the earlier startups, oldest first.
 pub(crate) fn hello_of_start(number: u64, before: &[u64], boot: u64) -> Vec<u8> {
     let names = before.iter().fold(Names::UNKNOWN, |names, boot| names.and(*boot)).and(boot);
     let payload = Introduction::new(number, names, Default::default()).encode();
@@ -157,7 +160,7 @@ pub(crate) fn introduction(purpose: Purpose) -> Hello {
 
 const TRANSFER: TransferId = TransferId(9);
 
-/// The frames of a snapshot up to index 70 that node 2 sends in term 5: its beginning, a piece, its end.
+/// The frames of a snapshot up to index 70 that node 2 sends in term 5: its start, a chunk and its end.
 pub(crate) fn begin(to: ReplicaId) -> Vec<u8> {
     begin_at(to, LogIndex(70))
 }
@@ -223,7 +226,7 @@ fn applied_index(rig: &mut Rig) -> LogIndex {
 }
 
 #[test]
-fn a_whole_snapshot_takes_the_place_of_machine_and_log() {
+fn a_complete_snapshot_replaces_the_state_machine_and_the_log() {
     for on_disk in [false, true] {
         let mut rig = follower(on_disk);
         let leader = Leader::new(&mut rig);
@@ -237,7 +240,7 @@ fn a_whole_snapshot_takes_the_place_of_machine_and_log() {
 }
 
 #[test]
-fn a_snapshot_that_is_not_whole_changes_nothing() {
+fn an_incomplete_or_corrupt_snapshot_changes_nothing() {
     let mut rig = follower(false);
     let leader = Leader::new(&mut rig);
     leader.begin(&mut rig);
@@ -248,29 +251,29 @@ fn a_snapshot_that_is_not_whole_changes_nothing() {
     leader.begin(&mut rig);
     leader.piece(&mut rig, 5, &BYTES[5..]);
     leader.end(&mut rig, crc32c::crc32c(BYTES));
-    assert_eq!(applied_index(&mut rig), LogIndex(0), "a piece is missing");
+    assert_eq!(applied_index(&mut rig), LogIndex(0), "a chunk is missing");
     leader.begin(&mut rig);
     leader.piece(&mut rig, 100, BYTES);
     leader.end(&mut rig, crc32c::crc32c(BYTES));
-    assert_eq!(applied_index(&mut rig), LogIndex(0), "it does not begin at its beginning");
+    assert_eq!(applied_index(&mut rig), LogIndex(0), "the first chunk has the wrong offset");
     leader.begin(&mut rig);
     leader.piece(&mut rig, 0, &BYTES[..5]);
     rig.restart();
-    assert_eq!((applied_index(&mut rig), base(&rig)), (LogIndex(0), LogIndex(0)), "a restart on the way");
+    assert_eq!((applied_index(&mut rig), base(&rig)), (LogIndex(0), LogIndex(0)), "a restart during the transfer");
     let leader = Leader::new(&mut rig);
     leader.send(&mut rig);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "it begins again");
+    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "the transfer starts again");
 }
 
-/// The power fails when the machine is durable, and the record that resets the log isn't.
+/// The power fails after the state machine is durable, but before the record that resets the log is durable.
 #[test]
-fn a_machine_ahead_of_its_log_goes_on_from_there() {
+fn a_state_machine_ahead_of_its_log_resumes_from_its_own_position() {
     let mut rig = follower(true);
     let leader = Leader::new(&mut rig);
     rig.hold_disk = true;
     leader.send(&mut rig);
     while rig.applied(1).is_empty() {
-        assert!(rig.finish_io(), "first the log is told of its members");
+        assert!(rig.finish_io(), "the membership is recorded in the log first");
         rig.turn();
     }
     rig.restart();
@@ -281,9 +284,10 @@ fn a_machine_ahead_of_its_log_goes_on_from_there() {
     assert_eq!((applied_index(&mut rig), base(&rig)), (LogIndex(70), LogIndex(70)));
 }
 
-/// The same for a machine in memory: nothing of it counts, for the record that names it is lost.
+/// The same failure with an in-memory state machine. The snapshot is discarded, because the record that refers to it is
+/// lost.
 #[test]
-fn a_machine_in_memory_is_what_its_log_says() {
+fn an_in_memory_state_machine_is_rebuilt_only_from_its_log() {
     let mut rig = follower(false);
     let leader = Leader::new(&mut rig);
     rig.hold_disk = true;
@@ -295,7 +299,7 @@ fn a_machine_in_memory_is_what_its_log_says() {
 }
 
 #[test]
-fn a_machine_that_fails_to_take_a_snapshot_stops_its_group() {
+fn a_state_machine_that_fails_to_restore_a_snapshot_stops_its_group() {
     let mut rig = follower(false);
     let leader = Leader::new(&mut rig);
     leader.begin(&mut rig);
@@ -303,7 +307,7 @@ fn a_machine_that_fails_to_take_a_snapshot_stops_its_group() {
     assert_eq!(rig.status(1).expect("there").role, RoleName::Failed);
 }
 
-/// Node 2 takes the connections to it.
+/// Makes node 2 accept the core's connections.
 fn welcome(rig: &mut Rig) {
     rig.takes_dials = true;
     rig.pass(Duration::from_secs(1));
@@ -313,9 +317,10 @@ fn welcome(rig: &mut Rig) {
     }
 }
 
-/// The last word on a snapshot is said again when its sender can be reached. Meanwhile the disk lost what it was about.
+/// The final report on a snapshot is repeated once its sender is reachable. In the meantime, the disk has lost that
+/// snapshot.
 #[test]
-fn a_snapshot_that_was_lost_is_not_there_because_it_was() {
+fn a_lost_snapshot_is_not_reported_as_installed() {
     let mut rig = follower(false);
     let leader = Leader::new(&mut rig);
     leader.send(&mut rig);
@@ -332,7 +337,7 @@ fn a_snapshot_that_was_lost_is_not_there_because_it_was() {
     assert!(damaged > 0);
     rig.bytes(leader.link, &begin_at(leader.to, LogIndex(80)));
     leader.piece(&mut rig, 0, b"broken");
-    rig.restart_group(1).expect("answered").expect("opened with what is left");
+    rig.restart_group(1).expect("answered").expect("the group reopens with the remaining data");
     assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(0), 0), "nothing is left");
     welcome(&mut rig);
     assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(0), 0), "nothing came since");
@@ -340,8 +345,8 @@ fn a_snapshot_that_was_lost_is_not_there_because_it_was() {
     assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "it is sent again");
 }
 
-/// A peer takes a third of what is written, for ever. It got its snapshot in vain, and a log that is kept for it until it has the rest
-/// ends with a full disk.
+/// A peer permanently receives only a third of the writes, so its snapshot does not let it catch up. Retaining the log
+/// for that peer would eventually fill the disk.
 #[test]
 fn a_log_is_not_kept_for_a_peer_that_falls_further_behind() {
     let house = House::configured(3, 0, (Duration::from_millis(20), Duration::from_millis(100)), |config| {

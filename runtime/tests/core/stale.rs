@@ -1,4 +1,4 @@
-//! Reads that accept an old state: within their bound, and never beyond it.
+//! Stale reads, which may return old state within their staleness bound but never beyond it.
 
 use crate::house::{House, Reading};
 use bytes::Bytes;
@@ -21,14 +21,14 @@ fn begin_within(house: &mut House, node: NodeId, staleness_max: Duration) -> Rea
     answer
 }
 
-/// What a read sees that is answered without anybody else.
+/// Returns the index of a read that is served without contacting another node.
 fn read_at_once(house: &mut House, node: NodeId) -> Result<LogIndex, ReadError> {
     let answer = begin(house, node);
     house.pass(Duration::from_millis(1));
     answer.try_recv().expect("answered at once").map(|answer| answer.index)
 }
 
-/// Three nodes, one of which leads; another has just been asked, and knows that it has everything.
+/// Three nodes with a leader, and a follower that has just confirmed that it is up to date.
 fn house() -> (House, NodeId, NodeId, LogIndex) {
     let mut house = House::new(3, 0);
     house.create(GROUP);
@@ -45,7 +45,7 @@ fn house() -> (House, NodeId, NodeId, LogIndex) {
 }
 
 #[test]
-fn a_replica_without_a_leader_answers_until_the_bound_is_reached() {
+fn a_replica_without_a_leader_serves_reads_until_the_bound_is_reached() {
     let (mut house, _, follower, written) = house();
     (1..=3).map(NodeId).filter(|node| *node != follower).for_each(|node| house.kill(node));
     house.pass(BOUND - Duration::from_millis(100));
@@ -54,23 +54,23 @@ fn a_replica_without_a_leader_answers_until_the_bound_is_reached() {
     assert_eq!(read_at_once(&mut house, follower), Err(ReadError::NotLeader { leader: None }));
 }
 
-/// Heartbeats have a connection of their own. They come, and the entries don't.
+/// Heartbeats use a separate connection, so they arrive although the entries do not.
 #[test]
-fn a_replica_that_only_hears_that_its_leader_lives_does_not_take_itself_for_new() {
+fn heartbeats_without_entries_do_not_make_a_replica_fresh() {
     let (mut house, leader, follower, written) = house();
     house.deaf = Some(house.place_of(follower, GROUP));
     let later = house.propose(leader, GROUP);
     house.pass(Duration::from_millis(20));
     assert!(later.try_recv().expect("answered").is_ok(), "the others are a majority");
-    assert_eq!(read_at_once(&mut house, follower), Ok(written), "it may be that old");
+    assert_eq!(read_at_once(&mut house, follower), Ok(written), "the state is within the bound");
     house.pass(BOUND);
     let late = begin(&mut house, follower);
     house.pass(Duration::from_secs(2));
-    assert!(late.try_recv().expect("answered").is_err(), "it lacks what is older");
+    assert!(late.try_recv().expect("answered").is_err(), "the replica lacks entries older than the bound");
 }
 
 #[test]
-fn whoever_is_read_all_the_time_asks_before_anybody_has_to_wait() {
+fn continuous_reads_refresh_the_confirmation_before_any_read_must_wait() {
     let (mut house, leader, follower, mut written) = house();
     for _ in 0..50 {
         let proposed = house.propose(leader, GROUP);
@@ -81,10 +81,10 @@ fn whoever_is_read_all_the_time_asks_before_anybody_has_to_wait() {
     }
 }
 
-/// The leader says what is committed by now, and the entries are not here yet: this node's disk stands still, or the leader
-/// ends just then. What the state lacks is no older than the bound.
+/// The leader reports a commit index whose entries the follower has not applied, because its disk is stalled or the
+/// leader stops at that moment. The missing entries are more recent than the bound.
 #[test]
-fn whoever_has_everything_that_counts_waits_for_nothing_newer() {
+fn a_read_does_not_wait_for_entries_newer_than_its_bound() {
     let (mut house, leader, follower, written) = house();
     house.stalled = Some(house.place_of(follower, GROUP));
     let later = house.propose(leader, GROUP);
@@ -97,20 +97,21 @@ fn whoever_has_everything_that_counts_waits_for_nothing_newer() {
     house.pass(BOUND / 4);
     let late = begin(&mut house, follower);
     house.pass(Duration::from_millis(10));
-    assert!(late.try_recv().is_err(), "now it does count");
+    assert!(late.try_recv().is_err(), "the missing entry is now older than the bound");
     house.go_on();
     house.pass(Duration::from_millis(10));
     assert!(late.try_recv().expect("answered").expect("served").index > written);
 }
 
-/// Some accept nothing that is older than a moment, and ask the leader all the time. Its answers serve the others, too.
+/// Some readers accept no staleness, and constantly ask the leader for confirmation. The leader's replies must also
+/// benefit the other readers.
 #[test]
-fn readers_in_a_hurry_keep_nobody_from_learning_what_is_committed() {
+fn readers_with_a_zero_bound_do_not_starve_other_readers_of_confirmations() {
     let (mut house, leader, follower, written) = house();
     house.pass(BOUND);
     let (from, to) = (house.place_of(leader, GROUP), house.place_of(follower, GROUP));
     for _ in 0..50 {
-        // The answer to the last one has yet to come.
+        // The reply to the previous read is still in flight.
         let _answer = begin_within(&mut house, follower, Duration::ZERO);
         house.catch_up(from, to, false);
         house.delays.begin(from, to, false);

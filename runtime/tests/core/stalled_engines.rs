@@ -90,7 +90,7 @@ impl DerefMut for Cluster {
 }
 
 impl Cluster {
-    /// A group on all nodes that node 1 leads, and should lead.
+    /// A group on all nodes, with node 1 as its current and preferred leader.
     fn new(nodes: u64) -> Cluster {
         let mut cluster = Cluster::without_group(nodes, |_| {});
         cluster.create(nodes);
@@ -163,7 +163,7 @@ impl Cluster {
         answer
     }
 
-    /// Sends a request that is answered within a few milliseconds.
+    /// Sends a request that completes within a few milliseconds.
     fn call<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> T {
         let answer = self.ask(node, mail);
         self.run(5);
@@ -576,7 +576,7 @@ fn readers_and_member_events_do_not_run_ahead_of_the_engine() {
 }
 
 #[test]
-fn a_write_is_answered_before_a_read_that_was_given_to_the_engine_with_it() {
+fn a_write_completes_before_a_read_that_was_queued_with_it() {
     let mut cluster = Cluster::new(1);
     cluster.hang(&[ONE]);
     cluster.write(ONE);

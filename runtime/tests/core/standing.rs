@@ -1,5 +1,5 @@
-//! Groups that could go on and stood still, or went on without what they had. Each rule that keeps one from it has a test here, and
-//! a planted bug that the test finds.
+//! Progress guarantees: cases in which a group could stall needlessly or continue without its data. Each rule that
+//! prevents such a case has a test here, and a planted bug that the test finds.
 
 use crate::house::House;
 use crate::nodes::group_of;
@@ -25,7 +25,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const TIMES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(100));
-/// Of the machines of a house. Its logs keep a hundred entries.
+/// The size of each snapshot in the cluster, whose logs retain a hundred entries.
 const SNAPSHOT_BYTES: usize = 4_000;
 
 fn member(replica: u64, node: u64) -> Member {
@@ -40,7 +40,7 @@ fn last(house: &House, node: NodeId, group: GroupId) -> u64 {
     raft(house, node, group).map_or(0, |raft| raft.last().index.0)
 }
 
-/// Writes to a group, one command a millisecond. Says how many were applied.
+/// Writes one command per millisecond to a group, and returns how many were applied.
 pub(crate) fn write(house: &mut House, group: GroupId, count: usize) -> usize {
     let mut answers = Vec::new();
     for _ in 0..count {
@@ -65,7 +65,7 @@ fn change(
     changed.try_recv().expect("answered")
 }
 
-/// A group of three: who leads, and the others.
+/// Creates a group of three. The returned nodes are the leader and then the followers.
 pub(crate) fn a_group(handovers_per_second: u32) -> (House, GroupId, [NodeId; 3]) {
     a_group_on(0, handovers_per_second)
 }
@@ -84,7 +84,8 @@ pub(crate) fn a_group_in(mut house: House, core: u16) -> (House, GroupId, [NodeI
     (house, group, [leader, others[0], others[1]])
 }
 
-/// The same; the second is away and lacks what the others' logs have given up. From now on snapshots take so many milliseconds.
+/// Like `a_group`, but the second node is down and needs entries that the others have compacted. From now on, each
+/// snapshot takes `snapshot_millis` milliseconds.
 fn one_lags(snapshot_millis: usize) -> (House, GroupId, [NodeId; 3]) {
     lag(a_group(0), snapshot_millis)
 }
@@ -102,8 +103,8 @@ pub(crate) fn lag(
     (house, group, nodes)
 }
 
-/// Two of three live and hear each other, and one of them needs a snapshot. It takes as long as ten election time-outs; a leader that steps
-/// down meanwhile, because it commits nothing, would have to begin it anew.
+/// Two of three nodes are up and connected, and one of them needs a snapshot that takes ten election timeouts. If the
+/// leader stepped down because it commits nothing, the transfer would have to start again.
 fn a_majority_waits_for_a_snapshot() {
     let (mut house, group, [_, away, third]) = one_lags(2_000);
     house.start(away);
@@ -117,13 +118,13 @@ fn a_majority_waits_for_a_snapshot() {
             house.leader(group)
         );
     }
-    assert_eq!(house.leader(group), leader, "nobody else could do better");
+    assert_eq!(house.leader(group), leader, "the leader has not changed");
 }
 
-/// While a snapshot is on its way as much is written as the log keeps, ten times over.
+/// During a snapshot transfer, the group writes ten times as many entries as its log retains.
 fn a_log_keeps_what_comes_behind_a_snapshot() {
     let (mut house, group, [leader, away, _]) = one_lags(1_000);
-    // A log is cut at once where the machine has all of it.
+    // The log is compacted immediately if the state machine is durable.
     house.pictures.durable.store(true, Ordering::Relaxed);
     house.start(away);
     assert!(write(&mut house, group, 2_500) > 2_490);
@@ -134,11 +135,11 @@ fn a_log_keeps_what_comes_behind_a_snapshot() {
     house.pass(Duration::from_secs(11));
     write(&mut house, group, 10);
     let base = raft(&house, leader, group).expect("it leads").base().position.index.0;
-    assert!(base + 300 > all, "the log is cut when nobody needs it: it begins at {base} of {all}");
+    assert!(base + 300 > all, "the log is compacted once no peer needs it: it starts at {base} of {all}");
 }
 
-/// A follower waits for a snapshot when its group stands still to move to another core of the leader's node, whose log fails. Says whether
-/// the move was given up then, if it began so many turns before.
+/// A follower waits for a snapshot while the leader pauses to move to another core, whose log then fails. The move
+/// starts `turns` turns before the failure. Returns whether the move was aborted during the pause.
 fn give_up_a_move(turns: usize) -> bool {
     let (mut house, group, [leader, away, _]) = one_lags(0);
     let (home, other) = ((leader, CoreId(0)), (leader, CoreId(1)));
@@ -155,7 +156,7 @@ fn give_up_a_move(turns: usize) -> bool {
         house.turn(home);
         house.turn(other);
     }
-    // What was written last takes the disk a moment.
+    // Stall the disk, so that the last write stays in flight.
     house.stalled = Some(home);
     let _written = house.propose(leader, group);
     house.turn(home);
@@ -171,21 +172,21 @@ fn give_up_a_move(turns: usize) -> bool {
     }
     house.start(away);
     house.pass(Duration::from_secs(3));
-    assert_eq!(last(&house, away, group), last(&house, leader, group), "nobody sends it a snapshot");
+    assert_eq!(last(&house, away, group), last(&house, leader, group), "the follower received no snapshot");
     true
 }
 
 fn a_follower_waits_through_a_move_that_is_given_up() {
     let tried = (0..12).filter(|turns| give_up_a_move(*turns)).count();
-    assert!(tried > 0, "no move was given up while its group stood still");
+    assert!(tried > 0, "no move was aborted while its group was paused");
 }
 
-/// A node is back, and hears its leader before it can answer.
+/// A restarted node receives from its leader before it can send replies.
 fn what_was_said_of_a_snapshot_is_said_again() {
-    // The first cores of two nodes meet before the others do.
+    // The first cores of two nodes connect before the other cores do.
     for core in [0, 1] {
         let (mut house, group, [leader, away, _]) = lag(a_group_on(core, 0), 0);
-        // More than may be on its way before anybody answers.
+        // The snapshot is larger than the window of unacknowledged data.
         house.pictures.bytes.store(100_000, Ordering::Relaxed);
         house.no_way = Some((away, leader));
         house.start(away);
@@ -196,12 +197,13 @@ fn what_was_said_of_a_snapshot_is_said_again() {
     }
 }
 
-/// Of two groups of a core one snapshot is sent at a time. The last word about the first is lost, and the second waits for it.
+/// A core sends the snapshots of two groups one at a time. The final report on the first snapshot is lost, and the
+/// second snapshot waits for that report.
 fn the_last_word_on_a_snapshot_is_said_again() {
     let configure = |config: &mut CoreConfig| (config.retain_entries, config.snapshots_max) = (100, 1);
     let mut house = House::configured(3, 0, TIMES, configure);
     house.pictures.bytes.store(SNAPSHOT_BYTES, Ordering::Relaxed);
-    // The first cores of two nodes meet before the others do.
+    // The first cores of two nodes connect before the other cores do.
     let groups = [1, 2].map(|nth| (1..).map(GroupId).filter(|&g| core_of(g, 2) == CoreId(1)).nth(nth).expect("many"));
     groups.into_iter().for_each(|group| house.create(group));
     house.pass(Duration::from_millis(500));
@@ -226,7 +228,7 @@ fn the_last_word_on_a_snapshot_is_said_again() {
     }
 }
 
-/// The machine has no snapshot to give at the moment that a peer needs one, nor when its log has grown too long.
+/// The state machine returns no snapshot when a peer needs one, and again when its log has grown too long.
 fn a_machine_is_asked_again_for_a_snapshot() {
     let (mut house, group, [leader, away, _]) = one_lags(0);
     house.pictures.refused.store(1, Ordering::Relaxed);
@@ -238,7 +240,7 @@ fn a_machine_is_asked_again_for_a_snapshot() {
     write(&mut house, group, 1_500);
     let (base, all) =
         (raft(&house, leader, group).expect("it leads").base().position.index.0, last(&house, leader, group));
-    assert!(base + 700 > all, "the log is never compacted: it begins at {base} of {all}");
+    assert!(base + 700 > all, "the log is never compacted: it starts at {base} of {all}");
 }
 
 /// A replica rejects every snapshot, so the leader backs off between its attempts.
@@ -254,7 +256,7 @@ fn a_peer_that_takes_no_snapshot_is_seldom_offered_one() {
     assert!((1..8).contains(&attempts), "{attempts} attempts in ten seconds in which nothing was written");
 }
 
-/// The group's machine panics on that node.
+/// Makes the group's state machine panic on a node.
 fn fail(house: &mut House, node: NodeId, group: GroupId) {
     house.fails[&node].store(true, Ordering::Relaxed);
     let (mode, query, reply) = (ReadMode::Follower, Bytes::new(), oneshot::channel().0);
@@ -263,7 +265,8 @@ fn fail(house: &mut House, node: NodeId, group: GroupId) {
     assert!(raft(house, node, group).is_none(), "it failed there");
 }
 
-/// The only other voter is to be replaced by another replica on its node, which can hold only one of them, and both are needed.
+/// A change would replace the only other voter with a new replica on the same node. The joint configuration needs both
+/// replicas, but a node can host only one replica per group.
 fn a_change_that_needs_two_replicas_on_a_node_is_refused() {
     let mut house = House::new(2, 0);
     let group = group_of(0);
@@ -275,10 +278,11 @@ fn a_change_that_needs_two_replicas_on_a_node_is_refused() {
     let refused = change(&mut house, leader, group, changes);
     let why = NotChanged::Configuration(ConfigurationError::NodeTwice(NodeId(other)));
     assert_eq!(refused, Err(ChangeError::NotChanged(why)));
-    assert!(write(&mut house, group, 10) > 0, "the group goes on");
+    assert!(write(&mut house, group, 10) > 0, "the group keeps serving");
 }
 
-/// Ten groups have lost their majority with as much uncommitted as they may have: more than the core keeps in memory.
+/// Ten groups have lost their majority while they hold the maximum amount of uncommitted data. In total, that exceeds
+/// the core's log memory.
 fn groups_without_a_majority_leave_room_for_others() {
     let mut house = House::configured(3, 0, TIMES, |config| config.log_bytes_max = 100_000);
     let groups: Vec<GroupId> = (1..).map(GroupId).filter(|&group| core_of(group, 2) == CoreId(0)).take(11).collect();
@@ -310,17 +314,17 @@ fn groups_without_a_majority_leave_room_for_others() {
     house.pass(Duration::from_millis(50));
     let written = written.try_recv().expect("answered");
     assert!(written.is_ok(), "two of its three replicas live: {written:?}");
-    // They have what was proposed, on disk, and commit it when they can.
+    // The groups keep the proposals on disk, and commit them once they have a majority again.
     house.start(NodeId(2));
     house.pass(Duration::from_secs(2));
     for &group in others {
         let raft = raft(&house, NodeId(2), group).expect("it is up");
         assert!(raft.commit() == raft.last().index && raft.applied() == raft.commit(), "{raft:?}");
-        assert!(raft.last().index >= LogIndex(3), "what was proposed is gone");
+        assert!(raft.last().index >= LogIndex(3), "the proposals were lost");
     }
 }
 
-/// Beginning and piece of a snapshot that node 2 sends, which leads that term.
+/// Sends the start of a snapshot from node 2, which leads in the given term.
 fn begin(rig: &mut Rig, link: LinkId, transfer: TransferId, at: (u64, u64), members: &[u64]) {
     let configuration = Configuration::new(members.iter().map(|&n| member(n, n)).collect()).expect("distinct nodes");
     let position = LogPosition { index: LogIndex(at.0), term: Term(at.1) };
@@ -340,7 +344,8 @@ fn end(rig: &mut Rig, link: LinkId, transfer: TransferId, whole: &[u8]) {
     rig.bytes(link, &frame(FrameKind::SnapshotEnd, &[], |body| end.write(body)));
 }
 
-/// The leader of term 4 has not heard of its end, and begins to send a snapshot while that of term 5 does.
+/// The leader of term 4 does not know that it was deposed, and starts to send a snapshot while the leader of term 5 is
+/// sending one.
 fn an_earlier_leader_ends_no_snapshot() {
     let mut rig = Rig::new(config());
     rig.create_group_with(1, &[1, 2]).expect("a new group");
@@ -357,8 +362,8 @@ fn an_earlier_leader_ends_no_snapshot() {
     }
 }
 
-/// The power fails when a machine holds its snapshot, and its log says nothing of that yet. Meanwhile others have become members, and the
-/// machine tells its position alone.
+/// The power fails after a state machine has installed a snapshot, but before the log records that. The snapshot
+/// contains new members, and the state machine reports only its position.
 fn a_replica_goes_by_the_members_of_its_snapshot() {
     let mut rig = Rig::new(config());
     rig.machines_on_disk();
@@ -386,9 +391,10 @@ fn a_replica_goes_by_the_members_of_its_snapshot() {
     }
 }
 
-/// A machine keeps the position of its last command, and the members that it was told last: those of a change with nothing behind it.
+/// A state machine stores the position of its last command and the latest membership. That membership comes from a
+/// change after the last command.
 #[test]
-fn a_node_starts_after_a_change_of_members_with_nothing_behind_it() {
+fn a_node_starts_when_its_last_entry_is_a_membership_change() {
     let mut rig = Rig::new(config());
     rig.machines_on_disk();
     rig.create_group_with(1, &[1, 2]).expect("a new group");
@@ -400,7 +406,7 @@ fn a_node_starts_after_a_change_of_members_with_nothing_behind_it() {
     assert_eq!(rig.status(1).expect("there").applied_index, LogIndex(70));
 }
 
-/// A group is removed, and the end of its machine panics.
+/// A group is removed, and its state machine panics when it is dropped.
 fn a_machine_that_panics_at_its_end_stops_nobody() {
     let mut rig = Rig::new(config());
     rig.create_group(1, 1).expect("a new group");
@@ -409,13 +415,14 @@ fn a_machine_that_panics_at_its_end_stops_nobody() {
     rig.settle();
     assert_eq!(removed.try_recv().expect("answered"), Ok(()));
     rig.create_group(2, 1).expect("in its place");
-    // That one was destroyed. This one is only dropped, with its core.
+    // The first state machine was destroyed. The second is only dropped, together with its core.
     rig.a_machine_ends_badly();
     rig.restart();
     assert_eq!(rig.core().replicas().count(), 1);
 }
 
-/// A group moves to a core whose disk hangs so many turns after that began. Says whether it stood still then.
+/// A group moves to a core whose disk hangs `turns` turns after the move starts. Returns whether the group was paused
+/// at that time.
 fn move_to_a_disk_that_hangs(turns: usize) -> bool {
     let mut house = House::new(1, 0);
     let (group, home, other) = (group_of(0), (NodeId(1), CoreId(0)), (NodeId(1), CoreId(1)));
@@ -440,21 +447,22 @@ fn move_to_a_disk_that_hangs(turns: usize) -> bool {
     assert_eq!(unhealthy.try_recv(), Ok(Ok(Vec::new())), "nothing is wrong with a group that moves");
     house.pass(Duration::from_millis(1_100));
     let silent = waiting.iter().filter(|answer| answer.try_recv() == Err(oneshot::TryRecvError::Empty)).count();
-    assert_eq!(silent, 0, "of {} proposals have no answer, {turns} turns after the move began", waiting.len());
+    assert_eq!(silent, 0, "of {} proposals have no reply, {turns} turns after the move started", waiting.len());
     house.go_on();
     house.pass(Duration::from_millis(50));
     assert_eq!(moved.try_recv(), Ok(Ok(())), "it gets there as soon as it can");
-    assert!(write(&mut house, group, 5) > 0, "and goes on");
+    assert!(write(&mut house, group, 5) > 0, "the group resumes serving");
     stands_still
 }
 
-/// Whoever wants something of a group on its way is told within the time that a proposal may take.
+/// A request to a moving group gets a reply within the proposal timeout.
 fn whoever_waits_for_a_group_on_its_way_is_told() {
     let stood_still = (0..12).filter(|turns| move_to_a_disk_that_hangs(*turns)).count();
-    assert!(stood_still > 0, "the disk never hung while the group stood still");
+    assert!(stood_still > 0, "the disk never hung while the group was paused");
 }
 
-/// The answers to all questions that a core may have asked: these are the ids that the group had.
+/// Replies to every replacement request that the core may have sent, with the highest replica id that the group has
+/// had.
 pub(crate) fn tell_highest(rig: &mut Rig, link: LinkId, highest: u64) {
     highest_said(highest).for_each(|answer| rig.bytes(link, &answer));
 }
@@ -466,8 +474,8 @@ pub(crate) fn highest_said(highest: u64) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// The group has had replicas 1 to 3. That of this node was lost, and 4 was made in its place; then the disk lost that, too, before the
-/// group knew of it.
+/// The group has had replicas 1 to 3. This node's replica was lost, and replica 4 was created to replace it. The disk
+/// then also loses replica 4, before the group has learned of it.
 fn a_replacement_that_is_lost_is_replaced() {
     let mut rig = Rig::new(config());
     let content = |rig: &Rig| {
@@ -488,14 +496,14 @@ fn a_replacement_that_is_lost_is_replaced() {
         }
     }
     rig.restart();
-    assert_eq!(rig.status(1).expect("there").replica, ReplicaId(4), "something is known of it");
+    assert_eq!(rig.status(1).expect("there").replica, ReplicaId(4), "the log still has a record of the replica");
     let link = introduced(&mut rig, Purpose::Messages);
     rig.pass(Duration::from_millis(300));
     tell_highest(&mut rig, link, 3);
     assert_eq!(rig.status(1).expect("there").replica, ReplicaId(5));
 }
 
-/// A machine locks its files for as long as it is open.
+/// A state machine locks its files for as long as it is open.
 fn a_replica_is_replaced_whose_machine_locks_its_files() {
     let mut rig = Rig::new(config());
     rig.machines_lock();
@@ -509,20 +517,21 @@ fn a_replica_is_replaced_whose_machine_locks_its_files() {
     rig.join_group(1, 7).expect("it comes back, with the same files");
 }
 
-/// The node that should lead a group is well, but its replica has failed.
+/// The preferred leader's node is healthy, but its replica has failed.
 fn a_group_is_not_handed_to_a_replica_that_failed() {
     let (mut house, group, [first, next, _]) = a_group(100);
     house.transfer(first, group, next);
     house.pass(Duration::from_millis(100));
     assert_eq!(house.leader(group).map(|(node, _)| node), Some(next));
     fail(&mut house, first, group);
-    // What doesn't rest is handed over after thirty election time-outs.
+    // A group that is never idle is transferred after thirty election timeouts.
     house.pass(Duration::from_secs(10));
     let failed = house.cores[&(next, core_of(group, 2))].0.counters().handovers_failed;
     assert_eq!((failed, house.leader(group).map(|(node, _)| node)), (0, Some(next)));
 }
 
-/// A member is removed while its node is down: nobody speaks to it any more. After `patience` it knows.
+/// A member is removed while its node is down, so no leader contacts it again. It must learn of its removal within
+/// `patience`.
 fn missed_its_removal(demoted: &[NodeId], patience: Duration) {
     let (mut house, group, [leader, away, _]) = a_group(0);
     for node in demoted {
@@ -530,7 +539,7 @@ fn missed_its_removal(demoted: &[NodeId], patience: Duration) {
     }
     house.kill(away);
     let removal = vec![MemberChange::Remove(ReplicaId(away.0))];
-    change(&mut house, leader, group, removal).expect("two of three live");
+    change(&mut house, leader, group, removal).expect("two of three nodes are up");
     house.start(away);
     house.pass(patience);
     let (reply, removed) = oneshot::channel();
@@ -543,16 +552,17 @@ fn a_replica_that_missed_its_removal_can_be_removed() {
     missed_its_removal(&[], Duration::from_secs(1));
 }
 
-/// It never campaigns, so it has no other reason to ask.
+/// A learner never campaigns, so it has no other reason to contact the members.
 fn a_learner_that_missed_its_removal_can_be_removed() {
     let (_, _, [_, away, other]) = a_group(0);
-    // Only a later change shows after a restart that its own is committed. Until then it would campaign.
+    // After a restart, only a later change proves that the learner's own demotion is committed. Without that proof, it
+    // would campaign.
     missed_its_removal(&[away, other], Duration::from_secs(5));
 }
 
 macro_rules! tests {
     ($($check:ident finds $bug:ident,)+) => {
-        /// Each rule is missed when it is left out. Alone in its process: `scripts/bugs.sh`.
+        /// Checks that a test fails when its rule is removed. `scripts/bugs.sh` runs this in a separate process.
         #[cfg(raftyard_planted)]
         #[test]
         fn planted_bugs_of_cores_are_found_where_groups_stand_still() {

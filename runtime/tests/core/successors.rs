@@ -1,4 +1,4 @@
-//! To whom a draining node hands its groups when the other members differ.
+//! How a draining node chooses a successor when the other members differ.
 
 use crate::house::House;
 use raftyard_raft::{GroupId, NodeId};
@@ -24,7 +24,7 @@ fn drain(house: &mut House, node: NodeId) {
 }
 
 #[test]
-fn a_member_that_has_everything_goes_before_one_that_lags() {
+fn an_up_to_date_member_is_preferred_to_a_lagging_member() {
     for slow in 0..2 {
         let (mut house, leader, followers) = cluster();
         house.stalled = Some(house.place_of(followers[slow], GROUP));
@@ -58,7 +58,7 @@ fn a_group_does_not_bounce_between_a_draining_node_and_a_witness() {
 }
 
 #[test]
-fn a_draining_node_with_the_longest_log_holds_up_no_election() {
+fn a_draining_node_with_the_longest_log_does_not_delay_an_election() {
     let (mut house, leader, followers) = cluster();
     drain(&mut house, followers[0]);
     house.deaf = Some(house.place_of(followers[1], GROUP));

@@ -1,4 +1,4 @@
-//! Questions about all groups of a core.
+//! Status queries that cover all groups of a core.
 
 use super::rig::{Rig, config};
 use crate::house::House;
@@ -22,10 +22,10 @@ fn many() -> Rig {
 }
 
 #[test]
-fn every_group_is_told_of_once_and_removed_ones_are_not() {
+fn a_status_query_lists_each_group_once_and_omits_removed_groups() {
     let mut rig = many();
     drop(rig.remove_anyway(17));
-    // Also while the disk stands still: that is when somebody asks.
+    // The query must also work while the disk is stalled, because that is when operators need it.
     rig.hold_disk = true;
     let answer = rig.survey(Only::Everybody);
     rig.settle();
@@ -36,13 +36,13 @@ fn every_group_is_told_of_once_and_removed_ones_are_not() {
 }
 
 #[test]
-fn those_that_ail_are_found_among_many() {
+fn unhealthy_groups_are_found_among_many_healthy_groups() {
     let mut rig = many();
     let healthy = rig.survey(Only::Unhealthy);
     rig.settle();
     assert_eq!(healthy.try_recv().expect("answered"), Ok(Vec::new()));
     drop(rig.propose(2_900, b"panic"));
-    // Its other voter never lived, so nobody leads it.
+    // The other voter never starts, so this group has no leader.
     rig.create_group_with(GROUPS + 1, &[1, 2]).expect("a new group");
     rig.settle();
     let ailing = rig.survey(Only::Unhealthy);
@@ -53,7 +53,7 @@ fn those_that_ail_are_found_among_many() {
 }
 
 #[test]
-fn too_many_questions_at_once_are_refused() {
+fn excess_concurrent_status_queries_are_rejected() {
     let mut rig = many();
     let answers: Vec<_> = (0..20).map(|_| rig.survey(Only::Everybody)).collect();
     rig.settle();
@@ -63,15 +63,15 @@ fn too_many_questions_at_once_are_refused() {
     assert_eq!((answers.iter().filter(|answer| answer.is_ok()).count(), refused), (16, 4));
 }
 
-/// It lacks entries that the others' logs have given up, and its snapshot takes a while.
+/// The member needs entries that the others have compacted, and its snapshot takes a while.
 #[test]
-fn a_member_that_needs_a_snapshot_is_named_until_it_has_it() {
+fn a_member_is_reported_as_pending_until_it_has_its_snapshot() {
     let (mut house, group, [leader, away, _]) = lag(a_group(0), 1_000);
     let unhealthy = |house: &mut House| {
         let (reply, answer) = oneshot::channel();
         house.input(house.place_of(leader, group), Input::Mail(Mail::StatusQuery { only: Only::Unhealthy, reply }));
         house.pass(Duration::from_millis(1));
-        answer.try_recv().expect("answered in its turn").expect("told")
+        answer.try_recv().expect("the reply arrives in the same turn").expect("told")
     };
     house.start(away);
     house.pass(Duration::from_millis(500));

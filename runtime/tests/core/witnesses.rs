@@ -1,4 +1,4 @@
-//! Members without data: who leads beside them, and what becomes of one that is to have the data after all.
+//! Witnesses: leadership in groups that have them, and the conversion of a witness into an ordinary member.
 
 use crate::house::House;
 use crate::rig::{Rig, config};
@@ -57,7 +57,7 @@ fn a_group_that_is_never_idle_is_not_handed_to_its_witness() {
         }
         leader(&house)
     };
-    // A busy group is handed over after thirty. It may go once to the other member with data.
+    // A busy group is transferred after thirty timeouts. It may move once to the other member with data.
     let settled = write(35);
     assert_eq!(write(35), settled);
 }
@@ -71,7 +71,7 @@ fn two_witnesses_do_not_hand_a_group_to_each_other() {
         house.transfer(leader(&house).0, GROUP, node);
         house.pass(TIMEOUT * 2);
     }
-    // Whom a witness chooses depends on the time.
+    // A witness's choice of successor depends on the time.
     for _ in 0..8 {
         let (node, term) = leader(&house);
         house.transfer(node, GROUP, NodeId(1));
@@ -86,7 +86,7 @@ fn two_witnesses_do_not_hand_a_group_to_each_other() {
 }
 
 #[test]
-fn a_preferred_leader_leads_as_soon_as_it_is_a_witness_no_more() {
+fn a_preferred_leader_takes_over_once_it_is_no_longer_a_witness() {
     let mut house = house(3, &[3], 3);
     house.pass(TIMEOUT * 15);
     let before = leader(&house);
@@ -98,10 +98,10 @@ fn a_preferred_leader_leads_as_soon_as_it_is_a_witness_no_more() {
     assert_eq!(leader(&house).0, NodeId(3));
 }
 
-/// The power fails when the members of a snapshot are recorded, and the log doesn't begin after it yet. A state machine in memory
-/// must not take that record for a snapshot of itself.
+/// The power fails after a snapshot's membership is recorded, but before the log is reset to the snapshot. An in-memory
+/// state machine must not mistake that record for a snapshot of its state.
 #[test]
-fn a_witness_that_went_down_amid_a_snapshot_gets_the_data_when_it_is_one_no_more() {
+fn a_witness_that_crashed_during_a_snapshot_gets_the_data_after_conversion() {
     for joins in [false, true] {
         let mut rig = Rig::new(config());
         rig.restart_with(witness());

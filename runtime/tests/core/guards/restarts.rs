@@ -47,7 +47,7 @@ impl StateMachine for PanicsOnRead {
     }
 }
 
-/// A leader's lease may rest on a promise that the replica gave just before it failed.
+/// A leader's lease may depend on a promise that the replica gave just before it failed.
 #[test]
 fn restarted_replica_keeps_its_promise_for_an_election_timeout_if_leases_are_enabled() {
     let mut config = config();
