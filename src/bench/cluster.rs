@@ -14,73 +14,74 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Creations and status questions under way at a time: enough to fill a core's batches, below any mailbox.
+/// Maximum number of creations and status queries in flight. This is enough to fill a core's batches, but fits in any
+/// mailbox.
 const UNDER_WAY_MAX: usize = 256;
-/// How long groups may take to elect, beyond which something is wrong.
+/// Maximum time to wait for all groups to elect a leader.
 const LEADERS_WITHIN: Duration = Duration::from_secs(60);
-/// Pause between two looks at groups that have no leader yet, or replicas that are behind.
+/// The polling interval while groups have no leader or replicas are lagging.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// The nodes, and a handle to every replica.
 pub(super) struct Cluster {
     nodes: Vec<Node>,
     groups: u32,
-    /// By node, then by group.
+    /// Indexed by node, then by group.
     handles: Vec<GroupHandle>,
 }
 
 impl Drop for Cluster {
-    /// The nodes have ended before their directories are removed, also after a run that failed.
+    /// Stops the nodes before their directories are removed, even after a failed run.
     fn drop(&mut self) {
         self.nodes.drain(..).for_each(|node| drop(node.shutdown()));
     }
 }
 
-/// Why a cluster doesn't serve.
+/// The reason why the cluster cannot serve.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
-    /// No run of free ports.
+    /// No range of consecutive free ports was found.
     #[error("no free ports on 127.0.0.1: {0}")]
     Ports(std::io::Error),
-    /// No certificates.
+    /// The certificates could not be created.
     #[cfg(feature = "serve")]
     #[error("--tls: {0}")]
     Certificates(#[from] crate::serve::tls::certs::CertsError),
-    /// A node refused to start.
+    /// A node failed to start.
     #[error("node {node} failed to start: {source}")]
     Open {
-        /// Which.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: OpenError,
     },
     /// A group was not created.
     #[error("cannot create group {group} on node {node}: {source}")]
     Create {
-        /// Which group.
+        /// The group.
         group: GroupId,
-        /// Where.
+        /// The node.
         node: NodeId,
-        /// Why.
+        /// The cause.
         source: CreateGroupError,
     },
-    /// Groups without a leader.
+    /// Some groups did not elect a leader in time.
     #[error("{leaderless} of {groups} groups have no leader after {} s", LEADERS_WITHIN.as_secs())]
     NoLeader {
-        /// How many have none.
+        /// The number of groups without a leader.
         leaderless: usize,
-        /// Of how many.
+        /// The total number of groups.
         groups: u32,
     },
-    /// A node lost a core.
+    /// A core stopped unexpectedly.
     #[error("node {node}: {source}")]
     CoreLost {
-        /// Which.
+        /// The core's node.
         node: NodeId,
-        /// What was lost.
+        /// The cause.
         source: CoreLost,
     },
-    /// A signal came.
+    /// The process received a signal.
     #[error("interrupted")]
     Interrupted,
 }
@@ -136,8 +137,9 @@ impl Cluster {
         Ok(Cluster { nodes, groups: args.groups, handles })
     }
 
-    /// Creates every group on every node. The preferred leaders, spread evenly, come last: they campaign at once, and
-    /// then everybody who can vote is there. A few groups at a time, or the other replicas would time out and campaign first.
+    /// Creates every group on every node. The preferred leaders are spread evenly and are created last, because they
+    /// campaign immediately and the other voters must exist by then. The groups are created in small batches, so that
+    /// the other replicas do not time out and campaign first.
     pub(super) fn create_groups(&self, progress: &mut Progress, interrupt: &Interrupt) -> Result<(), ClusterError> {
         progress.phase("creating groups", self.groups.into());
         for first in (0..self.groups).step_by(UNDER_WAY_MAX) {
@@ -189,7 +191,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until every group has a leader; who it is, by group, counted from 0.
+    /// Waits until every group has a leader. Returns the zero-based node index of each group's leader.
     pub(super) fn wait_for_leaders(
         &self,
         progress: &mut Progress,
@@ -222,15 +224,14 @@ impl Cluster {
         }
     }
 
-    /// The replica of a group on a node, both counted from 0.
+    /// Returns the handle of a group's replica on a node. Both indexes are zero-based.
     pub(super) fn handle(&self, node: u16, group: u32) -> &GroupHandle {
         &self.handles[usize::from(node) * self.groups as usize + group as usize]
     }
 
-    /// Waits until every replica has applied its whole log, and all logs of a group are equally long. Only then can
-    /// nothing more come: commands are in a log, and may be applied, long after their callers were told that the outcome
-    /// is unknown. Gives up when nobody has applied anything for `patience`. What they applied is for the verification to
-    /// judge.
+    /// Waits until every replica has applied its whole log, and all logs of a group have the same length. Only then is
+    /// the state final, because a command may be applied long after its caller got an unknown outcome. Stops waiting if
+    /// no replica has applied anything for `patience`. The verification then checks whatever was applied.
     pub(super) fn wait_for_replicas(&self, patience: Duration, interrupt: &Interrupt) {
         let (mut applied, mut since) = (None, Instant::now());
         while since.elapsed() < patience && !interrupt.is_set() {
@@ -246,8 +247,9 @@ impl Cluster {
         }
     }
 
-    /// Whether these, by node, are the statuses of all replicas, and none has anything to apply or to receive. They may
-    /// be from different moments: nobody proposes any more, so whatever could still come is in one of these logs.
+    /// Whether `statuses`, indexed by node, covers all replicas, and no replica has entries left to apply or receive.
+    /// The statuses may be from different moments. That is safe because proposals have stopped, so any entry that could
+    /// still be applied is already in one of these logs.
     fn have_applied_all(&self, statuses: &[Vec<GroupStatus>]) -> bool {
         let mut ends = vec![None; self.groups as usize];
         statuses.iter().all(|replicas| replicas.len() == ends.len())
@@ -257,7 +259,7 @@ impl Cluster {
             })
     }
 
-    /// Ends all nodes, in order: no proposal is under way any more.
+    /// Shuts down all nodes in order. No proposal is in flight at this point.
     pub(super) fn shutdown(mut self) -> Result<(), ClusterError> {
         while !self.nodes.is_empty() {
             let node = self.nodes.remove(0);
@@ -268,8 +270,8 @@ impl Cluster {
     }
 }
 
-/// Opens one node, pinned to its own CPUs: a node takes the first ones that the thread opening it may run on, which
-/// would be the same for all nodes of this process.
+/// Opens one node, pinned to dedicated CPUs. A node uses the first CPUs in the opening thread's affinity mask, which
+/// would otherwise be the same for all nodes in this process.
 fn open_node(
     config: NodeConfig,
     cpus: Option<&[usize]>,
@@ -281,7 +283,7 @@ fn open_node(
         if let Some(cpus) = cpus {
             let mut set = rustix::thread::CpuSet::new();
             cpus.iter().for_each(|cpu| set.set(*cpu));
-            // Where it is refused the nodes share CPUs: slower, and still right.
+            // If this fails, the nodes share CPUs, which is slower but still correct.
             let _ = rustix::thread::sched_setaffinity(None, &set);
         }
         Node::open_with_options(config, options, move |group| ledger.machine(node, group))
@@ -298,8 +300,8 @@ mod tests {
     const SERVES: GroupId = GroupId(1);
     const HOLDS_UP: GroupId = GroupId(2);
 
-    /// The machines of a node. In the second group's, the second node's core stands still from one meeting at the
-    /// barrier to the next.
+    /// Opens a node's state machines. On the second node, the second group's state machine stalls the core between two
+    /// waits on the barrier.
     struct Machines(NodeId, Arc<Ledger>, Arc<Barrier>);
 
     struct HoldsUp(Option<Arc<Barrier>>);
@@ -321,9 +323,9 @@ mod tests {
         }
     }
 
-    /// The second node stands still while its leader gets commands, until their callers have given up.
+    /// The second node stalls while its leader receives commands, until their callers have timed out.
     #[test]
-    fn replicas_are_not_compared_before_they_have_applied_what_nobody_waits_for_any_more() {
+    fn replicas_are_compared_only_after_applying_timed_out_commands() {
         let program = std::env::current_exe().expect("this program");
         let beside = program.parent().expect("a target folder, which is on a disk");
         let scratch = tempfile::tempdir_in(beside).expect("a directory");

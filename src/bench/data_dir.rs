@@ -1,42 +1,43 @@
-//! The benchmark's data directory: made at the start, removed however the run ends, and never one that was in use.
+//! The benchmark's data directory. It is created at the start and removed however the run ends. A directory that
+//! contains data is never used.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A directory that is removed with everything in it when this value goes, also on an error or a panic.
+/// A directory that is removed with everything in it when this value is dropped, even after an error or a panic.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    /// An empty directory that was there before is emptied, not removed.
+    /// Whether the directory already existed. In that case it is emptied instead of removed.
     existed: bool,
-    /// Goes after the directory itself.
+    /// Dropped after the directory itself has been removed.
     _parents: MadeParents,
 }
 
-/// Parents that were made for the directory, the outermost first: removed again as far as they are empty by then.
+/// The parent directories that were created, outermost first. On drop, they are removed if they are empty.
 #[derive(Debug)]
 struct MadeParents(Vec<PathBuf>);
 
-/// Why there is no data directory.
+/// The reason why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataDirError {
-    /// It holds something.
+    /// The directory is not empty.
     #[error("--data-dir {}: the directory is not empty; specify a new directory, because the benchmark deletes it \
          afterwards", .0.display())]
     NotEmpty(PathBuf),
-    /// The system refused.
+    /// A filesystem operation failed.
     #[error("--data-dir {}: {source}", path.display())]
     Io {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
 
 impl DataDir {
-    /// Takes `wanted`, or a new directory in the current one: beside the user's other files is a real file system,
-    /// while the system's temporary directory is often memory.
+    /// Uses `wanted`, or creates a new directory in the working directory. The working directory is usually on a real
+    /// disk, whereas the system's temporary directory is often in memory.
     pub(super) fn make(wanted: Option<&Path>) -> Result<DataDir, DataDirError> {
         let path = match wanted {
             Some(path) => path.to_owned(),
@@ -56,12 +57,12 @@ impl DataDir {
         }
     }
 
-    /// Where one node's data goes.
+    /// The data directory of one node.
     pub(super) fn of_node(&self, node: u64) -> PathBuf {
         self.path.join(format!("node-{node}"))
     }
 
-    /// Makes a directory beside the nodes', for measuring the disk alone.
+    /// Creates a directory next to the nodes' directories, for measuring the disk baseline.
     pub(super) fn make_for_floor(&self) -> Result<PathBuf, DataDirError> {
         let path = self.path.join("floor");
         match std::fs::create_dir(&path) {
@@ -90,7 +91,7 @@ impl Drop for DataDir {
 }
 
 impl MadeParents {
-    /// Makes what is missing above `path`. Removes it again if that fails halfway.
+    /// Creates the missing ancestors of `path`, and removes them again if that fails partway.
     fn make(path: &Path) -> io::Result<MadeParents> {
         let above = path.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty());
         let missing = above.take_while(|above| !above.exists()).collect::<Vec<_>>();
@@ -98,7 +99,7 @@ impl MadeParents {
         for parent in missing.into_iter().rev() {
             match std::fs::create_dir(parent) {
                 Ok(()) => made.0.push(parent.to_owned()),
-                // Somebody else's, or a detour such as `new/..`.
+                // Another process created it, or the path has a component such as `new/..`.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -110,7 +111,7 @@ impl MadeParents {
 impl Drop for MadeParents {
     fn drop(&mut self) {
         for parent in self.0.iter().rev() {
-            // One that holds something by now is somebody's, and so are those above it.
+            // A parent that is no longer empty is in use, so keep it and its ancestors.
             if std::fs::remove_dir(parent).is_err() {
                 return;
             }
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_directory_is_removed_and_an_empty_one_emptied() {
+    fn a_new_directory_is_removed_and_an_existing_directory_is_emptied() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let (new, empty) = (root.path().join("a/b/c"), root.path().join("empty"));
         std::fs::create_dir(&empty).expect("mkdir");
@@ -131,12 +132,12 @@ mod tests {
             let made = DataDir::make(Some(path)).expect("make");
             std::fs::create_dir(made.of_node(1)).expect("mkdir");
         }
-        assert!(!root.path().join("a").exists(), "nor do the parents stay that were made for it");
+        assert!(!root.path().join("a").exists(), "the parents that were created are removed too");
         assert_eq!(std::fs::read_dir(&empty).expect("still there").count(), 0);
     }
 
     #[test]
-    fn parents_that_hold_something_else_stay() {
+    fn parents_that_contain_other_files_are_kept() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let made = DataDir::make(Some(&root.path().join("a/b/c"))).expect("make");
         std::fs::write(root.path().join("a/theirs"), b"data").expect("write");
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_with_something_in_it_is_refused_and_kept() {
+    fn a_non_empty_directory_is_rejected_and_kept() {
         let root = tempfile::tempdir().expect("a temporary directory");
         std::fs::write(root.path().join("precious"), b"data").expect("write");
         let refused = DataDir::make(Some(root.path()));
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_its_place_is_refused() {
+    fn a_path_to_a_file_is_rejected() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let file = root.path().join("file");
         std::fs::write(&file, b"data").expect("write");

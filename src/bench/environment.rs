@@ -1,4 +1,4 @@
-//! The machine and the build that a run was made on. What the system doesn't tell is "unknown".
+//! Describes the host and the build of a run. Any fact that the system does not report is "unknown".
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -8,11 +8,11 @@ use std::process::Command;
 /// Facts by name.
 pub(super) type Environment = BTreeMap<String, String>;
 
-/// Describes this machine, with the disk that `directory` is on.
+/// Describes this host, including the disk that `directory` is on.
 pub(super) fn describe(directory: &Path) -> Environment {
     let device = directory.metadata().map_or(0, |metadata| metadata.dev());
     let device = format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
-    // The queue of a partition is that of its disk.
+    // A partition uses the queue of its parent disk.
     let queue = |name| ["", "../"].iter().find_map(|up| read(&format!("/sys/dev/block/{device}/{up}queue/{name}")));
     let mounts = read("/proc/self/mounts").zip(directory.canonicalize().ok());
     let facts = [
@@ -36,7 +36,8 @@ fn cpu_model() -> Option<String> {
     Some(info.lines().find(|line| line.starts_with("model name"))?.split_once(':')?.1.trim().to_owned())
 }
 
-/// Type and options of the innermost mount above `directory`. Options with paths are left out: reports get shared.
+/// Type and options of the innermost mount above `directory`. Options with paths are omitted, because reports are
+/// shared with others.
 fn filesystem(mounts: &str, directory: &Path) -> Option<String> {
     let above = mounts.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
         [_, point, kind, options, ..] if directory.starts_with(point.replace("\\040", " ")) => {
@@ -48,7 +49,8 @@ fn filesystem(mounts: &str, directory: &Path) -> Option<String> {
     Some(format!("{kind} ({})", options.split(',').filter(|it| !it.contains('/')).collect::<Vec<_>>().join(", ")))
 }
 
-/// A build script would know better, but it would rebuild the library after every commit.
+/// Returns the current commit of the source tree. A build script would be more accurate, but it would rebuild the
+/// library after every commit.
 fn commit_of_source() -> Option<String> {
     let source = Some(Path::new(env!("CARGO_MANIFEST_DIR"))).filter(|source| source.join(".git").exists())?;
     let output = Command::new("git").current_dir(source).args(["describe", "--always", "--dirty"]).output().ok()?;
@@ -61,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_innermost_mount_counts() {
+    fn the_innermost_mount_is_reported() {
         let mounts = "a /my\\040data xfs rw,logdev=/dev/b,noatime 0 0\nb / ext4 rw 0 0\nc /my tmpfs rw 0 0";
         assert_eq!(filesystem(mounts, Path::new("/my data/x")).as_deref(), Some("xfs (rw, noatime)"));
         assert_eq!(filesystem(mounts, Path::new("/myself")).as_deref(), Some("ext4 (rw)"));

@@ -1,4 +1,5 @@
-//! The floor of a run: what one durable write and one round trip cost before, amid and after the load.
+//! The hardware baseline of a run: the latency of one durable write and one round trip before, during and after the
+//! load.
 
 use super::BenchError;
 use super::usage::{self, Usage};
@@ -8,16 +9,17 @@ use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// By how much the higher of two floors may exceed the lower. A quiet machine drifts by 10 to 15 %.
+/// Maximum percentage by which one baseline may exceed another and still be comparable. An idle host drifts by 10 to 15
+/// %.
 pub(super) const TOLERANCE_PERCENT: u32 = 25;
 /// The cluster counts as idle when it uses a tenth of a CPU or less for this long.
 const IDLE_TIME: Duration = Duration::from_millis(20);
 const IDLE_CHECKS_MAX: usize = 50;
 
-/// The floor in the report.
+/// The hardware baseline in the report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Floor {
-    /// The samples of all moments together.
+    /// The pooled samples from before, during and after the load.
     #[serde(flatten)]
     pub(super) pooled: Probes,
     pub(super) writers: Option<u16>,
@@ -26,21 +28,21 @@ pub(super) struct Floor {
     pub(super) after: Option<Probes>,
 }
 
-/// The four ways in which the floor is measured. Reports of earlier versions have only the first.
+/// The four measurements of the baseline. Reports from earlier versions contain only the first.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Probes {
-    /// Through the code of a core.
+    /// Measured through a core's I/O code.
     #[serde(flatten)]
     pub(super) own: Pair,
-    /// Through blocking system calls.
+    /// Measured through blocking system calls.
     pub(super) raw: Option<Pair>,
-    /// The same two under as many writers as the cluster has nodes.
+    /// The same two measurements, with one concurrent writer per node.
     pub(super) contended: Option<Pair>,
     pub(super) contended_raw: Option<Pair>,
     pub(super) steal_percent: Option<f64>,
 }
 
-/// The two things that a replicated write can't do without.
+/// The two operations that every replicated write needs.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Pair {
     /// One durable write of 4 KiB.
@@ -58,24 +60,25 @@ pub(super) struct Quantiles {
     pub(super) count: usize,
 }
 
-/// Measures the floor at several moments, and pools their samples.
+/// Measures the baseline at several moments, and pools their samples.
 pub(super) struct FloorMeter {
     directory: PathBuf,
     writers: u16,
-    /// Of each of a moment's eight measurements.
+    /// The duration of each of the eight measurements that are taken at a time.
     time: Duration,
     pooled: [Samples; 4],
     usage: Usage,
 }
 
 impl FloorMeter {
-    /// For a load of that `duration`: a short run gets a short floor.
+    /// Creates a meter for a load that lasts `duration`. A short run gets short baseline measurements.
     pub(super) fn new(directory: PathBuf, writers: u16, duration: Duration) -> FloorMeter {
         let time = (duration / 64).clamp(Duration::from_millis(10), Duration::from_millis(250));
         FloorMeter { directory, writers, time, pooled: Default::default(), usage: Usage::default() }
     }
 
-    /// Call it while no load runs: a floor that the load has raised would flatter every ratio.
+    /// Call this only while no load is running. A baseline that the load has inflated would make every ratio look
+    /// better than it is.
     pub(super) fn measure(&mut self, interrupt: &Interrupt) -> Result<Probes, BenchError> {
         wait_until_idle();
         let began = Usage::now();
@@ -102,7 +105,8 @@ impl FloorMeter {
     }
 }
 
-/// Followers catch up and groups go idle for a while after the last answer.
+/// Waits for the cluster to become idle. After the last reply, followers still catch up and groups take a while to go
+/// idle.
 fn wait_until_idle() {
     for _ in 0..IDLE_CHECKS_MAX {
         let before = usage::cpu_time();
@@ -140,7 +144,7 @@ impl Probes {
         Probes { own, raw, contended, contended_raw, steal_percent: usage.steal_percent() }
     }
 
-    /// The writes in all four ways, then the round trips.
+    /// Returns the four write measurements, followed by the four round-trip measurements.
     pub(super) fn all(&self) -> [[Option<Quantiles>; 4]; 2] {
         let pairs = [Some(self.own), self.raw, self.contended, self.contended_raw];
         [pairs.map(|pair| Some(pair?.durable_write_us)), pairs.map(|pair| Some(pair?.loopback_rtt_us))]
@@ -158,7 +162,7 @@ impl Pair {
 }
 
 impl Quantiles {
-    /// Of samples in any order; zero if there is none.
+    /// Computes the quantiles of unsorted samples. They are zero if there are no samples.
     fn of(mut samples: Vec<Duration>) -> Quantiles {
         samples.sort_unstable();
         let at = |percent: usize| {
@@ -174,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_that_fails_ends_the_others() {
+    fn a_failing_writer_stops_the_other_writers() {
         let program = std::env::current_exe().expect("this program");
         let scratch = tempfile::tempdir_in(program.parent().expect("a folder on a disk")).expect("a directory");
         std::fs::write(scratch.path().join("raw-1"), "in the way").expect("written");
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_few_samples_are_samples() {
+    fn quantiles_of_few_samples_are_not_interpolated() {
         let of = |samples: &[u64]| {
             let quantiles = Quantiles::of(samples.iter().copied().map(Duration::from_micros).collect());
             (quantiles.p50.round(), quantiles.p99.round())

@@ -1,11 +1,11 @@
-//! Latencies as they are recorded, as they are reported, and as HdrHistogram's plotter reads them.
+//! Records latencies, summarises them for reports, and exports them for HdrHistogram's plotter.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// Latencies beyond an hour are counted as an hour.
 const NANOS_MAX: u64 = 3_600_000_000_000;
-/// Buckets that are reported from each percentile to the one halfway to 100: HdrHistogram's default.
+/// The number of buckets between a percentile and the percentile halfway to 100. This is HdrHistogram's default.
 const TICKS_PER_HALF_DISTANCE: u32 = 5;
 
 /// Records nanoseconds to three significant digits, and their exact sum.
@@ -38,7 +38,7 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// With two digits, in a tenth of the memory.
+    /// Creates a recorder with two significant digits, which needs a tenth of the memory.
     pub(super) fn coarse() -> Recorder {
         Recorder::new(256, 2)
     }
@@ -92,7 +92,7 @@ impl Latency {
         [self.p50, self.p90, self.p99, self.p999, self.p9999, self.max]
     }
 
-    /// The upper end of each bucket, and the samples up to there.
+    /// The upper bound of each bucket, and the cumulative number of samples.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (f64, u64)> {
         self.histogram.iter().scan(0_u64, |total, &(micros, count)| {
             *total = total.saturating_add(count);
@@ -107,7 +107,7 @@ impl Latency {
             format!("{:>12} {:>14} {:>10} {:>14}\n\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)");
         let mut quantiles = ticks().peekable();
         for (micros, total) in self.cumulative() {
-            // The last bucket holds every further tick, so they end where less than half a sample is left.
+            // All further ticks fall into the last bucket, so stop where less than half a sample remains.
             let reached = (total as f64).min(self.count as f64 - 0.5) / self.count as f64;
             while let Some(quantile) = quantiles.next_if(|quantile| *quantile <= reached) {
                 text += &format!("{:12.6} {quantile:.12} {total:10} {:14.2}\n", micros / 1e3, 1.0 / (1.0 - quantile));

@@ -1,40 +1,42 @@
-//! What every replica applied, kept outside the nodes, and the state machine that writes it down.
+//! A record of the commands that every replica applied, kept outside the nodes, and the state machine that writes the
+//! record.
 
 use super::verify::{AppliedSequence, GroupReplicas};
 use raftyard::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The applied sequences of all replicas: one lock a replica, taken once a batch by its core and otherwise free, so
-/// that recording costs the measured cores next to nothing.
+/// The applied sequences of all replicas. Each replica has a separate, uncontended lock that its core takes once per
+/// batch, so recording adds almost no overhead to the measured cores.
 #[derive(Debug)]
 pub(super) struct Ledger {
     groups: usize,
-    /// By node, then by group.
+    /// Indexed by node, then by group.
     sequences: Vec<Mutex<AppliedSequence>>,
 }
 
 impl Ledger {
-    /// For nodes and groups counted from 1.
+    /// Creates a ledger for node and group ids that start at 1.
     pub(super) fn new(nodes: u16, groups: u32) -> Arc<Ledger> {
         let groups = groups as usize;
         let sequences = (0..usize::from(nodes) * groups).map(|_| Mutex::default()).collect();
         Arc::new(Ledger { groups, sequences })
     }
 
-    /// The machine of one replica. A machine opened anew is fed its whole log again, so it starts an empty sequence.
+    /// Creates the state machine of one replica. A reopened state machine replays its whole log, so it starts with an
+    /// empty sequence.
     pub(super) fn machine(self: &Arc<Ledger>, node: NodeId, group: GroupId) -> RecordingMachine {
         let place = self.place(node, group);
         *self.sequence(place) = AppliedSequence::default();
         RecordingMachine { ledger: Arc::clone(self), place }
     }
 
-    /// Takes all sequences out, by node and then by group.
+    /// Removes and returns all sequences, ordered by node and then by group.
     pub(super) fn take(&self) -> Vec<AppliedSequence> {
         (0..self.sequences.len()).map(|place| std::mem::take(&mut *self.sequence(place))).collect()
     }
 
-    /// Arranges what [`take`](Self::take) gave by group.
+    /// Arranges the result of [`take`](Self::take) by group.
     pub(super) fn by_group<'a>(&self, taken: &'a [AppliedSequence]) -> Vec<GroupReplicas<'a>> {
         let replicas_of = |group: usize| {
             let places = (group..taken.len()).step_by(self.groups);
@@ -52,12 +54,12 @@ impl Ledger {
     }
 
     fn sequence(&self, place: usize) -> MutexGuard<'_, AppliedSequence> {
-        // A core that panicked while recording leaves a sequence that fails the comparison: what it should do.
+        // If a core panicked while recording, its sequence fails the comparison, which is the correct result.
         self.sequences[place].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A state machine that only writes down what it is given.
+/// A state machine that only records the commands that it applies.
 #[derive(Debug)]
 pub(super) struct RecordingMachine {
     ledger: Arc<Ledger>,
@@ -82,7 +84,7 @@ impl StateMachine for RecordingMachine {
     }
 }
 
-/// A replica's sequence as it was.
+/// A snapshot of a replica's sequence.
 struct Picture(Bytes);
 
 impl SnapshotSource for Picture {
@@ -92,7 +94,7 @@ impl SnapshotSource for Picture {
     }
 }
 
-/// The sequence of another replica, as far as it came.
+/// Buffers another replica's sequence while its snapshot is received.
 struct Staging {
     machine: RecordingMachine,
     bytes: Vec<u8>,
@@ -130,12 +132,12 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_makes_the_same_sequence_elsewhere() {
+    fn a_snapshot_restores_the_same_sequence_on_another_node() {
         let ledger = Ledger::new(2, 1);
         let mut machine = ledger.machine(NodeId(1), GroupId(1));
         ledger.sequence(machine.place).push(LogIndex(3), b"operation and more");
-        let mut source = machine.snapshot().expect("it has one");
-        let mut sink = ledger.machine(NodeId(2), GroupId(1)).restore().expect("it takes one");
+        let mut source = machine.snapshot().expect("the state machine returns a snapshot");
+        let mut sink = ledger.machine(NodeId(2), GroupId(1)).restore().expect("the state machine accepts a snapshot");
         while let Some(piece) = source.next(5).expect("in memory") {
             sink.write(&piece).expect("in memory");
         }
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_opened_again_starts_anew() {
+    fn a_reopened_state_machine_starts_with_an_empty_sequence() {
         let ledger = Ledger::new(1, 1);
         let machine = ledger.machine(NodeId(1), GroupId(1));
         ledger.sequence(machine.place).push(LogIndex(1), b"operation");

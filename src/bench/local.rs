@@ -1,4 +1,4 @@
-//! The cluster in this process as a backend of the load. It checks that no read is stale.
+//! The in-process cluster as a backend of the load. It checks that no read is stale.
 
 use super::cluster::Cluster;
 use super::load::{Answer, Backend, Retry};
@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Sends requests through the handles of the groups. It belongs to the thread that made it.
+/// Sends requests through the handles of the groups. Only the thread that created it may use it.
 pub(super) struct Local<'a> {
     cluster: &'a Cluster,
     nodes: u16,
@@ -24,9 +24,9 @@ enum Request {
     Read(Read),
 }
 
-/// An answer must be at least as new as every answer that its group gave before the request.
+/// Checks that a read is at least as new as every reply that its group returned before the read started.
 struct ReadCheck {
-    /// The highest index answered, by group.
+    /// The highest index in any reply, by group.
     newest: Vec<LogIndex>,
     /// By slot: the group, and its `newest` at the time of the request.
     expected: Vec<(usize, LogIndex)>,
@@ -184,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_stale_only_if_it_began_after_the_write_that_it_misses() {
+    fn a_read_is_stale_only_if_it_misses_a_write_that_completed_before_it_started() {
         let mut check = ReadCheck::new(1, 2);
         check.begin(0, 0);
         check.begin(1, 0);

@@ -1,7 +1,7 @@
-//! `raftyard bench`: a cluster in this process or running nodes, loaded, measured and verified.
+//! `raftyard bench`: applies load to an in-process cluster or to running nodes, and measures and verifies the results.
 //!
-//! Uses the library as any program would: its public calls and nothing else. Owns the data directory of the run and
-//! removes it however the run ends.
+//! The benchmark uses only the library's public API. It owns the data directory of the run, and removes the directory
+//! however the run ends.
 
 mod cluster;
 mod data_dir;
@@ -37,47 +37,47 @@ use std::io::Write;
 use std::path::PathBuf;
 use target::{TargetError, Topology};
 
-/// Why a benchmark did not end well.
+/// The reason why a benchmark failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
-    /// No data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The cluster doesn't serve.
+    /// The in-process cluster failed.
     #[error(transparent)]
     Cluster(ClusterError),
-    /// The floor could not be measured.
+    /// The hardware baseline could not be measured.
     #[error(transparent)]
     Floor(#[from] FloorError),
     /// Running nodes can't be measured.
     #[error(transparent)]
     Target(#[from] TargetError),
-    /// The range of sizes is empty.
+    /// The range of value sizes is empty.
     #[error("--value-bytes-max {max} is less than --value-bytes {min}; raise --value-bytes-max or lower --value-bytes")]
     ValueRange { min: u32, max: u32 },
     /// Flags contradict each other.
     #[error("{0}")]
     Contradiction(&'static str),
-    /// The page would replace a JSON report.
+    /// The HTML report would overwrite a JSON report.
     #[error("--html {}: this would overwrite the JSON report; specify another file", .0.display())]
     SameFile(PathBuf),
     /// An earlier run can't be read.
     #[error("{}: {source}; specify a file written by a completed `raftyard bench --json` run", path.display())]
     Input { path: PathBuf, source: std::io::Error },
-    /// Reads missed writes.
+    /// Some reads returned stale or unknown values.
     #[error("NOT VERIFIED: {0} reads returned a stale value, or a value that was never written")]
     StaleReads(u64),
-    /// Signals can't be listened to.
+    /// Signal handlers cannot be installed.
     #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
     /// The report could not be written.
     #[error("{flag} {}: {source}; specify a writable path", path.display())]
     Output {
-        /// The flag that named it.
+        /// The flag that specified the file.
         flag: &'static str,
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// The table could not be written.
@@ -86,17 +86,17 @@ pub(crate) enum BenchError {
     /// Nothing was acknowledged in the window.
     #[error("no operation was acknowledged during the measurement; the table lists the errors that were returned")]
     NothingAcknowledged,
-    /// The cluster did not keep its word.
+    /// The verification found a violated guarantee.
     #[error(
         "NOT VERIFIED: {unequal} mismatches between replicas, and {broken} operations lost, duplicated or misreported"
     )]
     Unverified {
-        /// Replicas that differ.
+        /// The number of mismatches between replicas.
         unequal: u64,
-        /// Operations that were not treated as answered.
+        /// The number of operations whose effect did not match their reply.
         broken: u64,
     },
-    /// A signal came.
+    /// The process received a signal.
     #[error("interrupted; the benchmark's data was removed")]
     Interrupted,
 }
@@ -119,7 +119,7 @@ impl BenchError {
 /// Runs the benchmark, or reads earlier runs, and prints the report.
 ///
 /// # Errors
-/// What kept it from running, or that the cluster broke a promise.
+/// Fails if the benchmark cannot run, or if the cluster violated a guarantee.
 pub(crate) fn run(command: BenchCommand) -> Result<(), BenchError> {
     match command.tool {
         Some(Tool::Report(args)) => compare(&args),
@@ -170,16 +170,16 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     drop(data);
     let Ended { report, verdict, failure } = measured?;
     BenchError::check(&interrupt)?;
-    // The files first: they are whole even where nobody takes the table.
+    // Write the files first, so that they are complete even if printing the table blocks or fails.
     let written = files::write_all(&report);
     let said = say(&table::of_run(&report)).map_err(BenchError::Stdout);
-    // A broken promise is the worse news.
+    // A violated guarantee takes precedence over the other errors.
     judge(&report, &verdict).and(failure.map_or(Ok(()), |failure| Err(failure.into()))).and(written).and(said)
 }
 
 fn judge(report: &Report, verdict: &verify::Verdict) -> Result<(), BenchError> {
     for fault in &verdict.told {
-        // Whether anybody reads it or not: how it ended is in the exit code, too.
+        // Ignore write errors, because the exit code also reports the failure.
         let _ = writeln!(std::io::stderr(), "{fault}");
     }
     if !verdict.replicas_equal() || !verdict.acknowledged_applied_once() {

@@ -10,13 +10,13 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Bytes at the start of every value that name the operation.
+/// The number of bytes at the start of every value that identify the operation.
 pub(super) const VALUE_BYTES_MIN: usize = 8;
-/// Most nodes in this process.
+/// Maximum number of in-process nodes.
 pub(super) const NODES_MAX: usize = 9;
-/// Highest rate of an open loop: more than one client thread can send.
+/// Maximum rate of an open loop. It is more than one client thread can send.
 pub(super) const RATE_MAX: u32 = 10_000_000;
-/// Most runs side by side: as many as the page has colours.
+/// Maximum number of runs in a comparison, which equals the number of colours in the HTML report.
 const RUNS_MAX: usize = 9;
 
 /// `raftyard bench`: a run, or a report of earlier ones.
@@ -249,7 +249,7 @@ pub(crate) enum DurabilityArg {
 }
 
 impl DurabilityArg {
-    /// What the table says of it.
+    /// Returns the description for the results table.
     pub(super) fn described(self) -> &'static str {
         match self {
             DurabilityArg::Sync => "sync (acknowledged writes are durable on a majority)",
@@ -260,7 +260,8 @@ impl DurabilityArg {
 }
 
 impl Default for BenchArgs {
-    /// As without flags. That is also how a report of an earlier version ran, where it lacks one.
+    /// The settings that apply without flags. They also fill in any setting that is missing from an earlier version's
+    /// report.
     fn default() -> BenchArgs {
         let matches = BenchArgs::augment_args(clap::Command::new("bench")).get_matches_from(["bench"]);
         BenchArgs::from_arg_matches(&matches).expect("no flag is required")
@@ -268,7 +269,7 @@ impl Default for BenchArgs {
 }
 
 impl BenchArgs {
-    /// Why the run would not be what its flags say.
+    /// Returns an error message if the flags contradict each other.
     pub(super) fn contradiction(&self) -> Option<&'static str> {
         if self.zipf_exponent.is_some() && self.popularity == Popularity::Uniform {
             Some("--zipf-exponent has no effect with --popularity uniform; remove one of them")
@@ -281,7 +282,7 @@ impl BenchArgs {
         }
     }
 
-    /// The exponent of a zipfian load; by default YCSB's.
+    /// The exponent of a zipfian load. The default is the value that YCSB uses.
     pub(super) fn skew(&self) -> Option<f64> {
         (self.popularity == Popularity::Zipfian).then(|| self.zipf_exponent.unwrap_or(0.99))
     }
@@ -297,7 +298,7 @@ impl BenchArgs {
     }
 }
 
-/// So that `--rate -5` is refused as a value of its flag, and not as an unknown flag.
+/// Makes clap reject `--rate -5` as an invalid value instead of an unknown flag.
 fn allow_negative_numbers(flag: clap::Arg) -> clap::Arg {
     let takes_values = flag.get_action().takes_values();
     flag.allow_negative_numbers(takes_values)
@@ -323,7 +324,7 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Whole numbers with a unit; at most a day, so that no sum of times overflows.
+/// Parses a whole number with a unit. The maximum is one day, so that sums of durations cannot overflow.
 fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = text.split_at(digits);
@@ -340,7 +341,7 @@ fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// A path that is not UTF-8 must not cost the report of a finished run.
+/// Serialises a path lossily, so that a path that is not UTF-8 cannot prevent the report of a finished run.
 fn lossy<S: serde::Serializer>(path: &Option<PathBuf>, serializer: S) -> Result<S::Ok, S::Error> {
     path.as_ref().map(|path| path.to_string_lossy()).serialize(serializer)
 }

@@ -1,24 +1,25 @@
-//! Free ports for the nodes: each listens on a run of consecutive ones, one a core.
+//! Finds free ports for the nodes. Each node listens on a range of consecutive ports, one per core.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
-/// Ports to choose among: above the well-known services.
+/// The range of candidate ports, which is above the ports of well-known services.
 const LOWEST: u16 = 12_000;
 const HIGHEST: u16 = 32_000;
-/// A program has a block at a time for itself, for as long as it runs: it listens on the first port of it.
+/// The size of a block of ports. A process reserves a block for its lifetime by listening on the block's first port.
 const BLOCK: u16 = 100;
 
-/// A block of ports, of which the first are given away.
+/// A reserved block of ports. The ports below `next` have been allocated.
 struct Block {
     next: u16,
     end: u16,
     _guard: TcpListener,
 }
 
-/// The first address of a run of `cores` free ports for each of `nodes`. No port is given away twice in one program, nor by two that
-/// run at the same time. Somebody else can take one before the nodes do; then opening the node says so.
+/// Allocates `cores` consecutive free ports for each of `nodes` nodes, and returns each node's first address. No port
+/// is allocated twice, either within a process or across concurrent processes. An unrelated program can still take a
+/// port before a node binds it, in which case opening the node fails.
 pub(super) fn free_runs(nodes: u16, cores: u16) -> io::Result<Vec<SocketAddr>> {
     static BLOCKS: Mutex<Vec<Block>> = Mutex::new(Vec::new());
     if cores >= BLOCK {
@@ -46,13 +47,13 @@ pub(super) fn free_runs(nodes: u16, cores: u16) -> io::Result<Vec<SocketAddr>> {
 }
 
 fn free_block() -> io::Result<Block> {
-    // Programs that begin at the same time look at different ones first.
+    // Processes that start at the same time begin their search at different blocks.
     let count = u32::from((HIGHEST - LOWEST) / BLOCK);
     let first = std::process::id().wrapping_mul(79) % count;
     let mut last_error = io::Error::from(io::ErrorKind::AddrNotAvailable);
     let outgoing = outgoing_ports();
-    // Those that the system gives to outgoing connections only if there are no others: a node that dials a peer which is not up
-    // yet could be given the peer's port as its own, and would then be connected to itself.
+    // Use the ephemeral port range only as a last resort. A node that dials a peer before the peer is up could get the
+    // peer's port as its source port, and would then connect to itself.
     for among_outgoing in [false, true] {
         for step in 0..count {
             let start = LOWEST + ((first + step) % count) as u16 * BLOCK;
@@ -69,7 +70,7 @@ fn free_block() -> io::Result<Block> {
     Err(last_error)
 }
 
-/// The lowest and the highest port that the system gives to outgoing connections.
+/// The bounds of the ephemeral port range, which the system uses for outgoing connections.
 fn outgoing_ports() -> (u16, u16) {
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
     let mut numbers = text.split_whitespace().map_while(|number| number.parse().ok());
@@ -86,12 +87,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn no_port_is_given_away_twice() {
+    fn no_port_is_allocated_twice() {
         let ports = |(nodes, cores): (u16, u16)| {
             let runs = free_runs(nodes, cores).expect("this machine has some free ports");
             runs.into_iter().flat_map(move |run| run.port()..run.port() + cores)
         };
-        // More than a block has, and from several threads.
+        // Request more ports than one block has, from several threads.
         let threads =
             [(3, 4), (90, 2), (3, 40), (60, 1)].map(|wanted| std::thread::spawn(move || Vec::from_iter(ports(wanted))));
         let given: Vec<u16> = threads.into_iter().flat_map(|thread| thread.join().expect("ports")).collect();

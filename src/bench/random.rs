@@ -1,6 +1,7 @@
-//! The load's own stream of random numbers: a few instructions each, the same for the same seed.
+//! A fast, deterministic random number generator for the load.
 
-/// SplitMix64: a counter, hashed. Good enough to spread load and to fill values; no secret depends on it.
+/// SplitMix64, which hashes a counter. It is good enough to spread load and fill values, but is not cryptographically
+/// secure.
 #[derive(Clone, Debug)]
 pub(super) struct Random(u64);
 
@@ -19,7 +20,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, which is not zero; the bias is below `bound` in 2^64.
+    /// Returns a number below `bound`, which must not be zero. The bias is less than `bound` in 2^64.
     pub(super) fn below(&mut self, bound: u32) -> u32 {
         let wide = u128::from(self.next()) * u128::from(bound);
         (wide >> 64) as u32
@@ -41,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_stream_and_another_seed_another() {
+    fn the_stream_is_determined_by_the_seed() {
         let take = |seed| {
             let mut random = Random::new(seed);
             let mut bytes = [0; 13];
@@ -53,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_below_a_bound_reach_all_of_it_and_no_more() {
+    fn below_covers_exactly_the_range_under_its_bound() {
         let mut random = Random::new(3);
         let mut seen = [false; 10];
         for _ in 0..1000 {

@@ -1,4 +1,5 @@
-//! The course of a run: a cluster, the sweep, floor and load in turns, and the verification.
+//! The steps of a run: start a cluster, run the sweep, alternate between baseline measurements and load, and verify the
+//! results.
 
 use super::BenchError;
 use super::cluster::Cluster;
@@ -19,12 +20,12 @@ use raftyard::Trace;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
-/// After the load, replicas that have applied nothing more for this long are compared as they are.
+/// After the load, the replicas are compared in their current state if they make no progress for this long.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
-/// Longest warm-up of a step of a sweep.
+/// Maximum warm-up time for each step of a sweep.
 const STEP_WARMUP_MAX: Duration = Duration::from_millis(200);
 
-/// What every part of a run needs.
+/// The context that all steps of a run share.
 pub(super) struct Run<'a> {
     pub(super) config: &'a Config,
     pub(super) data: &'a DataDir,
@@ -32,7 +33,7 @@ pub(super) struct Run<'a> {
     pub(super) interrupt: &'a Interrupt,
 }
 
-/// What was measured, on either kind of cluster.
+/// The measurements from an in-process cluster or from running nodes.
 #[derive(Default)]
 pub(super) struct Measured {
     /// None for a closed loop.
@@ -44,11 +45,11 @@ pub(super) struct Measured {
     pub(super) rss_bytes: u64,
 }
 
-/// A run that has something to report.
+/// A finished run and its report.
 pub(super) struct Ended {
     pub(super) report: Report,
     pub(super) verdict: Verdict,
-    /// Running nodes did not last to the end.
+    /// Set if the running nodes failed before the end of the run.
     pub(super) failure: Option<TargetError>,
 }
 
@@ -58,7 +59,7 @@ impl Run<'_> {
         let args = &self.config.args;
         let ledger = Ledger::new(args.nodes, args.groups);
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
-        // First of all, because a node says in one line what this machine lacks.
+        // Open the cluster first, because a node reports unmet host requirements in one clear line.
         let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
         let without_groups = resident_bytes();
         cluster.create_groups(self.progress, self.interrupt)?;
@@ -83,13 +84,13 @@ impl Run<'_> {
         Ok(Ended { report, verdict, failure: None })
     }
 
-    /// Runs against running nodes, whose replicas can't be looked into.
+    /// Runs against running nodes, whose replicas cannot be inspected.
     pub(super) fn on_target(mut self, topology: &Topology) -> Result<Ended, BenchError> {
         let args = &self.config.args;
         let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
         let measured = self.measure(&mut client);
         self.progress.phase("verifying", 1);
-        // Also after an interruption, because this deletes the keys.
+        // Run this even after an interruption, because it deletes the keys.
         let finished = client.backend.finish();
         let mut measured = match measured {
             Ok(measured) => measured,
@@ -109,7 +110,7 @@ impl Run<'_> {
         let args = &self.config.args;
         let directory = self.data.make_for_floor()?;
         let environment = environment::describe(&directory);
-        // By default the kernel may wake the client 50 us late. If this is refused, that counts as latency.
+        // By default the kernel may wake the client 50 us late. If this call fails, the delay counts as latency.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
         let sweep = args.sweep.as_ref().map(|rates| Sweep::run(rates, |rate| self.step(client, rate))).transpose()?;
         let rate = sweep.as_ref().map(Sweep::half_rate).or(args.rate);

@@ -1,6 +1,6 @@
-//! Many futures on one thread for next to nothing: a fixed number of slots, a waker made once for each, and one lock-free
-//! queue of the slots that have something to say. No allocation an operation, and a system call only to sleep or to
-//! wake a sleeper.
+//! Polls many futures on one thread with minimal overhead. There is a fixed number of slots, a preallocated waker for
+//! each slot, and one lock-free queue of woken slots. An operation needs no allocation. System calls are needed only to
+//! sleep and to wake the sleeping thread.
 
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
@@ -11,12 +11,12 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// The futures of one thread: the one that made this value, which alone may use it.
+/// A set of futures. Only the thread that created it may use it.
 #[derive(Debug)]
 pub(super) struct Slots<F> {
     slots: Vec<TaskSlot<F>>,
     woken: Arc<Woken>,
-    /// Slots whose future was never polled. They need no bell, and none of its atomic operations.
+    /// The slots whose future has not been polled yet. They need no wake-up, which saves the atomic operations.
     fresh: VecDeque<usize>,
 }
 
@@ -24,14 +24,15 @@ pub(super) struct Slots<F> {
 struct TaskSlot<F> {
     future: Option<F>,
     bell: Arc<Bell>,
-    /// The same bell; kept so that polling doesn't make a new one.
+    /// The waker for `bell`, cached so that polling does not create a new waker.
     waker: Waker,
 }
 
-/// Slots that were woken and not looked at since.
+/// The slots that were woken and have not been polled since.
 #[derive(Debug)]
 struct Woken {
-    /// Invariant: a slot is here at most once, guarded by its `rung`; so the queue, as long as the slots, never fills.
+    /// Invariant: a slot is queued at most once, which its `rung` flag ensures. The queue has capacity for all slots,
+    /// so it never overflows.
     queue: ArrayQueue<usize>,
     sleeper: Thread,
 }
@@ -49,7 +50,8 @@ impl Wake for Bell {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        // A rung bell will be looked at after this: `take_woken` clears it, with this very ordering, before it polls.
+        // If the flag is already set, the slot will still be polled after this call, because `take_woken` clears the
+        // flag with the same ordering before the poll.
         if !self.rung.swap(true, Ordering::AcqRel) {
             self.woken.queue.push(self.slot).expect("a slot is queued at most once");
             self.woken.sleeper.unpark();
@@ -58,7 +60,7 @@ impl Wake for Bell {
 }
 
 impl<F: Future + Unpin> Slots<F> {
-    /// That many empty slots, for the calling thread.
+    /// Creates `count` empty slots for the calling thread.
     pub(super) fn new(count: usize) -> Slots<F> {
         let woken = Arc::new(Woken { queue: ArrayQueue::new(count), sleeper: std::thread::current() });
         let slot = |slot| {
@@ -68,7 +70,7 @@ impl<F: Future + Unpin> Slots<F> {
         Slots { slots: (0..count).map(slot).collect(), woken, fresh: VecDeque::with_capacity(count) }
     }
 
-    /// Puts a future into an empty slot and has it polled soon.
+    /// Puts a future into an empty slot and schedules its first poll.
     pub(super) fn put(&mut self, slot: usize, future: F) {
         self.fresh.push_back(slot);
         let slot = &mut self.slots[slot];
@@ -76,7 +78,8 @@ impl<F: Future + Unpin> Slots<F> {
         slot.future = Some(future);
     }
 
-    /// The next future that ended, and its slot, which is empty again. `None`: nobody has anything to say.
+    /// Returns the next completed future's slot, which is now empty, and its output. Returns `None` if no future is
+    /// ready.
     pub(super) fn poll_ended(&mut self) -> Option<(usize, F::Output)> {
         while let Some(index) = self.fresh.pop_front().or_else(|| self.take_woken()) {
             let slot = &mut self.slots[index];
@@ -95,7 +98,7 @@ impl<F: Future + Unpin> Slots<F> {
         Some(index)
     }
 
-    /// Sleeps until a slot is woken, at most that long; may return early.
+    /// Sleeps until a slot is woken or `at_most` elapses. It may return early.
     pub(super) fn sleep(&self, at_most: Duration) {
         if self.fresh.is_empty() && self.woken.queue.is_empty() {
             std::thread::park_timeout(at_most);
@@ -109,7 +112,7 @@ mod tests {
     use std::future::{Ready, poll_fn, ready};
 
     #[test]
-    fn a_future_that_is_ready_at_once_ends_at_the_first_poll() {
+    fn a_ready_future_completes_at_the_first_poll() {
         let mut slots: Slots<Ready<u8>> = Slots::new(2);
         assert!(slots.poll_ended().is_none());
         slots.put(1, ready(7));
@@ -132,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_from_other_threads_all_arrive() {
+    fn all_replies_from_other_threads_arrive() {
         const SLOTS: usize = 64;
         const ROUNDS: usize = 200;
         let (jobs, inbox) = std::sync::mpsc::channel::<oneshot::Sender<usize>>();
@@ -155,6 +158,6 @@ mod tests {
             }
         }
         drop(jobs);
-        answering.join().expect("it ends when nobody asks");
+        answering.join().expect("the thread exits when the channel closes");
     }
 }

@@ -1,4 +1,4 @@
-//! Cuts the latency of a write into stages, from the timestamps of all nodes.
+//! Splits the latency of a write into stages, from the timestamps of all nodes.
 //!
 //! The stages follow the critical path, so they add up to the latency exactly. That path leads through the follower whose
 //! acknowledgement completed the majority. The leader writes its own log meanwhile, and only the time by which that write
@@ -15,14 +15,14 @@ use std::collections::BTreeMap;
 pub(super) const STAGES: [&str; 9] =
     ["client", "mailbox", "turn", "network_out", "follower_write", "network_back", "log_write", "apply", "answer"];
 
-/// Twice the writes that can be under way. Only those that were never acknowledged pile up to it.
+/// Twice the maximum number of writes in flight. Only writes that were never acknowledged can accumulate to this limit.
 const TIMELINES_MAX: usize = 1 << 17;
-/// For the tail's means, writes are classed by their latency: this many classes for each doubling.
+/// To compute the tail means, writes are bucketed by latency, with this many buckets per doubling.
 const CLASSES_PER_OCTAVE: usize = 32;
 
 type StageNanos = [u64; STAGES.len()];
 
-/// The timestamps of the writes under way.
+/// The timestamps of the writes in flight.
 pub(super) struct Timelines {
     trace: Trace,
     /// Followers that make a majority with the leader.
@@ -46,7 +46,7 @@ struct Timeline {
     turn_ended: u64,
     received: [u64; NODES_MAX],
     durable: [u64; NODES_MAX],
-    /// One bit a node.
+    /// One bit per node.
     acknowledged_by: u16,
     /// The follower that completed the majority.
     follower: usize,
@@ -59,7 +59,7 @@ impl Timelines {
         Timelines { trace, followers_needed: u32::from(nodes / 2), open: FxHashMap::default() }
     }
 
-    /// A write was acknowledged. Records its stages if it was traced and is to be counted.
+    /// Handles an acknowledged write. Records its stages if the write was traced and falls within the measurement.
     pub(super) fn finish(
         &mut self,
         group: GroupId,
@@ -90,7 +90,7 @@ impl Timelines {
                 .insert((group, index), Timeline { leader: place(node), proposed: at_nanos, ..Timeline::default() });
             return;
         }
-        // The slowest follower often reports after the answer.
+        // The slowest follower often reports after the client has its reply.
         let Some(timeline) = self.open.get_mut(&(group, index)) else { return };
         let time = match point {
             TracePoint::Received => &mut timeline.received[place(node)],
@@ -115,7 +115,8 @@ impl Timelines {
 }
 
 impl Timeline {
-    /// The stages, and the whole of the leader's write. None if a point is missing or out of order.
+    /// Returns the stages and the total duration of the leader's write, or `None` if a timestamp is missing or out of
+    /// order.
     fn cut(&self, client: ClientTimes, replicated: bool) -> Option<(StageNanos, u64)> {
         let [received, durable, acknowledged] = match replicated {
             true => [self.received[self.follower], self.durable[self.follower], self.acknowledged],
@@ -144,13 +145,14 @@ pub(super) struct StageRecorders {
 /// One stage in the report, in microseconds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Stage {
-    /// Its mean among the writes whose total is p99 or more. Unlike percentiles, these add up.
+    /// The stage's mean over the writes whose total latency is at least the p99. Unlike percentiles, these means add up
+    /// to the total.
     pub(super) tail_mean: f64,
     #[serde(flatten)]
     pub(super) latency: Latency,
 }
 
-/// The writes that the stages are of.
+/// A summary of the writes that were traced.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Traced {
     pub(super) total_us: Stage,
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_path_leads_through_the_follower_that_completed_the_majority() {
+    fn the_critical_path_uses_the_follower_that_completed_the_majority() {
         let events = [
             (2, Received, 10),
             (3, Received, 12),
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_single_node_needs_no_follower() {
+    fn follower_timestamps_are_optional_only_on_a_single_node() {
         assert_eq!(stages(1, &[(1, Durable, 50)]), Some([1, 2, 3, 0, 0, 0, 43, 40, 9]));
         assert_eq!(stages(3, &[(1, Durable, 50)]), None);
     }

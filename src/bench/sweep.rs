@@ -1,4 +1,4 @@
-//! Searches for the knee: the highest rate that the cluster keeps up with before its latency takes off.
+//! Searches for the knee: the highest rate that the cluster sustains before its latency rises sharply.
 
 use super::load::Measurement;
 use super::options::RATE_MAX;
@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 
 /// The search doubles the rate from here.
 const FIRST_RATE: u32 = 1000;
-/// After the doubling, the knee is found to a sixteenth of the last rate that was sustained.
+/// After the doubling, bisection locates the knee to within a sixteenth of the last sustained rate.
 const BISECTIONS: usize = 4;
-/// A sustained step acknowledges at least this share of what was due, within its window.
+/// A sustained step acknowledges at least this share of the operations that were due, within its window.
 const ACKNOWLEDGED_SHARE_MIN: f64 = 0.95;
-/// Its median is at most this many times the lowest of the sweep. The tail would make every hiccup of the host a knee.
+/// The median of a sustained step is at most this multiple of the sweep's lowest median. Using the tail instead would
+/// turn every brief stall of the host into a knee.
 const MEDIAN_GROWTH_MAX: f64 = 10.0;
 
 /// The steps of a sweep, by rate.
@@ -43,7 +44,7 @@ impl Sweep {
         let mut sustains = |rate| {
             let mut step = measure(rate)?.judged(&mut median_min);
             if !step.sustained {
-                // One stall of the machine must not end the search.
+                // One stall of the host must not end the search.
                 step = measure(rate)?.judged(&mut median_min);
             }
             let sustained = step.sustained;
@@ -61,7 +62,7 @@ impl Sweep {
         Ok(Sweep { knee_ops_per_s, saturated: steps.last().is_some_and(|step| !step.sustained), steps })
     }
 
-    /// The rate of the run that follows: half the knee's, or half the lowest if none was sustained.
+    /// The rate for the main run: half the knee, or half the lowest rate if no rate was sustained.
     pub(super) fn half_rate(&self) -> u32 {
         self.knee_ops_per_s.or(self.steps.first().map(|step| step.rate)).unwrap_or(FIRST_RATE).div_ceil(2)
     }
@@ -119,14 +120,14 @@ mod tests {
     }
 
     #[test]
-    fn the_knee_is_where_throughput_or_latency_gives_way() {
+    fn the_knee_is_where_throughput_saturates_or_latency_rises() {
         assert_eq!(knee(&[], 48_000, |_| 1.0), (Some(50_000), true, 25_000));
         assert_eq!(knee(&[], 48_000, f64::from), (Some(10_000), true, 5000));
         assert_eq!(knee(&[], 250, |_| 1.0), (Some(250), true, 125));
     }
 
     #[test]
-    fn one_stall_is_no_knee() {
+    fn a_single_stall_is_not_a_knee() {
         let mut stall = Some(1e6);
         assert_eq!(knee(&[], 48_000, |rate| stall.take_if(|_| rate == 4000).unwrap_or(1.0)).0, Some(50_000));
     }

@@ -1,4 +1,4 @@
-//! What this process has used: CPU time; and what the host has taken from the machine.
+//! Measures this process's CPU time, and the CPU time that the hypervisor has stolen.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
@@ -29,13 +29,14 @@ impl Usage {
         self.all_ticks += now.all_ticks.saturating_sub(began.all_ticks);
     }
 
-    /// The share of all CPUs' time in which the hypervisor ran somebody else.
+    /// The share of all CPUs' time in which the hypervisor ran other guests.
     pub(super) fn steal_percent(self) -> Option<f64> {
         (self.all_ticks > 0).then(|| self.steal_ticks as f64 * 100.0 / self.all_ticks as f64)
     }
 }
 
-/// Stolen ticks and all ticks. Steal is the eighth column; those after it repeat parts of the first two.
+/// Returns the stolen ticks and the total ticks. Steal is the eighth column. Later columns are already included in the
+/// first two.
 fn ticks_in(stat: &str) -> Option<(u64, u64)> {
     let columns = stat.strip_prefix("cpu ")?.split_whitespace().take(8);
     let ticks = columns.map(|ticks| ticks.parse().ok()).collect::<Option<Vec<u64>>>()?;
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_uses_time() {
+    fn cpu_time_advances() {
         let before = cpu_time();
         let mut sum = 0_u64;
         while cpu_time() == before {

@@ -1,28 +1,28 @@
-//! Did the cluster keep its word? Compares what was answered with what every replica applied.
+//! Verifies the cluster's guarantees by comparing the replies to clients with the commands that every replica applied.
 //!
-//! Knows operations and sequences only: no node, no clock. The benchmark and the process-kill campaign call it with
-//! what they recorded.
+//! This module sees only operations and sequences, and has no access to nodes or clocks. The benchmark and the
+//! process-kill tests call it with the data that they recorded.
 
 use raftyard::{GroupId, LogIndex, NodeId};
 use std::fmt;
 
-/// Names one operation of a run: its place among all operations issued.
+/// Identifies an operation by its position among all operations of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OperationId(pub(crate) u64);
 
-/// One operation, and what became of it as far as its client was told.
+/// One operation, and the outcome that its client received.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
-    /// Where it was proposed.
+    /// The group to which the operation was proposed.
     pub(crate) group: GroupId,
-    /// What was answered.
+    /// The outcome that the client received.
     pub(crate) outcome: Outcome,
 }
 
-/// What a client was told of an operation in the end.
+/// The final outcome that a client received for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// Nothing. A run that ends with one has a future that was never answered.
+    /// No reply was received. At the end of a run, this means that a future never resolved.
     Unanswered,
     /// It was applied, at this index of its group.
     Acknowledged(LogIndex),
@@ -37,21 +37,21 @@ pub(crate) enum Outcome {
 pub(crate) struct AppliedOperation {
     /// Its index in the group's log.
     pub(crate) index: LogIndex,
-    /// What the command said it was; not to be trusted.
+    /// The id that the command contains. It has not been validated.
     pub(crate) id: OperationId,
 }
 
-/// All that one replica applied, in order.
+/// The operations that one replica applied, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedSequence {
     /// The operations.
     pub(crate) operations: Vec<AppliedOperation>,
-    /// A hash of every byte applied, so that equal ids with other bytes don't pass for equal.
+    /// A hash of every applied byte, so that commands with equal ids but different data do not compare as equal.
     pub(crate) digest: u64,
 }
 
 impl AppliedSequence {
-    /// Adds one command. Its operation is in the first 8 bytes; a shorter one names no operation that was ever issued.
+    /// Adds one command. The first 8 bytes are its operation id. A shorter command gets an id that was never issued.
     pub(crate) fn push(&mut self, index: LogIndex, command: &[u8]) {
         let id = command.first_chunk::<8>().map_or(u64::MAX, |id| u64::from_le_bytes(*id));
         self.operations.push(AppliedOperation { index, id: OperationId(id) });
@@ -59,13 +59,13 @@ impl AppliedSequence {
         self.digest = fold(self.digest, command);
     }
 
-    /// The snapshot of a machine that holds this.
+    /// Encodes the sequence as a state machine snapshot.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let pairs = self.operations.iter().flat_map(|operation| [operation.index.0, operation.id.0]);
         [self.digest].into_iter().chain(pairs).flat_map(u64::to_le_bytes).collect()
     }
 
-    /// What [`encode`](Self::encode) wrote, all of it.
+    /// Decodes the complete output of [`encode`](Self::encode).
     pub(crate) fn decode(bytes: &[u8]) -> Option<AppliedSequence> {
         let (digest, pairs) = bytes.split_first_chunk::<8>()?;
         let (pairs, rest) = pairs.as_chunks::<16>();
@@ -83,31 +83,32 @@ impl AppliedSequence {
 pub(crate) struct GroupReplicas<'a> {
     /// The group.
     pub(crate) group: GroupId,
-    /// At most 32: as many as a group has voters.
+    /// At most 32 replicas, which is the maximum number of voters in a group.
     pub(crate) replicas: Vec<(NodeId, &'a AppliedSequence)>,
 }
 
-/// Most faults that are told one by one.
+/// Maximum number of faults that are reported individually.
 const FAULTS_TOLD_MAX: usize = 20;
 
-/// What was found.
+/// The result of the verification.
 #[derive(Debug, Default)]
 pub(crate) struct Verdict {
     /// The first faults, to be printed.
     pub(crate) told: Vec<Fault>,
-    /// How many say that replicas differ, or applied out of order.
+    /// The number of faults in which replicas differ or applied entries out of order.
     pub(crate) unequal: u64,
-    /// How many say that an operation was lost, doubled, or not what was answered.
+    /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
     pub(crate) broken: u64,
 }
 
 impl Verdict {
-    /// Whether all replicas of all groups applied the same.
+    /// Whether all replicas of each group applied the same sequence.
     pub(crate) fn replicas_equal(&self) -> bool {
         self.unequal == 0
     }
 
-    /// Whether every acknowledged operation was applied exactly once everywhere, and nothing else but `Unknown` ones.
+    /// Whether every acknowledged operation was applied exactly once on every replica, and every other applied
+    /// operation had an `Unknown` outcome.
     pub(crate) fn acknowledged_applied_once(&self) -> bool {
         self.broken == 0
     }
@@ -123,33 +124,33 @@ impl Verdict {
     }
 }
 
-/// One broken promise.
+/// One violation of a guarantee.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// In which group.
+    /// The affected group.
     pub(crate) group: GroupId,
-    /// Which.
+    /// The kind of violation.
     pub(crate) kind: FaultKind,
 }
 
-/// The promises that can be found broken.
+/// The violations that the verification can detect.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum FaultKind {
-    /// Two replicas did not apply the same; `position` is where they part, counted in operations.
+    /// Two replicas applied different sequences. `position` is the number of operations before they diverge.
     Differ { one: NodeId, other: NodeId, position: usize },
-    /// A replica applied an index not above the one before.
+    /// A replica applied an index that is not greater than the previous index.
     OutOfOrder { node: NodeId, index: LogIndex },
     /// An acknowledged operation is missing on a replica.
     Lost { id: OperationId, node: NodeId },
     /// A replica applied an operation twice.
     Twice { id: OperationId, node: NodeId, index: LogIndex },
-    /// An acknowledged operation was applied at another index than its answer said.
+    /// An acknowledged operation was applied at a different index than its reply reported.
     Redirect { id: OperationId, node: NodeId, answered: LogIndex, applied: LogIndex },
-    /// An operation was applied though it was answered that it never would be.
+    /// An operation was applied although its reply guaranteed that it never would be.
     AppliedThoughNot { id: OperationId, node: NodeId },
-    /// Something was applied that nobody proposed to this group.
+    /// A replica applied an operation that was never proposed to this group.
     Foreign { id: OperationId, node: NodeId, index: LogIndex },
-    /// An operation's future was never answered.
+    /// An operation's future never resolved.
     Unanswered { id: OperationId },
 }
 
@@ -191,7 +192,7 @@ impl fmt::Display for Fault {
 /// Checks a whole run: `operations` by id, and every replica of every group.
 pub(crate) fn verify(operations: &[Operation], groups: &[GroupReplicas<'_>]) -> Verdict {
     let mut verdict = Verdict::default();
-    // For each operation a bit for each replica of its group that applied it.
+    // For each operation, a bitmask of the replicas that applied it.
     let mut applied_on = vec![0_u32; operations.len()];
     for group in groups {
         compare_replicas(group, &mut verdict);
@@ -204,14 +205,14 @@ pub(crate) fn verify(operations: &[Operation], groups: &[GroupReplicas<'_>]) -> 
 }
 
 fn compare_replicas(group: &GroupReplicas<'_>, verdict: &mut Verdict) {
-    assert!(group.replicas.len() <= 32, "one bit a replica");
+    assert!(group.replicas.len() <= 32, "one bit per replica");
     let Some(((one, first), others)) = group.replicas.split_first() else { return };
     for (other, sequence) in others {
         if first == sequence {
             continue;
         }
         let pairs = first.operations.iter().zip(&sequence.operations);
-        // Where no operation differs, one sequence is longer or some bytes differ.
+        // If no operation differs, one sequence is longer or some bytes differ.
         let position = pairs.take_while(|(a, b)| a == b).count();
         let kind = FaultKind::Differ { one: *one, other: *other, position };
         verdict.add(Fault { group: group.group, kind });
@@ -273,8 +274,8 @@ fn check_answers(operations: &[Operation], groups: &[GroupReplicas<'_>], applied
     }
 }
 
-/// Mixes `bytes` into `hash`, eight at a time: a few nanoseconds for a small value, because it runs on the cores that
-/// are being measured. It finds accidents, not attackers.
+/// Mixes `bytes` into `hash`, eight bytes at a time. This takes a few nanoseconds for a small value, which matters
+/// because it runs on the cores that are being measured. The hash is not cryptographic.
 fn fold(hash: u64, bytes: &[u8]) -> u64 {
     const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
     let mix = |hash: u64, word: u64| (hash.rotate_left(5) ^ word).wrapping_mul(ODD);
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_kept_its_word_passes_with_and_without_the_unknown_operation() {
+    fn a_correct_run_passes_whether_or_not_an_unknown_operation_was_applied() {
         for applied in [&[(2, 0), (3, 1)][..], &[(2, 0), (3, 1), (9, 2)]] {
             let verdict = check(&operations(), &[applied, applied, applied].map(sequence));
             assert!(verdict.replicas_equal() && verdict.acknowledged_applied_once(), "{verdict:?}");
@@ -342,11 +343,11 @@ mod tests {
     fn an_operation_lost_everywhere_is_found_though_replicas_are_equal() {
         let verdict = check(&operations(), &[const { &[(2, 0)] }; 3].map(|s| sequence(s)));
         assert!(verdict.replicas_equal() && !verdict.acknowledged_applied_once());
-        assert_eq!(verdict.broken, 3, "one a replica");
+        assert_eq!(verdict.broken, 3, "one fault per replica");
     }
 
     #[test]
-    fn a_doubled_operation_is_found_even_if_its_outcome_was_unknown() {
+    fn a_duplicated_operation_is_found_even_if_its_outcome_was_unknown() {
         for doubled in [[(2, 0), (3, 1), (4, 1)], [(2, 0), (3, 1), (4, 0)]] {
             let verdict = check(&operations(), &[doubled; 3].map(|s| sequence(&s)));
             assert!(verdict.replicas_equal() && !verdict.acknowledged_applied_once());
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_never_to_be_applied_or_never_proposed_is_found() {
+    fn applying_a_rejected_or_unproposed_operation_is_detected() {
         let verdict = check(&operations(), &[const { &[(2, 0), (3, 1), (4, 3)] }; 3].map(|s| sequence(s)));
         assert_eq!(kinds(&verdict)[0], &FaultKind::AppliedThoughNot { id: OperationId(3), node: NODES[0] });
 
@@ -390,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_index_an_order_that_falls_and_a_missing_answer_are_found() {
+    fn a_wrong_index_a_decreasing_index_and_a_missing_reply_are_detected() {
         let verdict = check(&operations(), &[const { &[(2, 0), (4, 1)] }; 3].map(|s| sequence(s)));
         assert!(matches!(kinds(&verdict)[0], FaultKind::Redirect { answered: LogIndex(3), .. }), "{verdict:?}");
 
@@ -404,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn faults_are_all_counted_and_only_some_told() {
+    fn all_faults_are_counted_but_only_the_first_are_listed() {
         let many = vec![Operation { group: GROUP, outcome: Outcome::Acknowledged(LogIndex(1)) }; 100];
         let verdict = check(&many, &[const { &[] }; 3].map(|s| sequence(s)));
         assert_eq!((verdict.broken, verdict.told.len()), (300, FAULTS_TOLD_MAX));

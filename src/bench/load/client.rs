@@ -1,7 +1,8 @@
-//! The client: one thread that sends each operation to its group's leader, and records what became of every one.
+//! The client: one thread that sends each operation to its group's leader and records the outcome.
 //!
-//! In a closed loop an operation is due when its predecessor ends, so a stalled cluster is asked less. In an open loop
-//! it is due when the schedule says so, and its latency counts from then, also while it waits for a free slot.
+//! In a closed loop, an operation is due when its predecessor completes, so a stalled cluster receives fewer requests.
+//! In an open loop, an operation is due at its scheduled time. Its latency is measured from that time, including any
+//! wait for a free slot.
 
 use super::measurement::{Measurement, Window};
 use super::schedule::{Plan, Schedule};
@@ -17,19 +18,20 @@ use raftyard::{GroupId, LogIndex, Trace};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// How long an operation waits before it is sent again where there was no room, or no leader.
+/// The back-off before an operation is retried after overload or without a known leader.
 const BACK_OFF_NANOS: u64 = 1_000_000;
 /// How long after its window an open loop still sends operations that were due in it.
 const GRACE_NANOS: u64 = 100_000_000;
-/// How long the client waits for the last answers. A node answers within its proposal time-out; one that doesn't has
-/// broken its promise, and the verification says so.
+/// How long the client waits for the last replies. A node must reply within its proposal timeout, so the verification
+/// reports any missing reply.
 const LAST_ANSWERS_NANOS_MAX: u64 = 30_000_000_000;
 /// How often the client wakes for signals and the progress bar.
 const REDRAW_NANOS: u64 = 100_000_000;
-/// Least time between two wake-ups for the schedule. One for each operation would take a CPU from the cluster.
+/// Minimum time between two wake-ups for the schedule. Waking for every operation would take a CPU away from the
+/// cluster.
 const PACE_NANOS_MIN: u64 = 50_000;
 
-/// The client. It keeps its history from one stretch of load to the next.
+/// The client. It keeps its history across all load phases.
 pub(in crate::bench) struct Client<B> {
     pub(in crate::bench) backend: B,
     pub(in crate::bench) history: History,
@@ -38,23 +40,24 @@ pub(in crate::bench) struct Client<B> {
     /// Seeds the schedules.
     random: Random,
     timelines: Option<Timelines>,
-    /// The node believed to lead each group.
+    /// The presumed leader of each group.
     leaders: Vec<u16>,
-    /// By slot; meaningless for those that are `free`.
+    /// The operation in each slot. The entry is meaningless if the slot is in `free`.
     under_way: Vec<UnderWay>,
     free: Vec<usize>,
-    /// Slots whose operation waits for its next attempt; in order, because all wait equally long.
+    /// The slots whose operation waits for a retry. The queue is ordered by time, because all operations back off
+    /// equally long.
     waiting: VecDeque<(u64, usize)>,
 }
 
-/// All that the client was told, warm-ups included.
+/// All outcomes that the client received, including during warm-ups.
 #[derive(Default)]
 pub(in crate::bench) struct History {
-    /// By id.
+    /// Indexed by operation id.
     pub(in crate::bench) writes: Vec<Operation>,
-    /// Reads and writes.
+    /// The number of acknowledged reads and writes.
     pub(in crate::bench) acknowledged: u64,
-    /// Attempts that were answered otherwise, by kind.
+    /// The number of failed attempts, by kind of error.
     pub(in crate::bench) errors: BTreeMap<&'static str, u64>,
 }
 
@@ -71,14 +74,14 @@ struct UnderWay {
     asked: u16,
 }
 
-/// One stretch of load.
+/// One uninterrupted phase of load.
 struct Stretch<'a> {
     window: Window<'a>,
     /// None in a closed loop.
     schedule: Option<Schedule>,
     /// When the schedule may wake the client again.
     paced_until: u64,
-    /// Nothing is sent from then on.
+    /// The time at which the client stops sending.
     cutoff: u64,
 }
 
@@ -92,9 +95,10 @@ impl Stretch<'_> {
 }
 
 impl<B: Backend> Client<B> {
-    /// A client that first asks `leaders[group]`. With the `trace` of the cluster it measures stages.
+    /// Creates a client that sends each group's first request to `leaders[group]`. If it gets the cluster's `trace`, it
+    /// also measures stages.
     pub(in crate::bench) fn new(args: &BenchArgs, backend: B, leaders: Vec<u16>, trace: Option<Trace>) -> Client<B> {
-        assert_eq!(leaders.len(), args.groups as usize, "one leader a group");
+        assert_eq!(leaders.len(), args.groups as usize, "one leader per group");
         let slots = args.concurrency as usize;
         Client {
             backend,
@@ -110,7 +114,7 @@ impl<B: Backend> Client<B> {
         }
     }
 
-    /// Runs a stretch of load, waits for its last answers, and adds its window to `into`.
+    /// Runs one phase of load, waits for its last replies, and adds its window to `into`.
     pub(in crate::bench) fn run(
         &mut self,
         plan: Plan,
@@ -140,7 +144,8 @@ impl<B: Backend> Client<B> {
         self.count_remaining(&mut stretch, interrupt);
     }
 
-    /// Counts what was never answered, and what was never sent. The slots of the former stay taken: they may be answered yet.
+    /// Counts the operations that got no reply and the operations that were never sent. An operation without a reply
+    /// keeps its slot, because the reply may still arrive.
     fn count_remaining(&self, stretch: &mut Stretch<'_>, interrupt: &Interrupt) {
         let (now, free) = (self.backend.now_nanos(), BTreeSet::from_iter(&self.free));
         for slot in (0..self.under_way.len()).filter(|slot| !free.contains(slot)) {
@@ -153,7 +158,7 @@ impl<B: Backend> Client<B> {
         }
     }
 
-    /// Returns the stretch and the time at which its warm-up begins.
+    /// Returns the stretch and the time at which its warm-up starts.
     fn prepare<'a>(&mut self, plan: Plan, into: &'a mut Measurement) -> (Stretch<'a>, u64) {
         if self.timelines.is_some() {
             into.stages.get_or_insert_with(StageRecorders::new);
@@ -180,7 +185,7 @@ impl<B: Backend> Client<B> {
         }
     }
 
-    /// Begins operations that are due, as far as slots are free.
+    /// Starts the operations that are due, while there are free slots.
     fn begin_due(&mut self, stretch: &mut Stretch<'_>, now: u64) {
         while let Some(&slot) = self.free.last()
             && now < stretch.cutoff
@@ -212,9 +217,9 @@ impl<B: Backend> Client<B> {
         self.backend.submit(slot, operation.asked, operation.group, value);
     }
 
-    /// Returns whether there were any.
+    /// Processes the available replies, and returns whether there were any.
     fn take_answers(&mut self, stretch: &mut Stretch<'_>) -> bool {
-        // Bounded, because each answer begins an operation that may be answered at once.
+        // The loop is bounded, because each reply starts an operation that may complete immediately.
         for taken in 0..self.under_way.len() {
             let Some((slot, answer)) = self.backend.poll_answer() else { return taken > 0 };
             let now = self.backend.now_nanos();
@@ -237,7 +242,7 @@ impl<B: Backend> Client<B> {
         self.settle(slot, Outcome::Acknowledged(index));
         self.history.acknowledged += 1;
         stretch.window.note_acknowledged(due, now);
-        // An open loop counts what was due in the window, however late it is answered.
+        // An open loop counts every operation that was due in the window, however late it completes.
         let counts = stretch.window.contains(if stretch.schedule.is_some() { due } else { now });
         if !counts && stretch.schedule.is_none() {
             stretch.window.note_omitted(due, now);
@@ -264,8 +269,8 @@ impl<B: Backend> Client<B> {
         self.free.push(slot);
     }
 
-    /// An answer that names no leader, or its own node, sends the next attempt to the next node, unless another operation
-    /// has learnt better meanwhile.
+    /// Schedules another attempt. If the reply names no leader, or names the replying node, the attempt goes to the
+    /// next node, unless another operation has updated the presumed leader in the meantime.
     fn retry(&mut self, slot: usize, retry: Retry, now: u64) {
         let UnderWay { group, asked, .. } = self.under_way[slot];
         let leader = &mut self.leaders[group as usize];

@@ -1,5 +1,5 @@
-//! What is recorded within the measured windows of a load. Nothing is summed up while the load runs: the client would
-//! stand still for that, and measure itself.
+//! The data that is recorded during the measured windows of a load. Nothing is summarised while the load runs, because
+//! that would stall the client and distort the latencies.
 
 use crate::bench::histogram::Recorder;
 use crate::bench::stages::StageRecorders;
@@ -11,9 +11,10 @@ use std::time::Duration;
 pub(in crate::bench) struct Measurement {
     pub(in crate::bench) writes: Recorder,
     pub(in crate::bench) reads: Recorder,
-    /// Open loop: operations that were due and never acknowledged, with the time until they were given up.
+    /// Open loop: operations that were due and never acknowledged, with the time until they were abandoned.
     pub(in crate::bench) unfinished: Recorder,
-    /// Closed loop: the longest wait of an operation that was under way in a window, and not acknowledged in it.
+    /// Closed loop: the longest wait of an operation that was in flight during a window, but was not acknowledged in
+    /// that window.
     pub(in crate::bench) omitted_nanos_max: u64,
     pub(in crate::bench) stages: Option<StageRecorders>,
     pub(in crate::bench) intervals: Vec<Interval>,
@@ -23,7 +24,7 @@ pub(in crate::bench) struct Measurement {
 /// A slice of a window.
 pub(in crate::bench) struct Interval {
     pub(in crate::bench) length: Duration,
-    /// Of the operations that were acknowledged in it.
+    /// The latencies of the operations that were acknowledged in this interval.
     pub(in crate::bench) latencies: Recorder,
     /// CPUs that the process kept busy.
     pub(in crate::bench) cpus: f64,
@@ -35,20 +36,21 @@ impl Measurement {
         self.intervals.iter().map(|interval| interval.latencies.count()).sum()
     }
 
-    /// The same, a second.
+    /// Acknowledged operations per second.
     pub(in crate::bench) fn throughput(&self) -> f64 {
         self.acknowledged() as f64 / self.intervals.iter().map(|it| it.length).sum::<Duration>().as_secs_f64()
     }
 
-    /// All latencies. Without the unfinished operations an overloaded cluster would lose its worst ones.
+    /// All latencies. Unfinished operations are included, because omitting them would hide the worst latencies of an
+    /// overloaded cluster.
     pub(in crate::bench) fn latencies(&self) -> Recorder {
         Recorder::merged([&self.writes, &self.reads, &self.unfinished])
     }
 }
 
-/// Shortest interval of a window that has several.
+/// Minimum length of an interval, if a window has several intervals.
 const INTERVAL_NANOS_MIN: u64 = 100_000_000;
-/// Most intervals of a window.
+/// Maximum number of intervals in a window.
 const INTERVALS_MAX: u64 = 150;
 
 /// One window that is being recorded; times are nanoseconds of the backend's clock.
@@ -61,7 +63,7 @@ pub(super) struct Window<'a> {
     /// Index of the first interval that has not ended.
     current: usize,
     pub(super) next_tick: u64,
-    /// The usage when the window began.
+    /// The usage when the window started.
     began: Option<Usage>,
     /// The time and the process's CPU time at the last tick.
     ticked: (u64, Duration),
@@ -88,7 +90,7 @@ impl<'a> Window<'a> {
         self.span.contains(&time)
     }
 
-    /// Reads the CPU time if the window has begun or an interval has ended.
+    /// Reads the CPU time if the window has started or an interval has ended.
     #[inline]
     pub(super) fn advance(&mut self, now: u64) {
         if now >= self.next_tick {

@@ -1,4 +1,5 @@
-//! The load: which operations, when, and what is recorded of them. It reaches a cluster only through [`Backend`].
+//! The load generator, which chooses and schedules operations and records their outcomes. It accesses a cluster only
+//! through [`Backend`].
 
 mod client;
 mod measurement;
@@ -14,41 +15,41 @@ pub(super) use schedule::Plan;
 use raftyard::{LogIndex, Trace};
 use std::time::Duration;
 
-/// A cluster as the client sees it. Nodes and groups count from 0; a slot has one request under way at most.
+/// The client's view of a cluster. Node and group indexes are zero-based. Each slot has at most one request in flight.
 pub(super) trait Backend {
-    /// How many nodes there are to ask. It never falls.
+    /// The number of known nodes, which never decreases.
     fn nodes(&self) -> u16;
 
-    /// Begins a write of `value`, or a read without one.
+    /// Starts a write of `value`, or a read if `value` is `None`.
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>);
 
-    /// The next answer that is at hand, and its slot.
+    /// Returns the next available reply and its slot.
     fn poll_answer(&mut self) -> Option<(usize, Answer)>;
 
-    /// Sends what was submitted and waits for answers; may return early.
+    /// Sends the submitted requests and waits for replies. It may return early.
     fn wait(&mut self, at_most: Duration);
 
-    /// The time. Tests have a clock of their own.
+    /// The current time. Tests override this with a simulated clock.
     fn now_nanos(&self) -> u64 {
         Trace::now_nanos()
     }
 }
 
-/// What came of one attempt. The names are keys of the report's `errors`.
+/// The result of one attempt. The strings are keys in the report's `errors`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// Done, at this index if the backend knows it.
+    /// The operation succeeded. The value is its log index, if the backend knows it.
     Done(LogIndex),
-    /// It may have been done, so it must not be repeated.
+    /// The operation may have taken effect, so it must not be retried.
     Unknown(&'static str),
-    /// It was not done.
+    /// The operation was rejected and had no effect.
     Refused(&'static str, Retry),
 }
 
-/// When and where to repeat a refused attempt.
+/// When and where to retry a rejected attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retry {
-    /// At once, on this node.
+    /// Immediately, on the given node.
     Leader(u16),
     /// After a back-off, on the same node.
     Later,

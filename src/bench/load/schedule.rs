@@ -1,20 +1,21 @@
-//! When operations are due. In an open loop that is fixed in advance, whatever the cluster does.
+//! Schedules operations. An open loop's schedule is fixed in advance, regardless of how the cluster responds.
 
 use super::workload::fraction;
 use crate::bench::options::Arrivals;
 use crate::bench::random::Random;
 use std::time::Duration;
 
-/// One uninterrupted stretch of load.
+/// One uninterrupted phase of load.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::bench) struct Plan {
-    /// Operations a second; none for a closed loop.
+    /// Operations per second, or `None` for a closed loop.
     pub(in crate::bench) rate: Option<u32>,
     pub(in crate::bench) warmup: Duration,
     pub(in crate::bench) duration: Duration,
 }
 
-/// The intended starts of an open loop, in nanoseconds. A backlog takes no memory: it is the starts not yet taken.
+/// The scheduled start times of an open loop, in nanoseconds. A backlog uses no memory, because start times are
+/// generated as they are taken.
 pub(super) struct Schedule {
     arrivals: Arrivals,
     random: Random,

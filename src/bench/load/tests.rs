@@ -9,7 +9,8 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 const DONE: Answer = Answer::Done(LogIndex(1));
 
-/// Serves one request after the other. `serve` takes node, group and value, and gives the answer and its microseconds.
+/// A cluster that serves requests sequentially. `serve` takes the node, group and value, and returns the reply and the
+/// service time in microseconds.
 struct Queue<F> {
     serve: F,
     now: u64,
@@ -58,7 +59,7 @@ fn id(value: &[u8]) -> u64 {
 }
 
 #[test]
-fn every_value_names_its_operation_and_every_operation_is_written_down() {
+fn every_write_carries_its_id_and_is_recorded() {
     let mut proposed = Vec::new();
     let (measurement, history) = run(None, |_, group, value| {
         assert_eq!((value.len(), id(&value)), (20, proposed.len() as u64));
@@ -75,7 +76,7 @@ fn every_value_names_its_operation_and_every_operation_is_written_down() {
 }
 
 #[test]
-fn a_stall_delays_all_that_was_due_in_it_though_a_closed_loop_hides_it() {
+fn an_open_loop_reveals_a_stall_that_a_closed_loop_hides() {
     let stalls = |_, _, value: Vec<u8>| (DONE, if id(&value) == 1500 { 300_000 } else { 100 });
     let (closed, open) = (run(None, stalls).0, run(Some(5000), stalls).0);
     assert!(closed.latencies().micros_at(0.99) < 1000.0);
@@ -85,14 +86,14 @@ fn a_stall_delays_all_that_was_due_in_it_though_a_closed_loop_hides_it() {
 }
 
 #[test]
-fn what_an_overloaded_cluster_leaves_unfinished_is_counted_with_its_wait() {
+fn unfinished_operations_are_counted_with_their_waiting_time() {
     let (measurement, _) = run(Some(4000), |_, _, _| (DONE, 1000));
     assert_eq!((measurement.latencies().count(), measurement.throughput()), (4000, 1000.0));
     assert!(measurement.unfinished.count() > 3000 && measurement.unfinished.micros_at(0.5) > 400_000.0);
 }
 
 #[test]
-fn a_refusal_that_names_the_leader_is_followed_with_the_same_value() {
+fn a_leader_hint_redirects_the_same_value() {
     let mut values = HashMap::new();
     let (_, history) = run(None, |node, group, value| {
         assert_eq!(*values.entry(id(&value)).or_insert_with(|| value.clone()), value);
@@ -110,7 +111,7 @@ fn without_a_hint_all_nodes_are_tried() {
 }
 
 #[test]
-fn overload_is_waited_out_and_what_was_refused_to_the_end_is_not_proposed() {
+fn overload_causes_back_off_and_rejected_writes_count_as_not_proposed() {
     let (_, history) = run(None, |node, _, _| {
         assert_eq!(node, 0, "another node wouldn't help");
         (Answer::Refused("overloaded", Retry::Later), 10)
@@ -131,7 +132,7 @@ fn an_unknown_outcome_is_never_proposed_again() {
 }
 
 #[test]
-fn what_is_never_answered_is_unfinished_too() {
+fn operations_without_a_reply_count_as_unfinished() {
     let (measurement, _) = run(Some(100), |_, _, value| (DONE, if id(&value) == 50 { 60_000_000 } else { 100 }));
     assert_eq!((measurement.writes.count(), measurement.unfinished.count()), (40, 60));
 }

@@ -4,10 +4,10 @@ use crate::bench::options::{BenchArgs, VALUE_BYTES_MIN};
 use crate::bench::random::Random;
 use crate::bench::verify::OperationId;
 
-/// Values are copied from this many places in a pool of random bytes, which is cheaper than making each.
+/// Values are copied from this many offsets in a pool of random bytes, which is cheaper than generating each value.
 const POOL_OFFSETS: u64 = 4093;
 
-/// The stream of operations of a seed.
+/// The stream of operations that a seed generates.
 pub(super) struct Workload {
     random: Random,
     groups: u32,
@@ -55,7 +55,7 @@ impl Workload {
         self.value_bytes_min + self.random.below(self.value_sizes)
     }
 
-    /// The value of a write: the same at every attempt.
+    /// Returns the value of a write, which is the same for every attempt.
     pub(super) fn value(&self, id: OperationId, bytes: u32) -> Vec<u8> {
         let mut value = self.pool[(id.0 % POOL_OFFSETS) as usize..][..bytes as usize].to_vec();
         value[..VALUE_BYTES_MIN].copy_from_slice(&id.0.to_le_bytes());
@@ -63,7 +63,7 @@ impl Workload {
     }
 }
 
-/// Uniform from 0 to below 1.
+/// Returns a uniformly distributed number that is at least 0 and less than 1.
 pub(super) fn fraction(random: &mut Random) -> f64 {
     (random.next() >> 11) as f64 / (1_u64 << 53) as f64
 }
@@ -74,7 +74,7 @@ mod tests {
     use crate::bench::options::Popularity;
 
     #[test]
-    fn a_zipfian_group_is_as_popular_as_one_over_its_rank() {
+    fn zipfian_popularity_is_inversely_proportional_to_rank() {
         let args =
             BenchArgs { groups: 4, popularity: Popularity::Zipfian, zipf_exponent: Some(1.0), ..BenchArgs::default() };
         let (mut workload, mut counts) = (Workload::new(&args), [0_u32; 4]);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_have_their_share_and_values_every_size_of_their_range() {
+    fn the_workload_follows_the_read_percentage_and_the_value_size_range() {
         let args = BenchArgs { reads: 30, value_bytes: 8, value_bytes_max: Some(10), ..BenchArgs::default() };
         let mut workload = Workload::new(&args);
         assert!((0..10_000).filter(|_| workload.next_is_read()).count().abs_diff(3000) < 150);

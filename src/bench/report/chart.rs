@@ -1,6 +1,6 @@
 //! Line charts as inline SVG. Positions are percentages, so a chart takes any width while its text keeps its size.
 
-/// Values beyond these are not drawn: a report is a file that anybody may have edited.
+/// Values outside these limits are not drawn, because a report file may have been edited by hand.
 const VALUE_MAX: f64 = 1e15;
 const LOG_VALUE_MIN: f64 = 1e-3;
 /// A line with more points than this has no markers.
@@ -26,7 +26,7 @@ pub(super) struct Series {
 
 struct Axis {
     scale: Scale,
-    /// Invariant: at least two, rising. The first and the last are the ends of the axis.
+    /// Invariant: there are at least two ticks, in ascending order. The first and last ticks are the ends of the axis.
     ticks: Vec<f64>,
 }
 
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies_are_on_a_log_scale_and_a_missing_one_is_a_gap() {
+    fn latencies_use_a_log_scale_and_missing_points_leave_a_gap() {
         let points = vec![(0.0, 100.0), (1.0, 1000.0), (2.0, f64::NAN), (3.0, 1e300), (4.0, 10_000.0)];
         let svg = render("", (Scale::Linear, Scale::Latency), &[Series { colour: 0, dashed: false, points }]);
         let svg = svg.expect("it has points");

@@ -1,5 +1,5 @@
-//! Runs side by side. A run is compared with the first only if their floors agree: otherwise a ratio would tell about the
-//! machine, and be read as telling about the code.
+//! Compares runs side by side. A run is compared with the first run only if their hardware baselines agree. Otherwise a
+//! ratio would reflect the host, but would be attributed to the code.
 
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
@@ -7,7 +7,7 @@ use crate::bench::floor::spread_percent;
 use crate::bench::stages::STAGES;
 use crate::numbers::figure;
 
-/// Takes one figure from a run that has it.
+/// Extracts one figure from a run, if the run has it.
 type Figure = fn(&Report) -> Option<f64>;
 
 const FIGURES: [(&str, Figure); 14] = [
@@ -27,7 +27,7 @@ const FIGURES: [(&str, Figure); 14] = [
     ("steal, %", |run| run.steal_percent),
 ];
 
-/// One run or more.
+/// A comparison of one or more runs.
 #[derive(Clone, Copy)]
 pub(in crate::bench) struct Comparison<'a> {
     /// Invariant: not empty.
@@ -35,14 +35,15 @@ pub(in crate::bench) struct Comparison<'a> {
     pub(in crate::bench) tolerance_percent: u32,
 }
 
-/// The name of a run's column: labels may be long, or equal.
+/// The name of a run's column. Labels are not used, because they may be long or identical.
 pub(super) fn letter(index: usize) -> char {
     char::from(b'A' + index as u8)
 }
 
 impl Comparison<'_> {
-    /// Why a run is not compared with the first. Only sums of uncontended medians are steady enough to decide that: a
-    /// round trip alone moves by half from one second to the next, which is a few percent of a write's latency.
+    /// Returns the reason why a run cannot be compared with the first run, if any. Only the sum of the uncontended
+    /// medians is stable enough for this decision. The round trip varies by half from one second to the next, but that
+    /// is only a few percent of a write's latency.
     pub(super) fn refusal(self, index: usize) -> Option<String> {
         if let Some(empty) = [0, index].into_iter().find(|run| index > 0 && self.runs[*run].acknowledged == 0) {
             return Some(format!(
@@ -67,7 +68,7 @@ impl Comparison<'_> {
         })
     }
 
-    /// Refusals, then the warnings of each run.
+    /// Returns the reasons why runs were not compared, followed by the warnings of each run.
     pub(super) fn warnings(self) -> Vec<String> {
         let mut warnings = (1..self.runs.len()).filter_map(|index| self.refusal(index)).collect::<Vec<_>>();
         for (index, run) in self.runs.iter().enumerate() {
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_runs_on_a_like_floor_get_a_ratio() {
+    fn only_runs_with_similar_baselines_get_a_ratio() {
         let mut runs = vec![sample(); 4];
         runs[1].floor.pooled.own.durable_write_us.p50 += 60.0;
         runs[2].floor.pooled.own.durable_write_us.p50 += 40.0;

@@ -1,10 +1,10 @@
-//! What a run was asked for, as data and in words.
+//! The configuration of a run, as data and as text.
 
 use crate::bench::options::{Arrivals, BenchArgs};
 use crate::numbers::thousands;
 use serde::{Deserialize, Serialize};
 
-/// What was asked for, and how it ran.
+/// The requested settings, and the CPU placement that the run used.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::bench) struct Config {
     #[serde(flatten)]

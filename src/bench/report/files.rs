@@ -1,4 +1,4 @@
-//! The files of reports: JSON, the page, and histograms.
+//! Reads and writes report files: JSON, HTML and histograms.
 
 use super::{Comparison, Report, page};
 use crate::bench::BenchError;
@@ -9,11 +9,11 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-/// A hundred times a large report.
+/// Maximum size of a JSON report, which is a hundred times the size of a large report.
 const JSON_BYTES_MAX: u64 = 32 << 20;
 
-/// Finds out before the run whether its files can be written. They stay empty if the run fails, so that an old report
-/// can't pass for new.
+/// Checks before the run that its output files are writable. The files stay empty if the run fails, so that an old
+/// report cannot be mistaken for a new report.
 pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
     if let Some(directory) = &args.hgrm {
         std::fs::create_dir_all(directory).map_err(failed("--hgrm", directory))?;
@@ -30,7 +30,7 @@ pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Refuses a page in the place of one of these existing reports.
+/// Fails if the HTML report would overwrite one of these existing reports.
 pub(in crate::bench) fn check_distinct(page: &Path, reports: &[PathBuf]) -> Result<(), BenchError> {
     match page.canonicalize() {
         Ok(real) if reports.iter().flat_map(|it| it.canonicalize()).any(|it| it == real) => {
@@ -57,7 +57,7 @@ pub(in crate::bench) fn write_page(path: &Path, comparison: Comparison<'_>) -> R
     write("--html", path, &page::render(comparison))
 }
 
-/// Reads a report. One without a label is named by its file.
+/// Reads a report. A report without a label is named after its file.
 pub(in crate::bench) fn read(path: &Path) -> Result<Report, BenchError> {
     let parse = |file: File| Ok(serde_json::from_reader::<_, Report>(BufReader::new(file.take(JSON_BYTES_MAX)))?);
     let mut report =
@@ -68,7 +68,7 @@ pub(in crate::bench) fn read(path: &Path) -> Result<Report, BenchError> {
     Ok(report)
 }
 
-/// Without a report it only removes those of an earlier run.
+/// Writes the histogram files. Without a report, this only removes the files of an earlier run.
 fn write_histograms(directory: &Path, report: Option<&Report>) -> Result<(), BenchError> {
     let (writes, reads) =
         report.map(|it| (it.write_latency_us.as_ref(), it.read_latency_us.as_ref())).unwrap_or_default();
@@ -79,7 +79,7 @@ fn write_histograms(directory: &Path, report: Option<&Report>) -> Result<(), Ben
         let path = directory.join(name + ".hgrm");
         match latency.filter(|latency| latency.count > 0) {
             Some(latency) => write("--hgrm", &path, &latency.hgrm())?,
-            // That of an earlier run would pass for this one's.
+            // Remove the file from an earlier run, which could be mistaken for this run's.
             None if path.exists() => std::fs::remove_file(&path).map_err(failed("--hgrm", &path))?,
             None => {}
         }

@@ -1,4 +1,5 @@
-//! What a run is summed up to. The JSON file is this, and table and page are made from nothing else.
+//! The summary of a run. The JSON file serialises this summary, and the table and the HTML report are derived only from
+//! it.
 
 mod chart;
 mod compare;
@@ -30,25 +31,27 @@ pub(super) struct Report {
     pub(super) config: Config,
     throughput_ops_per_s: f64,
     latency_us: Latency,
-    /// All nodes and the client together, user and kernel. Unknown for running nodes.
+    /// The user and system CPU time of all nodes and the client. It is unknown for running nodes.
     cpu_us_per_op: Option<f64>,
-    /// Of the whole process, at the end of the load.
+    /// The resident memory of the whole process at the end of the load.
     rss_bytes: u64,
-    /// What creating the groups and electing their leaders added, divided by their replicas.
+    /// The memory that creating the groups and electing their leaders added, per replica.
     pub(super) rss_bytes_per_replica: Option<f64>,
     floor: Floor,
-    /// Operations acknowledged within the window: those that throughput counts.
+    /// The number of operations acknowledged within the window. Throughput is based on this number.
     pub(super) acknowledged: u64,
-    /// Operations acknowledged in all, warm-up and last answers included: those that were verified.
+    /// The total number of acknowledged operations, including the warm-up and the last replies. All of them were
+    /// verified.
     acknowledged_in_all: u64,
-    /// Attempts answered otherwise, by kind. An operation answered `not_leader` or `overloaded_*` was proposed again.
+    /// The number of failed attempts, by kind of error. An operation that failed with `not_leader` or `overloaded_*`
+    /// was retried.
     errors: BTreeMap<String, u64>,
     /// Writes whose outcome stayed unknown.
     unknown: u64,
     pub(super) verified: Verified,
-    /// The median latency over the sum of the floors' medians.
+    /// The median latency divided by the sum of the baseline medians.
     p50_over_floor: Option<f64>,
-    /// The p99 over the sum of the floors' p99 under as many writers as nodes.
+    /// The p99 latency divided by the sum of the baseline p99 values, measured with one writer per node.
     p99_over_contended_floor: Option<f64>,
     client_cpu_us_per_op: Option<f64>,
     steal_percent: Option<f64>,
@@ -56,21 +59,22 @@ pub(super) struct Report {
     sweep: Option<Sweep>,
     #[serde(default)]
     environment: Environment,
-    /// Only of a load that has both.
+    /// Present only if the load has both reads and writes.
     write_latency_us: Option<Latency>,
     read_latency_us: Option<Latency>,
     stages: Option<BTreeMap<String, Stage>>,
     traced: Option<Traced>,
     #[serde(default)]
     timeline: Vec<Point>,
-    /// Closed loop: the longest wait of an operation that failed, or outlasted the window. It is in no percentile.
+    /// Closed loop: the longest wait of an operation that failed, or outlasted the window. Such operations are not
+    /// included in any percentile.
     omitted_max_us: Option<f64>,
-    /// What went wrong with running nodes.
+    /// Problems that occurred with running nodes.
     #[serde(default)]
     pub(super) notes: Vec<String>,
 }
 
-/// Whether the cluster kept its word; none for what was not checked.
+/// The results of the verification. A field is `None` if that check was not performed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Verified {
     pub(super) replicas_equal: Option<bool>,
@@ -83,7 +87,7 @@ struct OpenLoop {
     rate: u32,
     /// Operations that were due within the window.
     offered: u64,
-    /// Those of them that were never acknowledged.
+    /// The number of offered operations that were never acknowledged.
     unfinished: u64,
 }
 
@@ -100,7 +104,7 @@ struct Point {
 }
 
 impl Report {
-    /// Sums a run up.
+    /// Summarises a run.
     pub(super) fn new(config: Config, measured: Measured, history: &History, verified: Verified) -> Report {
         let Measured { rate, load, sweep, floor, environment, rss_bytes } = measured;
         let (acknowledged, latency_us) = (load.acknowledged(), load.latencies().summary());
@@ -179,7 +183,7 @@ mod tests {
     use crate::bench::options::BenchArgs;
     use raftyard::LogIndex;
 
-    /// A run of 2,000 operations in a second, of 4 ms each.
+    /// A one-second run of 2,000 operations that take 4 ms each.
     pub(super) fn sample() -> Report {
         let (mut load, mut history) = load::tests::run(None, |_, _, _| (Answer::Done(LogIndex(1)), 500));
         load.usage.process = Duration::from_millis(40);
@@ -197,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_summed_up() {
+    fn a_report_summarises_counts_throughput_and_baseline_ratios() {
         let report = sample();
         assert_eq!((report.acknowledged, report.acknowledged_in_all, report.unknown), (2000, 2207, 1));
         assert_eq!((report.throughput_ops_per_s, report.cpu_us_per_op), (2000.0, Some(20.0)));
@@ -217,9 +221,9 @@ mod tests {
         assert!(report.warnings().concat().contains("finished late after 2,007 ms"), "{:?}", report.warnings());
     }
 
-    /// `scripts/median.sh` counts them.
+    /// `scripts/median.sh` selects these medians by position.
     #[test]
-    fn the_first_medians_in_the_json_are_of_latency_write_and_round_trip() {
+    fn the_json_lists_the_latency_write_and_round_trip_medians_first() {
         let json = serde_json::to_string(&sample()).expect("serialises");
         let medians = json.split("\"p50\":").skip(1).take(3).map(|rest| &rest[..3]);
         assert_eq!(medians.collect::<Vec<_>>(), ["400", "105", "95."]);

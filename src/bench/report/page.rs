@@ -1,4 +1,5 @@
-//! The report for a browser: one file without scripts, which loads nothing. Every text of a run passes [`escape`].
+//! The HTML report, which is a single file without scripts or external resources. All text from a run goes through
+//! [`escape`].
 
 use super::chart::{self, Scale, Series};
 use super::compare::letter;
@@ -68,7 +69,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     for warning in comparison.warnings() {
         page += &format!("<p class='warning'>{}</p>\n", escape(&warning));
     }
-    // Lines in one chart are a comparison too.
+    // Drawing runs in one chart implies a comparison, so only comparable runs share a chart.
     let (together, apart): (Vec<_>, Vec<_>) = runs.iter().partition(|(index, _)| comparison.refusal(*index).is_none());
     page += &section("Results", &(card("Summary", &table(&comparison.figure_rows())) + &charts(&together)));
     for run in apart {
@@ -185,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_text_of_a_run_stays_text() {
+    fn all_text_from_a_run_is_escaped() {
         let (mut run, text) = (sample(), || "<em>&".to_owned());
         (run.config.args.label, run.config.args.target, run.raftyard_version) = (Some(text()), vec![text()], text());
         run.environment.insert(text(), text());
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_on_different_floors_share_no_chart() {
+    fn runs_with_different_baselines_get_separate_charts() {
         let mut runs = [sample(), sample()];
         runs[1].floor.pooled.own.durable_write_us.p50 *= 1.5;
         let charts =

@@ -1,4 +1,4 @@
-//! The tables and warnings of one run as plain text, which terminal and page lay out in their own ways.
+//! The tables and warnings of one run as plain text, for use by both the terminal table and the HTML report.
 
 use super::Report;
 use crate::bench::floor::{Pair, Probes, TOLERANCE_PERCENT};
@@ -7,13 +7,13 @@ use crate::bench::options::DurabilityArg;
 use crate::bench::stages::STAGES;
 use crate::numbers::{figure, thousands};
 
-/// From this much steal on, the p99 may be the host's.
+/// At this CPU steal percentage or above, the p99 may reflect the hypervisor rather than Raftyard.
 const STEAL_PERCENT_MAX: f64 = 1.0;
 
-/// What [`Probes::all`] measures.
+/// The names of the measurements in [`Probes::all`].
 const FLOORS: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
 
-/// A name and its cells. The first row of a table is its head.
+/// A name and its cells. The first row of a table is its header.
 pub(super) type Row = (String, Vec<String>);
 
 pub(super) fn row(name: &str, cells: impl IntoIterator<Item = impl Into<String>>) -> Row {
@@ -105,7 +105,7 @@ impl Report {
         }
     }
 
-    /// What became of the operations. It has no head.
+    /// The outcomes of the operations, as a table without a header.
     pub(super) fn outcome_rows(&self) -> Vec<Row> {
         let counts = [
             ("offered", self.open_loop.map(|open| open.offered)),
@@ -136,7 +136,7 @@ impl Report {
         own.into_iter().chain(others).map(|(name, fact)| (name.replace('_', " "), fact)).collect()
     }
 
-    /// What a reader must know before believing the figures.
+    /// The caveats that a reader must know before trusting the figures.
     pub(super) fn warnings(&self) -> Vec<String> {
         let (args, verified, sweep) = (&self.config.args, &self.verified, self.sweep.as_ref());
         let broken = [verified.replicas_equal, verified.acknowledged_applied_once].contains(&Some(false));

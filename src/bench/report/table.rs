@@ -46,7 +46,7 @@ fn lay_out(tables: &[Vec<Row>], warnings: &[String]) -> String {
     lines.iter().map(|line| printable(line.trim_end()) + "\n").collect()
 }
 
-/// Text from somebody else's report must not steer the terminal.
+/// Replaces control characters, so that text from an untrusted report cannot control the terminal.
 pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_says_what_was_measured_and_whether_it_holds() {
+    fn the_table_shows_measurements_and_verification_results() {
         let mut report = sample();
         let table = of_run(&report);
         for words in ["operations/s", "2,000", "p99.99", "sync (", "durable 4 KiB write", "105", "4.00", "not_leader"] {

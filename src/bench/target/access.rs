@@ -1,4 +1,4 @@
-//! Opens connections to running nodes, with TLS and a password where they want them.
+//! Opens connections to running nodes, with TLS and a password if the nodes require them.
 
 use super::TargetError;
 use super::resp::{self, Reply};
@@ -20,7 +20,7 @@ impl Stream for TcpStream {
     }
 }
 
-/// What it takes to be let in.
+/// The password and TLS settings for connecting to the nodes.
 #[derive(Clone, Default)]
 pub(super) struct Access {
     password: Option<String>,
@@ -37,7 +37,7 @@ impl Access {
         })
     }
 
-    /// A blocking connection to the node called `HOST:PORT`. `timeout` is for each step.
+    /// Opens a blocking connection to the node named `HOST:PORT`. `timeout` applies to each step.
     #[cfg_attr(not(feature = "serve"), expect(unused_variables, reason = "only TLS checks the name"))]
     pub(super) fn open(&self, name: &str, addresses: &[SocketAddr], timeout: Duration) -> io::Result<Box<dyn Stream>> {
         let socket = connect(addresses, timeout)?;

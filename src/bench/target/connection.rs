@@ -1,4 +1,4 @@
-//! One pipelined connection to a node. It is opened on demand, and blocks only for that.
+//! One pipelined connection to a node. It is opened on demand, and blocks only while it connects.
 
 use super::access::{Access, Stream};
 use super::resp::{self, Reply};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RECONNECT_AFTER: Duration = Duration::from_secs(1);
-/// Twice the time in which a node answers even without a majority.
+/// Twice the time within which a node replies, even without a majority.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// No further command is queued while this much is unsent.
 const UNSENT_BYTES_MAX: usize = 4 << 20;
@@ -21,7 +21,7 @@ pub(super) struct Connection<R> {
     unsent: Vec<u8>,
     received: Vec<u8>,
     waiting: VecDeque<R>,
-    /// When it last received something, or began to wait.
+    /// The time at which the connection last received data or started to wait for a reply.
     heard: Instant,
     connect_at: Instant,
 }
@@ -38,7 +38,7 @@ impl<R> Connection<R> {
             let began = Instant::now();
             let socket = access.open(name, addresses, CONNECT_TIMEOUT).ok();
             self.socket = socket.filter(|stream| stream.socket().set_nonblocking(true).is_ok());
-            // The whole load stands still for a host that doesn't answer, so that is tried seldom.
+            // The whole load stalls while it connects to an unresponsive host, so retry such a host rarely.
             let pause = if self.socket.is_some() { Duration::ZERO } else { began.elapsed() * 100 };
             self.connect_at = began + RECONNECT_AFTER.max(pause);
         }
@@ -61,7 +61,7 @@ impl<R> Connection<R> {
         self.waiting.push_back(request);
     }
 
-    /// Sends what the socket takes, and returns what to wait for; nothing if it is idle.
+    /// Sends as much as the socket accepts. Returns the events to poll for, or `None` if the connection is idle.
     pub(super) fn flush(&mut self) -> Option<PollFd<'_>> {
         let stream = self.socket.as_mut().filter(|_| !self.waiting.is_empty())?;
         // A socket that fails here is readable, and fails again in `receive`.
@@ -74,7 +74,8 @@ impl<R> Connection<R> {
         Some(PollFd::new(stream.socket(), if all_sent { PollFlags::IN } else { PollFlags::IN | PollFlags::OUT }))
     }
 
-    /// Passes on the replies that have come. If the connection has failed, its requests are passed on without one.
+    /// Passes the received replies to `take`. If the connection has failed, passes its pending requests without a
+    /// reply.
     pub(super) fn receive(&mut self, ready: bool, chunk: &mut [u8], mut take: impl FnMut(R, Option<Reply<'_>>)) {
         if ready && self.read(chunk, &mut take).is_err() || self.heard.elapsed() > SILENCE_MAX {
             self.waiting.drain(..).for_each(|request| take(request, None));

@@ -1,6 +1,6 @@
 //! Running `raftyard serve` nodes as a backend of the load: `SET` and `GET` over the Redis Cluster protocol.
 //!
-//! It touches one key in each group, named for this run alone, and deletes them at the end.
+//! The benchmark uses one key per group, with a name that is unique to the run, and deletes the keys at the end.
 
 mod access;
 mod connection;
@@ -21,10 +21,10 @@ use rustix::event::{Timespec, poll};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long the last reads are repeated, and the deletions: enough for an election.
+/// How long the final reads and deletions are retried. This is long enough for an election.
 const FINISH_PATIENCE: Duration = Duration::from_secs(10);
 const FINISH_BACK_OFF: Duration = Duration::from_millis(20);
-/// Most bytes taken from a socket at a time.
+/// Maximum number of bytes that are read from a socket at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Why running nodes can't be measured.
@@ -53,15 +53,15 @@ pub(crate) enum TargetError {
 pub(super) struct Target {
     topology: Topology,
     prefix: String,
-    /// By group.
+    /// Indexed by group.
     keys: Vec<String>,
-    /// By node, equally many for each.
+    /// Grouped by node, with the same number of connections for each node.
     connections: Vec<Connection<(usize, Request)>>,
     connections_per_node: usize,
     registers: Registers,
     answers: VecDeque<(usize, Answer)>,
     chunk: Vec<u8>,
-    /// The last error that a node gave, other than a redirection.
+    /// The last error that a node returned, other than a redirection.
     pub(super) last_error: Option<String>,
 }
 
@@ -88,7 +88,7 @@ impl Target {
         }
     }
 
-    /// Reads every key once more and deletes it, in all groups that answer.
+    /// Reads every key once more and deletes it, in all groups that respond.
     pub(super) fn finish(&mut self) -> Result<(), TargetError> {
         self.take_all_answers();
         let read = self.for_all_groups(|target, node, group| target.submit(group as usize, node, group, None));
@@ -100,7 +100,8 @@ impl Target {
         self.registers.stale_reads
     }
 
-    /// Repeats a request, whose slot is its group, on one node after the other until it is done in every group.
+    /// Retries a request on each node in turn until it has succeeded in every group. The group's index is used as the
+    /// request's slot.
     fn for_all_groups(&mut self, request: impl Fn(&mut Self, u16, u32)) -> Result<(), TargetError> {
         let (began, mut round) = (Instant::now(), 0);
         let mut groups = (0..self.keys.len()).collect::<Vec<_>>();
@@ -167,7 +168,7 @@ impl Backend for Target {
     fn wait(&mut self, at_most: Duration) {
         let Target { topology, connections, registers, answers, chunk, last_error, .. } = self;
         let mut sockets = connections.iter_mut().filter_map(Connection::flush).collect::<Vec<_>>();
-        // After a signal no socket is ready, and the caller comes again.
+        // After a signal no socket is ready, and the caller retries.
         let _ = poll(&mut sockets, Timespec::try_from(at_most).ok().as_ref());
         let ready = sockets.iter().map(|socket| !socket.revents().is_empty()).collect::<Vec<_>>();
         for (connection, ready) in connections.iter_mut().filter(|connection| !connection.is_idle()).zip(ready) {

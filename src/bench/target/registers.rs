@@ -1,13 +1,14 @@
 //! Checks what running nodes return for the keys of the load, one in each group.
 //!
-//! A value is stale if its write was acknowledged before another write began, and that one before the read began. Writes
-//! that overlap may take effect in either order.
+//! A read is stale if the write that it returns was acknowledged before a second write started, and the second write
+//! was acknowledged before the read started. Overlapping writes may take effect in either order.
 
 use crc32c::crc32c;
 
-/// What is known of all writes. Their ids count up in the order in which they begin.
+/// The history of all writes. Ids increase in the order in which the writes start.
 pub(super) struct Registers {
-    /// By id: the group, the checksum of the value, and the first id that began after its acknowledgement.
+    /// Indexed by id: the group, the checksum of the value, and the first id that started after the write's
+    /// acknowledgement.
     writes: Vec<(u32, u32, u64)>,
     /// By group: the highest id that was acknowledged.
     newest: Vec<Option<u64>>,
@@ -19,7 +20,7 @@ impl Registers {
         Registers { writes: Vec::new(), newest: vec![None; groups], stale_reads: 0 }
     }
 
-    /// Returns the id of the write, which may be a repeated one.
+    /// Records a write, which may be a retry, and returns its id.
     pub(super) fn begin_write(&mut self, group: u32, value: &[u8]) -> u64 {
         let id = id_of(value).expect("every value begins with its id");
         if id == self.writes.len() as u64 {
@@ -38,7 +39,7 @@ impl Registers {
         self.newest[group as usize]
     }
 
-    /// `newest` is from when the read began.
+    /// Checks the result of a read. `newest` is the group's highest acknowledged id when the read started.
     pub(super) fn check_read(&mut self, group: u32, newest: Option<u64>, value: Option<&[u8]>) {
         let fresh = value.map_or(newest.is_none(), |value| {
             let write = id_of(value).and_then(|id| self.writes.get(id as usize));
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn either_of_two_overlapping_writes_may_be_read_and_nothing_else() {
+    fn a_read_may_return_either_overlapping_write_but_no_other_value() {
         let mut registers = Registers::new(2);
         let values = [0, 1, 2, 3, 4].map(u64::to_le_bytes);
         registers.begin_write(0, &values[0]);

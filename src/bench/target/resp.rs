@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_is_taken_only_when_it_is_complete() {
+    fn a_reply_is_decoded_only_when_complete() {
         let mut bytes = &b"*4\r\n:7\r\n$2\r\n\r\n\r\n$-1\r\n-NO\r\n+"[..];
         for end in 0..bytes.len() - 1 {
             assert_eq!(decode(&mut &bytes[..end]).expect("well-formed"), None);
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn other_protocols_and_boundless_replies_are_errors() {
+    fn other_protocols_and_unbounded_replies_are_rejected() {
         for bytes in ["HTTP/1.1 400\r\n", "$99999999999\r\n", "$1\r\nabc", &"*1\r\n".repeat(100)] {
             assert!(decode(&mut bytes.as_bytes()).is_err(), "{bytes}");
         }

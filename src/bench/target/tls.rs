@@ -1,5 +1,5 @@
-//! TLS to a running node. The stream of rustls reads nothing while it can't write, and a node whose replies are not read takes
-//! no more commands, so here the two directions are independent.
+//! TLS to a running node. The rustls stream type does not read while a write is blocked, and a node stops accepting
+//! commands while its replies are unread. To avoid that deadlock, this stream keeps the two directions independent.
 
 use super::access::Stream;
 use crate::serve::tls::server_name;
@@ -14,7 +14,7 @@ pub(super) struct TlsStream {
 }
 
 impl TlsStream {
-    /// Shakes hands with the node called `HOST:PORT`, on a blocking socket.
+    /// Performs the handshake with the node named `HOST:PORT`, on a blocking socket.
     pub(super) fn open(mut socket: TcpStream, name: &str, config: &Arc<ClientConfig>) -> io::Result<TlsStream> {
         let host = name.rsplit_once(':').map_or(name, |(host, _)| host);
         let mut tls = ClientConnection::new(Arc::clone(config), server_name(host)?).map_err(io::Error::other)?;

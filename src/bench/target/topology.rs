@@ -1,4 +1,4 @@
-//! Asks a running node which nodes and groups its cluster has, and who leads them.
+//! Asks a running node which nodes and groups its cluster has, and which node leads each group.
 
 use super::TargetError;
 use super::access::{Access, call};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The hash slots of the Redis Cluster protocol.
 const HASH_SLOTS: usize = 16384;
-/// A core with a port of its own counts as a node.
+/// Maximum number of nodes. A core with a separate client port counts as a node.
 const NODES_MAX: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -19,18 +19,18 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(in crate::bench) struct Topology {
     /// Each node as `MOVED` names it, and the addresses of that name.
     pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
-    /// How many processes these are, if the cluster tells.
+    /// The number of server processes, if the cluster reports it.
     pub(in crate::bench) processes: Option<u16>,
-    /// By group, as an index into `nodes`.
+    /// The leader of each group, as an index into `nodes`.
     pub(in crate::bench) leaders: Vec<u16>,
     pub(in crate::bench) version: String,
-    /// Of the node that was asked.
+    /// The durability setting of the node that was queried.
     pub(in crate::bench) durability: DurabilityArg,
     pub(super) access: Access,
 }
 
 impl Topology {
-    /// Asks the first target that answers.
+    /// Queries the first target that responds.
     pub(in crate::bench) fn discover(args: &BenchArgs) -> Result<Topology, TargetError> {
         let access = Access::load(args)?;
         let mut result = Err(TargetError::NoLeaders);
@@ -41,7 +41,7 @@ impl Topology {
         result.and_then(|topology| if topology.nodes.is_empty() { Err(TargetError::NoLeaders) } else { Ok(topology) })
     }
 
-    /// One key in each group, all beginning with `prefix`.
+    /// One key in each group, all starting with `prefix`.
     pub(super) fn keys(&self, prefix: &str) -> Vec<String> {
         let mut keys = vec![String::new(); self.leaders.len()];
         let (mut missing, mut tag) = (keys.len(), 0_u32);
@@ -62,7 +62,7 @@ impl Topology {
         hash as usize % HASH_SLOTS * self.leaders.len() / HASH_SLOTS
     }
 
-    /// Takes one element of the reply to `CLUSTER SLOTS`.
+    /// Processes one element of the reply to `CLUSTER SLOTS`.
     fn add_range(&mut self, range: &Reply<'_>) -> io::Result<()> {
         let Reply::Array(range) = range else { return Err(foreign()) };
         let [Reply::Integer(first), Reply::Integer(last), leader, others @ ..] = &range[..] else {
@@ -81,7 +81,7 @@ impl Topology {
         self.find_or_add(&format!("{}:{port}", String::from_utf8_lossy(host)))
     }
 
-    /// The index of the node at `HOST:PORT`, which may have joined since the run began.
+    /// The index of the node at `HOST:PORT`, which may have joined since the run started.
     pub(super) fn find_or_add(&mut self, name: &str) -> io::Result<u16> {
         if let Some(known) = self.nodes.iter().position(|(known, _)| known == name) {
             return Ok(known as u16);
@@ -133,7 +133,7 @@ mod tests {
     #[test]
     fn every_group_gets_a_key_even_with_one_hash_slot_each() {
         let keys = Topology { leaders: vec![0; HASH_SLOTS], ..Topology::default() }.keys("k");
-        // What `CLUSTER KEYSLOT` says of 0 and 1.
+        // These are the results of `CLUSTER KEYSLOT` for 0 and 1.
         assert_eq!([&keys[13907], &keys[9842]], ["k{0}", "k{1}"]);
         assert!(keys.iter().all(|key| !key.is_empty()));
     }
