@@ -1,19 +1,19 @@
-//! Ctrl-C and the polite kill: the run ends early, and still removes what it made.
+//! Handles Ctrl-C and termination signals, so that a run stops early but still removes its files.
 
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether somebody asked this process to end. Whatever waits for the cluster looks here at least ten times a second.
-/// What can't be stopped halfway is finished first, and looked at between: a node's opening, each half of the floor's
-/// measurement, the verification and the shutdown.
+/// Whether this process was asked to stop. Code that waits for the cluster checks the flag at least ten times per
+/// second. Some steps cannot be interrupted, so the flag is checked between them. These steps are opening a node, each
+/// half of the baseline measurement, the verification and the shutdown.
 #[derive(Clone, Debug)]
 pub(crate) struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
-    /// Listens from now on. A second signal ends the process at once, in case the orderly end hangs. The end of the terminal is
-    /// none for who was started to outlive it.
+    /// Installs the signal handlers. A second signal terminates the process immediately, in case the graceful shutdown
+    /// hangs. SIGHUP stays ignored if the process was started with it ignored.
     pub(crate) fn listen() -> io::Result<Interrupt> {
         Interrupt::listen_to(if ignores_hangup() { &[SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM, SIGHUP] })
     }
@@ -27,13 +27,13 @@ impl Interrupt {
         Ok(Interrupt(flag))
     }
 
-    /// Whether a signal came.
+    /// Whether a signal was received.
     pub(crate) fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The signals of a server: SIGINT and SIGTERM end it as with an [`Interrupt`], and SIGHUP asks it to reload.
+/// The signals of a server: SIGINT and SIGTERM stop it as with an [`Interrupt`], and SIGHUP asks it to reload.
 #[cfg(feature = "beacon")]
 #[derive(Clone, Debug)]
 pub(crate) struct Signals {
@@ -43,25 +43,25 @@ pub(crate) struct Signals {
 
 #[cfg(feature = "beacon")]
 impl Signals {
-    /// Listens from now on.
+    /// Installs the signal handlers.
     pub(crate) fn listen() -> io::Result<Signals> {
         let reload = Arc::default();
         signal_hook::flag::register(SIGHUP, Arc::clone(&reload))?;
         Ok(Signals { end: Interrupt::listen_to(&[SIGINT, SIGTERM])?, reload })
     }
 
-    /// Whether the server was asked to end.
+    /// Whether the server was asked to stop.
     pub(crate) fn should_end(&self) -> bool {
         self.end.is_set()
     }
 
-    /// Whether SIGHUP came since the last call.
+    /// Whether SIGHUP was received since the last call.
     pub(crate) fn take_reload(&self) -> bool {
         self.reload.swap(false, Ordering::Relaxed)
     }
 }
 
-/// Whether whoever started this process told it to ignore SIGHUP, as `nohup` does.
+/// Whether this process was started with SIGHUP ignored, as `nohup` does.
 fn ignores_hangup() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());

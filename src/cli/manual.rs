@@ -7,7 +7,7 @@ use std::io;
 use std::path::Path;
 
 pub(super) fn completions(mut program: Command, shell: Shell) -> io::Result<()> {
-    // The generator panics if its reader leaves early.
+    // Buffer the script, because the generator panics on a broken pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "raftyard", &mut script);
     say(&String::from_utf8_lossy(&script))

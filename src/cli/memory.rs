@@ -1,6 +1,6 @@
-//! How much memory this process has.
+//! Measures this process's memory usage.
 
-/// Bytes of this process in memory, or 0 where /proc doesn't tell.
+/// The resident set size of this process in bytes, or 0 if /proc does not report it.
 pub(crate) fn resident_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/status").ok().as_deref().and_then(resident_in).unwrap_or(0)
 }
@@ -22,7 +22,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_without_the_line_tells_nothing() {
+    fn a_missing_or_malformed_vmrss_line_yields_none() {
         assert_eq!(resident_in("Name: x\nVmRSS:\t   2048 kB\nThreads: 1"), Some(2048 * 1024));
         assert_eq!(resident_in("Name: x"), None);
         assert_eq!(resident_in("VmRSS: many kB"), None);

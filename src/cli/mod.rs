@@ -1,6 +1,6 @@
-//! The command line: parses it, starts the chosen command, and turns how it ended into an exit code.
+//! The command line: parses it, starts the chosen command, and turns its result into an exit code.
 //!
-//! A refusal is one clear line on standard error and a non-zero code; nothing here panics on what a person typed.
+//! An error is reported as one line on standard error and a non-zero exit code. No user input may cause a panic.
 
 #[cfg(feature = "beacon")]
 pub(crate) mod beacon;
@@ -40,9 +40,9 @@ use wal::{ProbeError, Wal, WalCommandError};
 const EXIT_FAILED: u8 = 1;
 /// Exit code: the command line was not understood.
 const EXIT_USAGE: u8 = 2;
-/// Exit code: the benchmark ran, and the cluster did not keep its word.
+/// Exit code: the benchmark ran, but its verification failed.
 const EXIT_UNVERIFIED: u8 = 3;
-/// Exit code: a log was read whole, and something in it is damaged.
+/// Exit code: a log was read completely and contains corruption.
 const EXIT_DAMAGED: u8 = 4;
 /// Exit code: interrupted by a signal, as shells count it (128 + SIGINT).
 const EXIT_INTERRUPTED: u8 = 130;
@@ -103,7 +103,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Err(help) => {
             let code = if help.use_stderr() { EXIT_USAGE } else { 0 };
-            // A closed pipe on the other side of `--help` is nobody's problem.
+            // Ignore a closed pipe while printing `--help`.
             let _ = help.print();
             return ExitCode::from(code);
         }
@@ -148,7 +148,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// How a command ended: one line of complaint, if any, and its exit code.
+/// Reports a command's error, if any, in one line, and returns the exit code.
 fn ended<E: Display>(log: &Voice, command: &str, result: Result<(), E>, code: impl Fn(&E) -> u8) -> ExitCode {
     match &result {
         Ok(()) => {}
@@ -160,7 +160,7 @@ fn ended<E: Display>(log: &Voice, command: &str, result: Result<(), E>, code: im
     result.map_or_else(|error| ExitCode::from(code(&error)), |()| ExitCode::SUCCESS)
 }
 
-/// One line on standard error. Where nobody takes it, the exit code still tells.
+/// Prints one line to standard error. If that fails, the exit code still reports the error.
 fn complain(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
@@ -169,7 +169,7 @@ fn is_bare_help(error: &clap::Error) -> bool {
     error.kind() == clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
 }
 
-/// What clap has to say, and what to do about it, as one line: scripts and people grep it.
+/// Formats a clap error and its remedy as a single line, so that it is easy to grep.
 fn one_line(error: &clap::Error) -> String {
     let text = error.to_string();
     let mut paragraphs = text.split("\n\n");
@@ -180,7 +180,7 @@ fn one_line(error: &clap::Error) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Warnings go to standard error. A node has a log with more settings.
+/// Starts logging warnings to standard error. A `serve` node uses a logger with more settings.
 fn start_log(command: &Command) -> Voice {
     let voice = Voice::new(std::io::stderr());
     let log = voice.clone();
@@ -212,7 +212,7 @@ mod tests {
 
     fn refusal(arguments: &[&str]) -> String {
         let arguments = ["raftyard"].iter().chain(arguments);
-        one_line(&Cli::try_parse_from(arguments).expect_err("must be refused"))
+        one_line(&Cli::try_parse_from(arguments).expect_err("must be rejected"))
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_flag_is_refused_in_one_line_that_names_it() {
+    fn an_invalid_flag_is_rejected_in_one_line_that_names_it() {
         for (arguments, names) in [
             (&["bench", "--value-bytes", "7"][..], "--value-bytes"),
             (&["bench", "--groups", "0"], "--groups"),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_pen_is_told_what_was_meant() {
+    fn a_typo_gets_a_suggestion() {
         for (arguments, meant) in [
             (&["bench", "--grups", "5"][..], "'--groups'"),
             (&["bnch"], "'bench'"),

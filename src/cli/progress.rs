@@ -1,12 +1,12 @@
-//! The progress bar: one line on standard error while a person watches, nothing when none does.
+//! The progress bar, which is one line on standard error. It is shown only on a terminal.
 
 use indicatif::{ProgressBar, ProgressStyle};
 use std::time::{Duration, Instant};
 
-/// How often the line is drawn at most.
+/// Minimum time between two redraws.
 const REDRAW_MIN: Duration = Duration::from_millis(100);
 
-/// The bar of one phase after another. Where standard error is no terminal it draws nothing.
+/// A progress bar for successive phases. It draws nothing if standard error is not a terminal.
 #[derive(Debug)]
 pub(crate) struct Progress {
     bar: ProgressBar,
@@ -35,7 +35,7 @@ impl Progress {
         now.duration_since(self.drawn) >= REDRAW_MIN
     }
 
-    /// Draws the phase at `step`, with something to say.
+    /// Draws the phase at `step`, with a message.
     pub(crate) fn draw(&mut self, now: Instant, step: u64, message: String) {
         self.drawn = now;
         self.bar.set_message(message);
@@ -43,7 +43,7 @@ impl Progress {
         self.bar.tick();
     }
 
-    /// Removes the line, so that the report stands alone.
+    /// Removes the bar before the report is printed.
     pub(crate) fn clear(&self) {
         self.bar.finish_and_clear();
     }

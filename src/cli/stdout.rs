@@ -1,12 +1,12 @@
-//! Standard output, as a program writes it whose reader may leave early (`| head -1`): that is no failure.
+//! Writes to standard output. A reader that exits early, as in `| head -1`, is not treated as an error.
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
 
-/// Writes something to standard output, at once.
+/// Writes to standard output and flushes it.
 ///
 /// # Errors
-/// What the system said, unless it is that nobody reads any more.
+/// Returns any I/O error except a broken pipe.
 pub(crate) fn say(what: &impl Display) -> io::Result<()> {
     say_to(io::stdout().lock(), what)
 }
@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_left_is_no_failure_and_a_full_disk_is() {
+    fn a_broken_pipe_is_ignored_but_a_full_disk_is_an_error() {
         assert!(say_to(Failing(ErrorKind::BrokenPipe), &"words").is_ok());
         assert!(say_to(Failing(ErrorKind::StorageFull), &"words").is_err());
     }

@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-/// Lines of cells under a head: the first column to the left, the others to the right, each as wide as it needs.
+/// Rows of cells under a header. The first column is left-aligned and the others are right-aligned. Each column is as
+/// wide as its widest cell.
 pub(crate) struct Table<const N: usize> {
     head: [&'static str; N],
     rows: Vec<[String; N]>,
@@ -25,7 +26,7 @@ impl<const N: usize> fmt::Display for Table<N> {
     }
 }
 
-/// Writes lines as a [`Table`] does. All have the same number of cells, at least one.
+/// Writes lines as a [`Table`] does. All lines must have the same number of cells, at least one.
 pub(crate) fn write_columns<'a>(
     f: &mut fmt::Formatter<'_>,
     lines: impl Iterator<Item = &'a [String]> + Clone,

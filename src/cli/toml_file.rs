@@ -1,4 +1,5 @@
-//! Settings in a TOML file: the same as variables and flags have, so each value becomes the text that these would have.
+//! Reads settings from a TOML file. The settings are the same as for flags and environment variables, so each value is
+//! converted to the equivalent text.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ pub(crate) enum TomlFileError {
 /// Reads a file.
 ///
 /// # Errors
-/// It isn't there, or is no TOML.
+/// Fails if the file cannot be read, is not valid TOML, or has a password setting inside a table.
 pub(crate) fn load(path: &Path) -> Result<Table, TomlFileError> {
     let text = std::fs::read_to_string(path).map_err(|error| TomlFileError::Read { path: path.to_owned(), error })?;
     parse(path, &text)
@@ -42,7 +43,8 @@ fn nested_password(outer: &Table) -> Option<(String, String)> {
     })
 }
 
-/// A value as a variable or a flag would have it; a table as a list `key=value,key=value`. `None`: it has no such form.
+/// Converts a value to the text of a flag or environment variable. A table becomes a list such as
+/// `key=value,key=value`. Returns `None` if the value has no such form.
 pub(crate) fn plain(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -56,7 +58,7 @@ pub(crate) fn plain(value: &Value) -> Option<String> {
     }
 }
 
-/// Where and what, without the picture of the line.
+/// Formats the location and message of an error, without the source excerpt.
 fn one_line(error: &toml::de::Error) -> String {
     let text = error.to_string();
     let place = text.lines().next().unwrap_or_default();

@@ -1,43 +1,44 @@
-//! What a running node or member says, on a terminal or into a log. A thread of its own writes it, and what finds no room is left
-//! out: neither a full disk nor a terminal that stands still may end or stop whoever speaks.
+//! A non-blocking writer for the output and the log of a running node or beacon member. A dedicated thread does the
+//! writing, and messages are dropped if its queue is full. Neither a full disk nor a stalled terminal may stop or block
+//! the caller.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
-/// What may wait to be written.
+/// Maximum number of queued messages.
 const WAITING_MAX: usize = 1024;
-/// How long the end of the program waits for the last words.
+/// How long the program waits at exit for the queued messages to be written.
 const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
 
-/// One way out. Copies speak through the same.
+/// A handle to one output. Clones write to the same output.
 #[derive(Clone, Debug)]
 pub(crate) struct Voice(SyncSender<Said>);
 
 #[derive(Debug)]
 enum Said {
     Text(Vec<u8>),
-    /// Dropped when everything before it is written.
+    /// A flush marker. It is dropped once all earlier messages are written.
     Last(SyncSender<()>),
 }
 
 impl Voice {
-    /// Speaks to `out`. If the system gives no thread for it, nothing is said.
+    /// Starts a thread that writes to `out`. If the thread cannot be started, all messages are dropped.
     pub(crate) fn new(out: impl Write + Send + 'static) -> Voice {
         let (sender, receiver) = sync_channel(WAITING_MAX);
         let started = std::thread::Builder::new().name("voice".to_owned()).spawn(move || speak(out, &receiver));
-        // Whoever sends finds out that nobody listens.
+        // If the thread did not start, the channel is closed and every send fails.
         drop(started);
         Voice(sender)
     }
 
-    /// Says something, sooner or later.
+    /// Queues a message without blocking.
     pub(crate) fn say(&self, text: impl Into<Vec<u8>>) {
-        // Full, or without a thread: it is left out.
+        // The message is dropped if the queue is full or the thread is not running.
         let _ = self.0.try_send(Said::Text(text.into()));
     }
 
-    /// Waits until all is written, but not for long.
+    /// Waits until all queued messages are written, for at most `LAST_WORDS_MAX`.
     pub(crate) fn finish(&self) {
         let until = Instant::now() + LAST_WORDS_MAX;
         let (done, written) = sync_channel(0);
@@ -49,12 +50,12 @@ impl Voice {
             last = back;
             std::thread::sleep(Duration::from_millis(5));
         }
-        // It ends by being dropped.
+        // The wait ends when the writer thread drops the marker.
         let _ = written.recv_timeout(until.saturating_duration_since(Instant::now()));
     }
 }
 
-/// As a log wants it: one write is one event.
+/// Each write is queued as one message, because a logger writes one event per call.
 impl Write for Voice {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
         self.say(text);
@@ -69,7 +70,7 @@ impl Write for Voice {
 fn speak(mut out: impl Write, receiver: &Receiver<Said>) {
     for said in receiver {
         match said {
-            // The next one may find room again.
+            // Ignore errors, because a later write may succeed again.
             Said::Text(text) => drop(out.write_all(&text).and_then(|()| out.flush())),
             Said::Last(done) => drop(done),
         }
@@ -81,7 +82,7 @@ mod tests {
     use super::*;
     use std::sync::{Arc, Mutex, PoisonError};
 
-    /// Takes so many writes, and refuses the next or keeps it waiting.
+    /// Accepts `room` writes, and then either fails or blocks.
     struct Limited {
         room: usize,
         blocks: bool,
@@ -104,13 +105,13 @@ mod tests {
     }
 
     #[test]
-    fn who_speaks_goes_on_whatever_becomes_of_it() {
+    fn callers_never_block_when_the_output_fails_or_stalls() {
         for blocks in [false, true] {
             let written = Arc::default();
             let voice = Voice::new(Limited { room: 2, blocks, written: Arc::clone(&written) });
             let began = Instant::now();
             (0..WAITING_MAX * 2).for_each(|number| voice.say(format!("{number}\n")));
-            assert!(began.elapsed() < LAST_WORDS_MAX, "nobody waits to speak");
+            assert!(began.elapsed() < LAST_WORDS_MAX, "callers never block");
             voice.finish();
             assert_eq!(written.lock().unwrap_or_else(PoisonError::into_inner).as_slice(), b"0\n1\n");
             assert!(began.elapsed() < LAST_WORDS_MAX * 3);

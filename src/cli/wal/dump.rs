@@ -37,7 +37,7 @@ pub(crate) struct DumpArgs {
     json: bool,
 }
 
-/// Runs it.
+/// Runs `raftyard wal dump`.
 pub(super) fn run(args: &DumpArgs) -> Result<(), WalCommandError> {
     let mut found = args.target.find()?;
     if args.segment.is_some() && found.logs.len() > 1 {
@@ -53,7 +53,7 @@ pub(super) fn run(args: &DumpArgs) -> Result<(), WalCommandError> {
         }
     }
     match printer.failed.map_or_else(|| printer.out.flush(), Err) {
-        // A reader that left has seen enough.
+        // A broken pipe means that the reader needs no further output.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(WalCommandError::Stdout(error)),
         _ => Ok(()),
     }
@@ -62,7 +62,7 @@ pub(super) fn run(args: &DumpArgs) -> Result<(), WalCommandError> {
 struct Printer<'a, W: Write> {
     out: W,
     args: &'a DumpArgs,
-    /// The lines of segment and batch, which come only if something in them is wanted.
+    /// The pending segment and batch headers. They are printed only if one of their records matches the filter.
     held: Vec<Line>,
     failed: Option<io::Error>,
 }
@@ -75,7 +75,7 @@ impl<W: Write> Printer<'_, W> {
                 self.all_if_unfiltered()
             }
             Dumped::Batch { .. } => {
-                // Of the lines that nobody wanted only the segment's is of use still.
+                // Of the headers that were not printed, only the segment's header is still relevant.
                 self.held.retain(|line| line.kind == "segment");
                 self.held.push(head(what));
                 self.all_if_unfiltered()
@@ -85,7 +85,7 @@ impl<W: Write> Printer<'_, W> {
                 self.lines(&[head(what)])?;
                 self.entries(record)
             }),
-            // Whoever filters wants to know all the same what is not there.
+            // Report missing or unreadable data even when a filter is set.
             Dumped::Malformed(_) | Dumped::Gap { .. } | Dumped::Unreadable(_) => self.lines(&[head(what)]),
         };
         match written {
@@ -105,7 +105,7 @@ impl<W: Write> Printer<'_, W> {
         if self.args.group.is_none() { self.lines(&[]) } else { Ok(()) }
     }
 
-    /// What is held, and these.
+    /// Prints the pending headers, followed by `lines`.
     fn lines(&mut self, lines: &[Line]) -> io::Result<()> {
         for line in self.held.drain(..).as_slice().iter().chain(lines) {
             line.write(&mut self.out, self.args.json)?;
@@ -149,7 +149,7 @@ fn group_of(record: &Record<'_>) -> Option<GroupId> {
     }
 }
 
-/// The line for what was found, without entries.
+/// Builds the line for a dumped item, without its entries.
 fn head(what: &Dumped<'_>) -> Line {
     match what {
         Dumped::Segment { file, header } => Line::new(0, "segment")

@@ -28,7 +28,7 @@ pub(crate) struct InspectArgs {
     json: bool,
 }
 
-/// Runs it.
+/// Runs `raftyard wal inspect`.
 pub(super) fn run(args: &InspectArgs) -> Result<(), WalCommandError> {
     let mut found = args.target.find()?;
     let mut logs = Vec::with_capacity(found.logs.len());
@@ -48,7 +48,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<(), WalCommandError> {
     say(&shown).map_err(WalCommandError::Stdout)
 }
 
-/// Whose directory it is, in a line, and another if a node runs.
+/// Describes the node that owns the directory, and adds a line if a node is running on it.
 pub(super) fn describe(found: &Found) -> String {
     let mut text = found.root.display().to_string();
     if let Some(manifest) = &found.manifest {
@@ -73,7 +73,7 @@ pub(super) fn describe(found: &Found) -> String {
     text + "\n"
 }
 
-/// The same for programs.
+/// Describes the directory's owner as JSON.
 pub(super) fn whose(found: &Found) -> Value {
     let manifest = found.manifest.as_ref().map(|manifest| {
         json!({
@@ -156,7 +156,8 @@ fn place(place: &BatchPlace) -> String {
     format!("batch {} in segment {} at byte {}", place.sequence, place.segment.0, place.offset)
 }
 
-/// The nodes whose directories the log knows; it also keeps which of their starts were met.
+/// Returns the peers whose data directories the log has recorded. The same list also stores the peers' startups, which
+/// are filtered out.
 fn peers(log: &Inspection) -> impl Iterator<Item = (NodeId, StoreId)> {
     let known = log.recovered.peers.iter().copied();
     known.filter(|(node, store)| PeerStart::recorded(*node, *store).is_none())

@@ -1,7 +1,6 @@
-//! `raftyard wal`: looking at the logs of a data directory, and measuring the disk that they are to live on.
+//! `raftyard wal`: inspects the logs in a data directory, and measures the disk that will store them.
 //!
-//! Uses `raftyard_storage::wal::tools` and shows what it finds. Opens a log's files to read them and does nothing else to
-//! them.
+//! The commands use `raftyard_storage::wal::tools` and print its results. They open a log's files read-only.
 
 mod dump;
 mod inspect;
@@ -30,7 +29,7 @@ pub(crate) enum Wal {
 }
 
 impl Wal {
-    /// The command's words.
+    /// The name of the command, as it is typed.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Wal::Inspect(_) => "wal inspect",
@@ -41,10 +40,10 @@ impl Wal {
     }
 }
 
-/// Why a command did not end well.
+/// The reason why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WalCommandError {
-    /// There is no log where it was said to be.
+    /// No log was found at the specified path.
     #[error(transparent)]
     Target(#[from] TargetError),
     /// A log can't be read.
@@ -52,29 +51,29 @@ pub(crate) enum WalCommandError {
     Wal {
         /// The data directory.
         root: PathBuf,
-        /// Why.
+        /// The cause.
         source: WalError,
     },
-    /// One segment of one of several logs was asked for.
+    /// A single segment was requested, but the directory has several logs.
     #[error("{} has {logs} logs, but --segment needs a single log: specify that log's directory with --wal", root.display())]
     WhichLog {
         /// The data directory.
         root: PathBuf,
-        /// How many it has.
+        /// The number of logs in the directory.
         logs: usize,
     },
-    /// Something is damaged.
+    /// Corruption was found.
     #[error("found corruption (locations: {places}, affected logs: {logs})")]
     Damaged {
-        /// How many findings.
+        /// The number of corrupt locations.
         places: usize,
-        /// In how many logs.
+        /// The number of affected logs.
         logs: usize,
     },
     /// The disk was not measured.
     #[error(transparent)]
     Probe(#[from] ProbeError),
-    /// What was found could not be written.
+    /// The output could not be written.
     #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
 }

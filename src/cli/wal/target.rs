@@ -1,4 +1,4 @@
-//! Which logs a command looks at.
+//! Selects the logs that a command reads.
 
 use clap::Args;
 use raftyard_storage::device::ReadOnlyDisk;
@@ -17,37 +17,37 @@ pub(super) struct Target {
     wal: bool,
 }
 
-/// Why there is nothing to look at.
+/// The reason why no log can be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
-    /// No such directory.
+    /// The directory cannot be accessed.
     #[error("{}: {source}", path.display())]
     Directory {
-        /// What was named.
+        /// The specified path.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// Something else.
+    /// The path is not a directory.
     #[error("{}: not a directory", path.display())]
     NoDirectory {
-        /// What was named.
+        /// The specified path.
         path: PathBuf,
     },
-    /// No data directory.
+    /// The directory is not an initialised data directory.
     #[error(
         "{}: no manifest was found, so this is not an initialized data directory; to read the directory of a single \
          log (wal-<id>), use --wal",
         path.display()
     )]
     NoManifest {
-        /// What was named.
+        /// The specified path.
         path: PathBuf,
     },
-    /// Not the directory of a log.
+    /// The directory is not named like a log's directory.
     #[error("{}: a log directory must be named wal-<id>, where id is a number up to 65535", path.display())]
     NoLog {
-        /// What was named.
+        /// The specified path.
         path: PathBuf,
     },
     /// The manifest can't be read.
@@ -55,27 +55,27 @@ pub(crate) enum TargetError {
     Manifest {
         /// The data directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: ManifestError,
     },
 }
 
-/// What a command looks at.
+/// The logs that a command reads.
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) root: PathBuf,
     pub(super) disk: ReadOnlyDisk,
-    /// Whose it is; not asked for one log alone.
+    /// The directory's manifest. It is not loaded if a single log was specified.
     pub(super) manifest: Option<Manifest>,
     pub(super) logs: Vec<WalId>,
-    /// Whether a node runs on it, as far as this system tells.
+    /// Whether a node is running on the directory, as far as this host can detect.
     pub(super) live: bool,
 }
 
 impl Target {
     pub(super) fn find(&self) -> Result<Found, TargetError> {
         let named = |source| TargetError::Directory { path: self.directory.clone(), source };
-        // So that `.` has a name and a parent.
+        // Canonicalise the path, so that `.` has a name and a parent.
         let path = std::fs::canonicalize(&self.directory).map_err(named)?;
         if !path.is_dir() {
             return Err(TargetError::NoDirectory { path: self.directory.clone() });
@@ -94,15 +94,15 @@ impl Target {
     }
 }
 
-/// The directory above that of a log, and the log's id.
+/// Splits the path of a log into its parent directory and the log's id.
 fn split(path: &Path) -> Option<(PathBuf, WalId)> {
     let name = path.file_name()?.to_str()?;
     let id = name.strip_prefix("wal-")?.parse().ok().map(WalId)?;
     (format!("wal-{}", id.0) == name).then_some((path.parent()?.to_owned(), id))
 }
 
-/// Whether somebody holds the lock of a data directory. Looked up, because trying it would keep a node from starting for a
-/// moment; a lock that another container took is not listed everywhere.
+/// Whether any process holds the lock of a data directory. This reads /proc/locks, because trying to take the lock
+/// could briefly prevent a node from starting. A lock that another container holds may not be listed.
 fn is_live(root: &Path) -> bool {
     let (Ok(lock), Ok(locks)) = (std::fs::metadata(root.join("lock")), std::fs::read_to_string("/proc/locks")) else {
         return false;
@@ -111,7 +111,8 @@ fn is_live(root: &Path) -> bool {
     holds_lock(&locks, &format!("{major:02x}:{minor:02x}:{}", lock.ino()))
 }
 
-/// A line is `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`; one that waits has an arrow.
+/// A line looks like `1: FLOCK  ADVISORY  WRITE 4711 fe:01:123456 0 EOF`. The line of a waiting process also contains
+/// an arrow.
 fn holds_lock(locks: &str, file: &str) -> bool {
     let mut fields = locks.lines().map(|line| line.split_whitespace().skip(1));
     fields.any(|mut fields| fields.next() == Some("FLOCK") && fields.nth(3) == Some(file))
@@ -122,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_told_by_its_name() {
+    fn a_log_directory_is_recognised_by_its_name() {
         assert_eq!(split(Path::new("/a/wal-7")), Some((PathBuf::from("/a"), WalId(7))));
         for other in ["/a/wal-", "/a/wal-07", "/a/wal-70000", "/a/log-1", "/"] {
             assert_eq!(split(Path::new(other)), None, "{other}");
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_told_by_its_file() {
+    fn a_held_flock_is_recognised_by_device_and_inode() {
         let locks = "1: POSIX  ADVISORY  WRITE 1 fe:01:12 0 EOF\n2: FLOCK  ADVISORY  WRITE 4711 fe:01:34 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 4712 fe:01:56 0 EOF\n";
         assert!(holds_lock(locks, "fe:01:34"));

@@ -24,7 +24,7 @@ pub(crate) struct VerifyArgs {
     json: bool,
 }
 
-/// Runs it.
+/// Runs `raftyard wal verify`.
 pub(super) fn run(args: &VerifyArgs) -> Result<(), WalCommandError> {
     let mut found = args.target.find()?;
     let mut bar = Bar::new();
@@ -69,7 +69,7 @@ impl Bar {
         }
         let now = Instant::now();
         if self.progress.is_due(now) {
-            // Of a start's reading nobody knows the length before.
+            // The amount of data that recovery reads is not known in advance.
             let known = step.total > 1;
             let message =
                 if known { format!("{} of {} MiB", step.done >> 20, step.total >> 20) } else { String::new() };

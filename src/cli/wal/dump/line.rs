@@ -1,4 +1,4 @@
-//! One line of a dump: for people words, for programs an object.
+//! One line of a dump, which is printed as text or as a JSON object.
 
 use raftyard::{Configuration, GroupId, ReplicaId};
 use raftyard_raft::DiskLoss;
@@ -7,7 +7,7 @@ use raftyard_storage::format::record::{GroupRecord, MoveStep, Record, State};
 use serde_json::{Map, Value};
 use std::io::{self, Write};
 
-/// A kind, and what there is to say, in order.
+/// The kind of a line and its fields, in order.
 #[derive(Debug)]
 pub(super) struct Line {
     pub(super) kind: &'static str,
@@ -34,7 +34,7 @@ impl Line {
         self.with("term", hard_state.map(|hard_state| hard_state.term.0)).with("vote", vote.map(|vote| vote.0))
     }
 
-    /// Index/term.
+    /// Adds a position, formatted as index/term.
     pub(super) fn position(self, name: &'static str, position: Option<LogPosition>) -> Line {
         self.with(name, position.map(|position| format!("{}/{}", position.index, position.term)))
     }
@@ -112,7 +112,7 @@ impl Line {
         }
     }
 
-    /// Words leave out what is not there or not so; an object has all.
+    /// Writes the line. The text format omits absent and false fields, whereas JSON includes every field.
     pub(super) fn write(&self, out: &mut impl Write, json: bool) -> io::Result<()> {
         if json {
             let fields = self.fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
@@ -143,11 +143,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_words_or_is_an_object() {
+    fn a_line_is_written_as_text_or_as_json() {
         let line = Line::new(1, "group").with("vote", None::<u64>).with("limited", true).with("voters", vec![1, 2]);
         let written = |json| {
             let mut out = Vec::new();
-            line.write(&mut out, json).expect("memory takes it");
+            line.write(&mut out, json).expect("writing to a vector cannot fail");
             String::from_utf8(out).expect("text")
         };
         assert_eq!(written(false), "  group limited voters 1,2\n");

@@ -1,29 +1,30 @@
-//! What the numbers say about a node's settings.
+//! Derives recommended node settings from the measurements.
 
 use super::cell::{Cell, DEPTHS, MODES, Measured, SIZES, mode_name};
 use raftyard::WriteMode;
 use serde::Serialize;
 use std::fmt;
 
-/// A mode that is so much worse where the machine is busy is not chosen for being better where it is quiet.
+/// A mode that is faster on an idle host is not chosen if it is slower by more than this factor on a busy host.
 const BUSY_RATIO_MAX: f64 = 2.0;
-/// More writes in flight must shorten the wait to this share, or they only make batches smaller.
+/// A higher depth must reduce the wait to this fraction. Otherwise it only makes batches smaller.
 const DEPTH_GAIN: f64 = 0.85;
 
-/// What to set, and why.
+/// The recommended settings, and the measurements that justify them.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Advice {
     /// For `NodeConfig::write_mode`.
     write_mode: &'static str,
     /// For `NodeConfig::wal_depth`.
     wal_depth: usize,
-    /// Times of a 4 KiB write, one at a time, asleep.
+    /// The latency of sequential 4 KiB writes in each mode, without polling.
     modes: Vec<ModeTimes>,
-    /// What a command waits, with each depth, in us.
+    /// The expected wait of a command at each depth, in microseconds.
     waits_us: Vec<(usize, f64)>,
-    /// Time with polled completions, by time asleep: the median over all ways on the quiet machine, and on the busy one.
+    /// The ratio of latency with polled completions to latency without polling. The values are the medians over all
+    /// configurations on the idle host and on the busy host.
     polled_by_asleep: [Option<f64>; 2],
-    /// The same with registered file and buffers, by without.
+    /// The corresponding ratios for writes with and without a registered file and buffers.
     registered_by_not: [Option<f64>; 2],
 }
 
@@ -62,9 +63,9 @@ impl Advice {
     }
 }
 
-/// The mode that is faster on the quiet machine. Where the busy one makes it much worse than the other, the log is to choose by
-/// itself. By the mean, because there a median hides that every tenth write waits for milliseconds, and few writes make a vague
-/// p99.
+/// Returns the mode that is faster on the idle host. If that mode is much slower than the other mode on the busy host,
+/// returns `Adaptive`. The busy host is judged by the mean. Its median would hide that every tenth write waits for
+/// milliseconds, and there are too few writes for a reliable p99.
 fn best_mode(cells: &[Measured]) -> WriteMode {
     let quiet = |mode| at(cells, mode, false, |m| m.p50_us);
     let busy = |mode| at(cells, mode, true, mean_us);
@@ -73,19 +74,19 @@ fn best_mode(cells: &[Measured]) -> WriteMode {
     if busy(faster) > busy(slower) * BUSY_RATIO_MAX { WriteMode::Adaptive } else { faster }
 }
 
-/// One at a time, a write takes the time that there is for each.
+/// For sequential writes, the mean latency is the inverse of the throughput.
 fn mean_us(measured: &Measured) -> f64 {
     1e6 / measured.writes_per_s
 }
 
-/// A number of a mode's small writes, one at a time, as a log does them.
+/// Returns one metric of a mode's small sequential writes, which is how a log writes.
 fn at(cells: &[Measured], write_mode: WriteMode, busy: bool, number: fn(&Measured) -> f64) -> f64 {
     let cell = Cell { bytes: SIZES[0], write_mode, depth: 1, registered: false, polled: false, busy };
     find(cells, cell).map_or(f64::INFINITY, number)
 }
 
-/// What a command waits on average that comes while `depth` writes of 64 KiB are kept in flight: until the next of them
-/// ends, and then for its own.
+/// The mean wait of a command that arrives while `depth` writes of 64 KiB are kept in flight. The command waits for the
+/// next write to complete, and then for its own write.
 fn wait(cells: &[Measured], write_mode: WriteMode, depth: usize) -> f64 {
     let cell = Cell { bytes: SIZES[1], write_mode, depth, registered: false, polled: false, busy: false };
     find(cells, cell).map_or(f64::INFINITY, |m| m.p50_us * (1.0 + 0.5 / depth as f64))
@@ -95,7 +96,8 @@ fn find(cells: &[Measured], cell: Cell) -> Option<&Measured> {
     cells.iter().find(|measured| measured.cell == cell)
 }
 
-/// The median, over all ways on such a machine, of the time with something by the time without it.
+/// The ratio of latency with a feature to latency without it, as the median over all configurations on the idle or the
+/// busy host.
 fn ratio(cells: &[Measured], busy: bool, toggle: fn(&mut Cell) -> &mut bool) -> Option<f64> {
     let with = cells.iter().filter(|measured| measured.cell.busy == busy).filter_map(|measured| {
         let mut without = measured.cell;
@@ -151,7 +153,7 @@ impl fmt::Display for Advice {
 mod tests {
     use super::*;
 
-    /// A device on which a write takes what `time` says, one in a hundred ten times that.
+    /// Models a device whose median latency is given by `time`, and whose p99 is ten times the median.
     fn cells(time: impl Fn(&Cell) -> f64) -> Vec<Measured> {
         let measured = |cell: Cell| {
             let p50_us = time(&cell);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_faster_mode_is_chosen_unless_a_busy_machine_spoils_it() {
+    fn the_faster_mode_is_chosen_unless_it_is_much_slower_on_a_busy_host() {
         let device = |dsync_busy: f64| {
             cells(move |cell| match (cell.write_mode, cell.busy) {
                 (WriteMode::Dsync, false) => 100.0,
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_setting_is_told_as_a_ratio() {
+    fn polling_and_registration_are_reported_as_ratios() {
         let time = |cell: &Cell| if cell.polled { 80.0 } else { 100.0 } * if cell.registered { 0.5 } else { 1.0 };
         let all = cells(time);
         let text = Advice::from(&all).to_string();

@@ -1,11 +1,11 @@
-//! A machine on which other programs want the CPUs.
+//! Simulates a host on which other programs compete for the CPUs.
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-/// Threads that spin, at the priority threads have, until this value goes.
+/// Threads that spin at the default priority until this value is dropped.
 #[derive(Debug)]
 pub(super) struct Busy {
     ended: Arc<AtomicBool>,
@@ -20,7 +20,7 @@ impl Busy {
             let spin = move || {
                 let mut work = 0_u64;
                 while !ended.load(Ordering::Relaxed) {
-                    // Work, not a pause: a pause lets the other thread of the CPU run.
+                    // Do real work, because a pause instruction would yield to the sibling hyperthread.
                     work = std::hint::black_box(work.wrapping_mul(5).wrapping_add(1));
                 }
             };
@@ -34,7 +34,7 @@ impl Drop for Busy {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // It does nothing that could panic.
+            // The thread runs no code that can panic.
             drop(thread.join());
         }
     }

@@ -1,4 +1,4 @@
-//! One way of writing, and what came of it.
+//! One write configuration and its measurements.
 
 use hdrhistogram::Histogram;
 use raftyard::WriteMode;
@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 pub(super) const SIZES: [usize; 3] = [4 << 10, 64 << 10, 256 << 10];
 pub(super) const MODES: [WriteMode; 2] = [WriteMode::Dsync, WriteMode::LinkedSync];
 pub(super) const DEPTHS: [usize; 3] = [1, 2, 4];
-/// Writes at the start of each part that don't count.
+/// The number of warm-up writes at the start of each pass, which are not recorded.
 const WARM_UP: u64 = 5;
-/// Longest latency told apart from longer ones, in nanoseconds.
+/// Maximum latency that the histogram can record, in nanoseconds.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
 
-/// One way of writing, on a quiet or a busy machine.
+/// One write configuration, on an idle or a busy host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Cell {
     pub(super) bytes: usize,
@@ -29,7 +29,7 @@ pub(super) struct Cell {
     pub(super) busy: bool,
 }
 
-/// What came of one way.
+/// The results for one configuration.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Measured {
     #[serde(flatten)]
@@ -40,7 +40,7 @@ pub(super) struct Measured {
     pub(super) writes: u64,
 }
 
-/// A way that is being measured, in several parts.
+/// A configuration that is being measured in several passes.
 pub(super) struct Measurement {
     pub(super) cell: Cell,
     latencies: Histogram<u64>,
@@ -48,7 +48,8 @@ pub(super) struct Measurement {
 }
 
 impl Cell {
-    /// All of them, in the order they are measured: what is compared lies close together in time.
+    /// Returns all configurations in measurement order. Configurations that are compared are measured close together in
+    /// time.
     pub(super) fn all() -> Vec<Cell> {
         let mut cells = Vec::new();
         for busy in [false, true] {
@@ -86,7 +87,7 @@ impl Measurement {
         Measurement { cell, latencies, took: Duration::ZERO }
     }
 
-    /// Measures for that long, or until told to stop.
+    /// Measures for `time`, or until `stop` returns true.
     pub(super) fn run(&mut self, file: &RawFile, time: Duration, stop: impl Fn() -> bool) -> io::Result<()> {
         let Cell { bytes, write_mode: mode, depth, registered, polled, .. } = self.cell;
         let mut writes = 0;
@@ -106,7 +107,7 @@ impl Measurement {
         result
     }
 
-    /// What all parts gave; nothing if none could be measured.
+    /// Summarises all passes, or returns `None` if no write was measured.
     pub(super) fn sum_up(&self) -> Option<Measured> {
         if self.latencies.is_empty() {
             return None;
@@ -118,7 +119,7 @@ impl Measurement {
     }
 }
 
-/// Whether registering failed for want of memory that may be locked.
+/// Whether registration failed because of the limit for locked memory.
 pub(super) fn is_memlock(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::OutOfMemory
 }

@@ -1,6 +1,6 @@
-//! `raftyard wal probe`: every way of writing that a log can be told, measured on one disk, quiet and busy.
+//! `raftyard wal probe`: measures every write configuration of a log on one disk, on an idle and on a busy host.
 //!
-//! Writes nothing but a file without a name, which is gone however the process ends.
+//! The probe writes only to an unnamed temporary file, which disappears however the process exits.
 
 mod advice;
 mod busy;
@@ -22,7 +22,8 @@ use table::Table;
 
 /// Length of the file that is written over and over.
 const FILE_BYTES: u64 = 64 << 20;
-/// How often everything is measured: the parts of one way's time are spread over the run, because disks drift.
+/// The number of passes over all configurations. Each configuration's time is spread over the run, because disk
+/// performance drifts.
 const PASSES: u64 = 2;
 
 /// What to measure.
@@ -44,30 +45,30 @@ pub(crate) struct ProbeArgs {
 /// Why the disk was not measured.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProbeError {
-    /// No io_uring.
+    /// io_uring is not available.
     #[error(transparent)]
     Uring(#[from] device::ProbeError),
-    /// The directory won't do.
+    /// The directory cannot be used.
     #[error("--dir {}: {source}", path.display())]
     Dir {
         /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: RawFileError,
     },
     /// The device failed while it was measured.
     #[error("a write failed: {0}")]
     Write(std::io::Error),
-    /// Signals can't be listened to.
+    /// Signal handlers cannot be installed.
     #[error("cannot install signal handlers: {0}")]
     Signals(std::io::Error),
-    /// The machine can't be kept busy.
+    /// The threads that keep the host busy cannot be started.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
     /// The report could not be written.
     #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
-    /// A signal came.
+    /// The process received a signal.
     #[error("interrupted; the temporary file was removed")]
     Interrupted,
 }
@@ -78,7 +79,7 @@ struct Report {
     raftyard_version: &'static str,
     dir: PathBuf,
     cpus: usize,
-    /// How many threads of this machine ran or wanted to before the measuring began, a minute's mean.
+    /// The host's one-minute load average before the measurement.
     load_before: f64,
     cells: Vec<Measured>,
     /// Whether file and buffers may be registered; a low memlock limit forbids it.
@@ -89,7 +90,7 @@ struct Report {
 /// Measures and prints.
 ///
 /// # Errors
-/// What kept it from measuring.
+/// Fails if the disk cannot be measured or the report cannot be printed.
 pub(crate) fn run(args: &ProbeArgs) -> Result<(), ProbeError> {
     let interrupt = Interrupt::listen().map_err(ProbeError::Signals)?;
     let load_before = load();
@@ -118,7 +119,7 @@ pub(crate) fn run(args: &ProbeArgs) -> Result<(), ProbeError> {
     say(&Table(&report)).map_err(ProbeError::Stdout)
 }
 
-/// Every cell, and whether registration was allowed.
+/// Measures every configuration. Also returns whether registration was allowed.
 fn measure(
     args: &ProbeArgs,
     file: &RawFile,
@@ -160,7 +161,7 @@ fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// The load that the machine tells of, or 0 where it doesn't.
+/// The host's one-minute load average, or 0 if it is not available.
 fn load() -> f64 {
     let told = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     told.split(' ').next().and_then(|minute| minute.parse().ok()).unwrap_or(0.0)

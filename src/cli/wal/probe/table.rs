@@ -1,14 +1,14 @@
-//! What was measured, for people.
+//! Formats the measurements for a terminal.
 
 use super::Report;
 use super::cell::{Cell, DEPTHS, MODES, SIZES, mode_name};
 use std::fmt;
 
-/// Columns of a number, and of the names before them.
+/// The width of a numeric column, and the width of the column of names.
 const WIDTH: usize = 9;
 const NAME_WIDTH: usize = 28;
 
-/// A quiet machine has at most so much load a CPU.
+/// Maximum load average per CPU at which a host counts as idle.
 const LOAD_OF_QUIET: f64 = 0.3;
 
 /// Shows a report as tables and a recommendation.
