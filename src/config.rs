@@ -236,7 +236,7 @@ pub enum ConfigError {
     Wal(#[from] WalConfigError),
 }
 
-/// Checks that each field's value is from 1 to its highest.
+/// Checks that each field's value is between 1 and the field's maximum.
 pub(crate) fn check_ranges(fields: &[(&'static str, usize, usize)]) -> Result<(), ConfigError> {
     match fields.iter().find(|(_, value, max)| !(1..=*max).contains(value)) {
         Some(&(field, value, max)) => Err(ConfigError::Range { field, value, max }),
@@ -405,8 +405,8 @@ impl NodeConfig {
     }
 
     fn raft(&self, defaults: Settings) -> Settings {
-        // Whatever is sent to a peer at a time must fit into an empty send buffer, or a follower that is far behind
-        // never catches up.
+        // The data that is sent to a peer at once must fit into an empty send buffer. Otherwise a lagging follower
+        // would never catch up.
         let sendable = self.send_buffer_bytes_max.saturating_sub(Self::SEND_OVERHEAD_BYTES).max(1);
         Settings {
             append_bytes_max: defaults.append_bytes_max.min(sendable),
@@ -420,7 +420,7 @@ impl NodeConfig {
         }
     }
 
-    /// The configuration of one core. What this one does not say is as in `defaults`.
+    /// Builds the configuration of one core. Settings that `NodeConfig` does not cover are taken from `defaults`.
     pub(crate) fn core(
         &self,
         defaults: CoreConfig,
@@ -451,8 +451,8 @@ impl NodeConfig {
             leader_handovers_per_second: self.leader_handovers_per_second,
             entry_bytes_max: self.entry_bytes_max,
             log_bytes_max: self.log_bytes_max,
-            // Room for the largest command and its frame header. Never below the default, so that nodes with different
-            // limits for commands can read each other's frames up to that size.
+            // Leave space for the largest command and its frame header. Never go below the default, so that nodes with
+            // different limits for commands can read each other's frames up to that size.
             frame_bytes_max: defaults.frame_bytes_max.max(self.entry_bytes_max.saturating_mul(2)),
             send_buffer_bytes_max: self.send_buffer_bytes_max,
             ..defaults
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_acknowledged_is_on_disk_unless_that_is_turned_off() {
+    fn writes_are_durable_unless_durability_is_disabled() {
         let mode = |config: NodeConfig| config.wal(CoreId(0), false).mode;
         assert_eq!(mode(good()), WriteMode::Adaptive);
         assert_eq!(mode(NodeConfig { durability: Durability::None, ..good() }), WriteMode::Volatile);
@@ -536,7 +536,7 @@ mod tests {
         }
     }
     #[test]
-    fn no_number_makes_the_check_or_what_follows_from_it_panic() {
+    fn extreme_values_never_cause_a_panic() {
         type Set = fn(&mut NodeConfig, u64);
         let set: [(&str, Set); 21] = [
             ("cluster", |c, v| c.cluster = v),
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_at_once_fits_the_smallest_send_buffer() {
+    fn the_largest_append_fits_the_smallest_send_buffer() {
         for entry_bytes_max in [1, 5000, 60 << 10] {
             let send_buffer_bytes_max = entry_bytes_max + NodeConfig::SEND_OVERHEAD_BYTES;
             let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..good() };

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 #[must_use = "the result reports whether the groups were created"]
 #[derive(Debug)]
 pub struct CreateGroups {
-    /// One for each core that has not answered yet.
+    /// One request for each core that has not replied yet.
     parts: Vec<CoreCall>,
     refused: Vec<NotCreated>,
 }

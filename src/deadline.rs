@@ -1,4 +1,4 @@
-//! Proposals with a deadline of their own.
+//! Proposals with a per-call deadline.
 
 use crate::{Applied, Bytes, GroupHandle, NodeConfig, Propose, ProposeError, Unknown};
 use futures_timer::Delay;
@@ -15,7 +15,7 @@ const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 pub struct ProposeWithin {
     answer: Propose,
     deadline: Instant,
-    /// Set when the answer is awaited and not there yet.
+    /// Created when the future is first polled before the reply has arrived.
     timer: Option<Delay>,
 }
 

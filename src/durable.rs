@@ -1,4 +1,4 @@
-//! Names of files and directories that outlive a power cut. The library and the program both have this module.
+//! Makes directory entries durable across a power failure. Both the library and the binary include this module.
 
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -12,15 +12,16 @@ pub(crate) fn private_file() -> std::fs::OpenOptions {
     options
 }
 
-/// Makes the name of a file, or its removal, durable.
+/// Fsyncs the parent directory, which makes a file's creation, renaming or removal durable.
 pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
 }
 
-/// Creates a directory and makes its own entry durable, so that a durable log can't vanish with its directory. An
-/// existing directory's entry is synced too, because the start that created it may have been killed before doing so.
-/// Each directory is durable before the next is created in it, so only the deepest existing one can be in doubt.
+/// Creates a directory and fsyncs its entry, so that a durable log cannot vanish with its directory. The entry of an
+/// existing directory is fsynced too, because the process that created it may have been killed before the fsync. Each
+/// directory is durable before the next directory is created inside it, so only the deepest existing directory can be
+/// in doubt.
 ///
 /// Only the owner can access a new directory. Its new parents get the usual permissions, because they may be shared.
 pub(crate) fn make_durably(path: &Path) -> io::Result<()> {
@@ -30,7 +31,7 @@ pub(crate) fn make_durably(path: &Path) -> io::Result<()> {
 fn make_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     if path.is_dir() {
         return match sync_entry(path) {
-            // If this process can't open or sync the parent, then it has not created the directory in it either.
+            // If this process cannot open or fsync the parent, it cannot have created the directory there either.
             Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => {
                 Ok(())
             }
@@ -40,7 +41,7 @@ fn make_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         make_with_mode(parent, 0o777)?;
     }
-    // Without a trailing dot, which only an existing directory may have.
+    // Strip a trailing dot, which is valid only for an existing directory.
     match DirBuilder::new().mode(mode).create(path.components().collect::<PathBuf>()) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         // `a/..` exists as soon as `a` does, but `a` may be a file.
@@ -49,7 +50,8 @@ fn make_with_mode(path: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Syncs the directory that contains `path`. It is opened as `path/..`, because `path` may end in dots or be a link.
+/// Fsyncs the directory that contains `path`. It is opened as `path/..`, because `path` may end in dots or be a
+/// symbolic link.
 fn sync_entry(path: &Path) -> io::Result<()> {
     File::open(path.join(".."))?.sync_all()
 }

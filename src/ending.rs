@@ -90,35 +90,37 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
 }
 
 thread_local! {
-    /// Whether the last answer that this thread waited for was awaited as a future.
+    /// Whether this thread last waited for a reply by awaiting a future, rather than by blocking.
     static AWAITS: Cell<bool> = const { Cell::new(false) };
 }
 
 static ENDING: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
 
-/// Notes how this thread waits for an answer.
+/// Records whether this thread awaits a reply or blocks on it.
 #[inline]
 pub(crate) fn note_awaits(awaits: bool) {
     AWAITS.set(awaits);
 }
 
-/// Whether this thread seems to be an executor's. Rust has no way to ask that, so it goes by what the thread did and by its name.
-/// A node's own threads count, because they would wait for themselves.
+/// Whether this thread appears to belong to an async executor. Rust has no API for that, so this is a heuristic based
+/// on how the thread last waited and on its name. A node's own threads also count, because blocking would make them
+/// wait for themselves.
 pub(crate) fn must_not_block() -> bool {
     AWAITS.get()
         || thread::current().name().is_some_and(|name| name.starts_with("tokio-") || name.starts_with("raftyard-"))
 }
 
-/// Notes the thread on which a dropped node ends.
+/// Registers the thread on which a dropped node shuts down.
 pub(crate) fn add_dropped(ending: JoinHandle<()>) {
     let mut all = ENDING.lock().unwrap_or_else(PoisonError::into_inner);
     all.retain(|thread| !thread.is_finished());
     all.push(ending);
 }
 
-/// Blocks until the nodes that were dropped before have ended.
+/// Blocks until all previously dropped nodes have stopped.
 pub(crate) fn wait_for_dropped() {
-    // Who finds the list empty must not go on while another one waits for what was on it.
+    // A caller that finds the list empty must not continue while another caller still waits for the threads that it
+    // took from the list.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let all = std::mem::take(&mut *ENDING.lock().unwrap_or_else(PoisonError::into_inner));

@@ -292,7 +292,7 @@ impl GroupHandle {
         CommittedEntries::new(self.clone(), first)
     }
 
-    /// The entries from `first` on, as soon as there is one.
+    /// Requests the entries starting at `first`. The result resolves as soon as at least one entry is available.
     pub(crate) fn next_entries(&self, first: LogIndex, bytes_max: usize, pin: HistoryPin) -> Entries {
         let mail = |reply| Mail::Follow { group: self.group, first, bytes_max, pin, reply };
         ask(self.cores.mailbox_of(self.group), mail)
@@ -460,22 +460,22 @@ impl GroupHandle {
     }
 }
 
-/// Sends the creation of a group to its core.
+/// Sends a request to create a group to the group's core.
 pub(crate) fn create(mailbox: &Mailbox, config: GroupConfig) -> CreateGroup {
     ask(mailbox, |reply| Mail::CreateGroup { config, reply })
 }
 
-/// Sends the removal of a group to its core.
+/// Sends a request to remove a group to the group's core.
 pub(crate) fn remove(mailbox: &Mailbox, group: GroupId, anyway: bool) -> RemoveGroup {
     ask(mailbox, |reply| Mail::RemoveGroup { group, anyway, reply })
 }
 
-/// Sends the move of a group to its present core.
+/// Sends a request to move a group to the group's current core.
 pub(crate) fn move_to(mailbox: &Mailbox, group: GroupId, to: CoreId) -> MoveGroup {
     ask(mailbox, |reply| Mail::MoveGroup { group, to, reply })
 }
 
-/// Sends the creation of a replica of an existing group to its core.
+/// Sends a request to join an existing group to the group's core.
 pub(crate) fn join(mailbox: &Mailbox, joining: Joining) -> CreateGroup {
     ask(mailbox, |reply| Mail::JoinGroup { joining, reply })
 }

@@ -1,4 +1,4 @@
-//! The committed entries of a group as they come, for change capture.
+//! A stream of a group's committed entries, for change data capture.
 
 use crate::group::{Entries, GroupHandle};
 use raftyard_raft::LogIndex;
@@ -19,7 +19,7 @@ pub struct CommittedEntries {
     /// The first entry that was not returned yet.
     next: LogIndex,
     read: VecDeque<LogEntry>,
-    /// The request under way, if any.
+    /// The request in flight, if any.
     request: Option<Entries>,
     pin: HistoryPin,
 }

@@ -12,7 +12,8 @@ mod serve;
 
 use std::process::ExitCode;
 
-/// Commands and answers are freed on other threads than made them, which costs the system's allocator a tenth of a core's time.
+/// Commands and replies are freed on a different thread than the thread that allocated them. With the system allocator,
+/// that costs a tenth of a core's time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

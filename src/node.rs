@@ -54,7 +54,7 @@ pub struct Node {
     cores: Vec<CoreRunning>,
     all: Arc<Cores>,
     node: NodeId,
-    /// Held until every core has ended. `None`: it has no directory.
+    /// Held until every core has stopped. It is `None` if the node has no data directory.
     lock: Option<DataDirLock>,
     /// Maximum time that a shutdown waits. It is `None` if the node has no engines.
     close_timeout: Option<Duration>,
@@ -128,7 +128,7 @@ impl Node {
         Ok(Node { cores, all, node: config.node, lock: Some(lock), close_timeout })
     }
 
-    /// A node in the memory of a test.
+    /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, all: Arc<Cores>) -> Node {
         Node { cores: vec![core], all, node, lock: None, close_timeout: None }
     }
@@ -347,7 +347,7 @@ impl Node {
 
     fn notify_cores(&self, mail: impl Fn() -> Mail) {
         for mailbox in self.mailboxes() {
-            // A core that is gone has nothing left to change.
+            // A core that has stopped does not need the notification.
             drop(mailbox.post(mail()));
         }
     }
@@ -416,7 +416,7 @@ impl Node {
         Pending::sent(answer, || Err(CoreLost::ThreadPanicked))
     }
 
-    /// Asks all cores before it waits for any, so that they end in parallel.
+    /// Asks all cores to stop before waiting for any core, so that they shut down in parallel.
     fn begin_to_end(&mut self) -> Ending {
         self.cores.iter().for_each(CoreRunning::shut_down);
         Ending {

@@ -1,6 +1,6 @@
-//! Formats numbers for people.
+//! Formats numbers for display.
 
-/// Formats a number with its thousands separated.
+/// Formats a number with thousands separators.
 pub(crate) fn thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -13,7 +13,7 @@ pub(crate) fn thousands(value: u64) -> String {
     text
 }
 
-/// Formats a measured value with three digits, or with all before the point.
+/// Formats a measured value with three digits, or as a whole number if it needs more digits.
 pub(crate) fn figure(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),
@@ -33,7 +33,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_are_set_apart() {
+    fn thousands_are_separated_by_commas() {
         for (value, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
             assert_eq!(thousands(value), text);
         }

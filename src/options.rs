@@ -111,7 +111,7 @@ impl NodeOptions {
         ])
     }
 
-    /// Checks that the certificate is for this node, and warns if other machines can connect without one.
+    /// Checks that the certificate is for this node, and warns if other hosts can connect without a certificate.
     pub(crate) fn check_tls(&self, config: &NodeConfig) -> Result<(), StartError> {
         let address = config.listen;
         #[cfg(feature = "tls")]
@@ -131,7 +131,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    /// What the driver of each core is given.
+    /// Returns the options for each core's driver.
     pub(crate) fn driver(&self) -> CoreOptions {
         let mut options = CoreOptions::default();
         options.engine_stall_timeout = self.engine_stall_timeout;
@@ -142,7 +142,7 @@ impl NodeOptions {
         options
     }
 
-    /// What all cores of a node have in common beside their [`NodeConfig`].
+    /// Returns the settings that all cores of a node share in addition to their [`NodeConfig`].
     pub(crate) fn shared(&self) -> CoreConfig {
         let NodeOptions { append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max, .. } = *self;
         CoreConfig {
@@ -178,7 +178,7 @@ mod tests {
     use raftyard_storage::wal::StoreId;
 
     #[test]
-    fn sizes_reach_the_core_as_far_as_its_send_buffer_has_room() {
+    fn size_options_reach_the_core_and_are_capped_by_the_send_buffer() {
         let (append_bytes_max, inflight_appends_max, inflight_bytes_max, apply_bytes_max) = (3, 5, 1 << 30, 7);
         let options = NodeOptions {
             append_bytes_max,

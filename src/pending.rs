@@ -1,4 +1,5 @@
-//! The answer to a request that was sent to a core: a future for any executor, which can also be awaited by blocking.
+//! The pending reply to a request that was sent to a core. It is a future for any executor, and a thread can also block
+//! on it.
 
 use crate::ending::note_awaits;
 use oneshot::RecvTimeoutError;
@@ -10,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-/// Nobody can wait for an answer twice.
+/// The panic message for a second attempt to take the result.
 const TAKEN: &str = "the answer was taken already";
 
 /// The result of a request that has already been sent.
@@ -20,37 +21,37 @@ const TAKEN: &str = "the answer was taken already";
 #[must_use = "the result reports whether the request succeeded"]
 pub struct Pending<T> {
     state: State<T>,
-    /// The answer if the core ends without giving one.
+    /// Produces the result if the core stops without replying.
     lost: fn() -> T,
 }
 
 enum State<T> {
-    /// The mailbox refused the request.
+    /// The mailbox rejected the request.
     Refused(T),
-    /// The request was sent, and the answer was not polled yet: `wait` can still block on the channel.
+    /// The request was sent and the future has not been polled yet, so `wait` can still block on the channel.
     Sent(oneshot::Receiver<T>),
     Polled(oneshot::AsyncReceiver<T>),
     Done,
 }
 
-/// How the error type of a request expresses that its core did not accept or did not answer it.
+/// The values with which a request's error type reports that the core did not accept the request or did not reply.
 pub(crate) trait Unheard: Sized {
-    /// The core had ended before the request.
+    /// The core had stopped before the request was sent.
     const CLOSED: Self;
-    /// The core accepted the request and ended without an answer.
+    /// The core accepted the request, but stopped without replying.
     const LOST: Self;
 
     /// The mailbox is full.
     fn full(overload: Overload) -> Self;
 }
 
-/// Sends a request. Its error type can express everything that may happen to it.
+/// Sends a request. A delivery failure is reported through the request's own error type.
 pub(crate) fn ask<T, E: Unheard>(
     mailbox: &Mailbox,
     mail: impl FnOnce(Reply<Result<T, E>>) -> Mail,
 ) -> Pending<Result<T, E>> {
     if let Some(overload) = mailbox.refuses() {
-        // Checking first makes refusals cheap for the senders during a flood, and free for the core.
+        // Checking first makes rejections cheap for the senders during a flood, and free for the core.
         return Pending { state: State::Refused(Err(E::full(overload))), lost: || Err(E::LOST) };
     }
     let (reply, answer) = oneshot::channel();
@@ -63,15 +64,15 @@ pub(crate) fn ask<T, E: Unheard>(
 }
 
 impl<T> Pending<T> {
-    /// The answer to something that was sent. `lost` returns the answer if none arrives.
+    /// Wraps the reply channel of a request that was already sent. `lost` produces the result if no reply arrives.
     pub(crate) fn sent(answer: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
         Pending { state: State::Sent(answer), lost }
     }
 
-    /// An answer that is available already.
+    /// Wraps a result that is already available.
     #[cfg(feature = "beacon")]
     pub(crate) fn refused(answer: T) -> Pending<T> {
-        Pending { state: State::Refused(answer), lost: || unreachable!("it was answered already") }
+        Pending { state: State::Refused(answer), lost: || unreachable!("the result is known") }
     }
 
     /// Blocks this thread until the result arrives. Do not call this on an async executor or on a core's thread.
@@ -83,7 +84,7 @@ impl<T> Pending<T> {
         let received = match self.state {
             State::Refused(answer) => return answer,
             State::Sent(answer) => answer.recv(),
-            State::Polled(mut answer) => block_on_polled(&mut answer, None).expect("it waits without end"),
+            State::Polled(mut answer) => block_on_polled(&mut answer, None).expect("there is no deadline"),
             State::Done => panic!("{TAKEN}"),
         };
         received.unwrap_or_else(|_| (self.lost)())
@@ -116,8 +117,8 @@ impl<T> Pending<T> {
     }
 }
 
-/// A future that was polled has registered a waker, so it can't be received by blocking any more. It is polled to its
-/// end with a waker that unparks this thread. `None`: it did not end in time.
+/// Polls a future to completion with a waker that unparks this thread. This is needed because a channel that was polled
+/// has registered a waker, and no longer supports a blocking receive. Returns `None` if the deadline passes first.
 pub(crate) fn block_on_polled<F: Future + Unpin>(answer: &mut F, until: Option<Instant>) -> Option<F::Output> {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {
@@ -139,7 +140,7 @@ pub(crate) fn block_on_polled<F: Future + Unpin>(answer: &mut F, until: Option<I
     }
 }
 
-// None of its parts is ever pinned: the channel has boxed the answer.
+// No field is ever pinned, because the channel stores the reply on the heap.
 impl<T> Unpin for Pending<T> {}
 
 impl<T> Future for Pending<T> {

@@ -1,5 +1,5 @@
-//! Checks the requirements of a node before it starts, so that an unmet one is reported in a single line instead of a
-//! panic of the executor or an obscure error of the log.
+//! Checks the requirements of a node before it starts. An unmet requirement is then reported in a single line, instead
+//! of as a panic in the executor or an obscure error from the log.
 
 use crate::durable::make_durably;
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
@@ -81,16 +81,16 @@ pub enum PreflightError {
 
 /// The executor of a core requires this limit, however little memory it locks.
 const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
-/// Memory that the rings of a core lock, with those of an executor. The executor's registered buffers are optional.
+/// The memory that a core's rings lock, including an executor's rings. The executor's registered buffers are optional.
 const MEMLOCK_BYTES_PER_CORE: u64 = 192 * 1024;
 
-/// Files that a process has open besides those of its cores.
+/// The number of file descriptors that a process needs in addition to the descriptors of its cores.
 const DESCRIPTORS: u64 = 128;
-/// Most files that a core has open: accepted and dialled connections, rings, segments.
+/// Maximum number of file descriptors that a core uses for its connections, rings and segments.
 const DESCRIPTORS_PER_CORE: u64 = 512;
 
-/// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709). A vendor may have
-/// patched one, so this is a warning.
+/// Kernels on which `io_uring_enter` is known to deadlock (axboe/liburing#1289, NixOS/nixpkgs#353709). A vendor may
+/// have patched its kernel, so a match is only a warning.
 const HANGING_KERNELS: [&str; 4] = ["6.1.115", "6.6.57", "6.6.58", "6.6.59"];
 
 const LOCK_FILE: &str = "lock";
@@ -114,15 +114,17 @@ pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
     Ok(probe()?)
 }
 
-/// Looks for one of [`HANGING_KERNELS`] in what `uname -rv` prints. Debian has the upstream version only in the second part.
+/// Looks for one of [`HANGING_KERNELS`] in the output of `uname -rv`. Debian has the upstream version only in the
+/// second part.
 fn hanging_kernel(uname: &str) -> Option<&str> {
     uname.split(|c: char| c != '.' && !c.is_ascii_digit()).find(|version| HANGING_KERNELS.contains(version))
 }
 
-/// Raises the limit for locked memory as far as it goes: the rings of the user's other processes count against it, too.
+/// Raises the limit for locked memory to the hard limit, because the rings of the user's other processes also count
+/// against it.
 fn allow_locked_memory(cores: u16) -> Result<(), PreflightError> {
     let maximum = getrlimit(Resource::Memlock).maximum;
-    // If a sandbox forbids this, the present limit may still do.
+    // If a sandbox forbids this, the current limit may still be sufficient.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
     let is_exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     let needed = MEMLOCK_BYTES_MIN.max(if is_exempt { 0 } else { u64::from(cores) * MEMLOCK_BYTES_PER_CORE });
@@ -132,13 +134,13 @@ fn allow_locked_memory(cores: u16) -> Result<(), PreflightError> {
     }
 }
 
-/// Most files that a process has open with a node of `cores` cores, besides its own.
+/// Maximum number of file descriptors for a node with `cores` cores, not counting the application's own files.
 pub(crate) fn descriptors_needed(cores: u16) -> u64 {
     DESCRIPTORS + u64::from(cores) * DESCRIPTORS_PER_CORE
 }
 
-/// Raises the limit for open files to the most that the node needs. Otherwise a flood of connections could leave none
-/// for the log's next segment.
+/// Raises the limit for open files to the maximum that the node needs. Otherwise a flood of connections could leave no
+/// descriptor for the log's next segment.
 fn allow_descriptors(cores: u16) -> Result<(), PreflightError> {
     let needed = descriptors_needed(cores);
     let limit = getrlimit(Resource::Nofile);
@@ -150,7 +152,7 @@ fn allow_descriptors(cores: u16) -> Result<(), PreflightError> {
     setrlimit(Resource::Nofile, raised).map_err(|_| refused)
 }
 
-/// Checks that each core can have a CPU of its own, and returns these CPUs.
+/// Checks that each core can have a dedicated CPU, and returns these CPUs.
 pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
     let cpus = raftyard_runtime::driver::cpus();
     if cpus.len() < usize::from(cores) {
@@ -164,7 +166,7 @@ pub(crate) fn take_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> 
     let lock = take_directory(path)?;
     let checked = |path: &Path| device::check_log_directory(path).map_err(|error| refused(path, error));
     checked(path)?;
-    // Each log may be on a disk of its own, through a mount or a link.
+    // Each log may be on a separate disk, through a mount or a symbolic link.
     for log in logs(path).map_err(|error| PreflightError::DataDir { path: path.to_owned(), error })? {
         checked(&log)?;
     }
@@ -224,14 +226,14 @@ mod tests {
     use super::{hanging_kernel, make_durably};
 
     #[test]
-    fn a_kernel_that_hangs_is_recognised_under_a_vendors_name() {
+    fn a_hanging_kernel_is_recognised_in_a_vendor_version_string() {
         assert_eq!(hanging_kernel("6.6.58-gentoo #1 SMP"), Some("6.6.58"));
         assert_eq!(hanging_kernel("6.1.0-27-amd64 #1 SMP Debian 6.1.115-1"), Some("6.1.115"));
         assert_eq!(hanging_kernel("6.6.5 16.6.57 6.6.60"), None);
     }
 
     #[test]
-    fn a_directory_is_made_with_those_above_it_or_taken_as_it_is() {
+    fn make_durably_creates_parents_and_accepts_existing_directories() {
         let root = std::env::temp_dir().join(format!("raftyard-preflight-{}", std::process::id()));
         let made: Vec<bool> = ["a/b/c", "a/b/c", "d/../e", "d/e/.", "a/b/c/."]
             .iter()

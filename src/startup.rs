@@ -107,8 +107,8 @@ pub(crate) fn start(
     options.validate()?;
     options.check_tls(config)?;
     ending::wait_for_dropped();
-    // This is checked before the limit for locked memory. Too many cores exceed that limit too, and their number is
-    // what the user must change.
+    // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
+    // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
     preflight::check_system(config.cores)?;
     let lock = preflight::take_data_dir(&config.data_dir)?;
@@ -142,7 +142,7 @@ pub(crate) fn start(
     };
     let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
     if let Some(manifest) = found.as_ref().filter(|manifest| manifest.forgetful != forgetful) {
-        // Record this before any core serves: a group that is created may be one whose replica this node has lost.
+        // Record this before any core serves. Otherwise the node could create a group whose replica it has lost.
         let marked = Manifest { forgetful, ..manifest.clone() };
         if let Err(error) = marked.replace(&mut disk) {
             starting.into_iter().for_each(CoreStarting::abandon);
@@ -195,7 +195,7 @@ fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Resu
     with_logs(config, |disk, plan| redistribute(disk, &manifest, plan))
 }
 
-/// Gives this start a random name, and records it after those of earlier starts.
+/// Gives this startup a random name, and appends the name to the record of earlier startups.
 fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64, Starts), OpenError> {
     let boot = random()? as u64;
     let begun = starts.begin_next(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
@@ -218,7 +218,7 @@ fn with_logs(
     change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
 ) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
-    // This uses a device of its own, which closes all files that are opened here when it is dropped.
+    // Use a separate device, so that dropping it closes all files that are opened here.
     let disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES);
     let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let plan = Plan {
@@ -265,7 +265,7 @@ fn open_cores(
     Ok(driver::opened(starting)?)
 }
 
-/// Lets all cores serve. On an error, all cores are ended.
+/// Lets all cores serve. On an error, all cores are shut down.
 fn serve_cores(starting: Vec<CoreStarting>, forgetful: bool) -> Result<(Vec<CoreRunning>, Arc<Cores>), OpenError> {
     let all = driver::cores(&starting);
     let mut serving = Vec::with_capacity(starting.len());
@@ -292,7 +292,7 @@ fn random() -> Result<u128, OpenError> {
     let mut bytes = [0; 16];
     let got = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())
         .map_err(|error| OpenError::Random(error.into()))?;
-    // The system returns up to 256 bytes completely or not at all.
-    assert_eq!(got, bytes.len(), "getrandom gives small requests whole");
+    // For requests of up to 256 bytes, `getrandom` never returns a partial result.
+    assert_eq!(got, bytes.len(), "getrandom returns small requests in full");
     Ok(u128::from_le_bytes(bytes))
 }

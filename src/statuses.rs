@@ -1,4 +1,4 @@
-//! The answers of all cores of a node, combined.
+//! Combines the replies from all cores of a node.
 
 use crate::pending::{Pending, ask};
 use crate::{CoreId, GroupId};
@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 #[must_use = "await this, or call `wait`, to get the result"]
 #[derive(Debug)]
 pub struct Statuses<T = GroupStatus> {
-    /// One for each core that has not answered yet.
+    /// One request for each core that has not replied yet.
     parts: Vec<Part<T>>,
     found: Vec<T>,
     recheck: Option<Recheck<T>>,
@@ -26,7 +26,7 @@ pub struct Statuses<T = GroupStatus> {
 type Part<T> = Pending<Result<Vec<T>, Unavailable>>;
 type PartReply<T> = Reply<Result<Vec<T>, Unavailable>>;
 
-/// Corrects the result of a query for the groups that moved between cores while the cores answered.
+/// Corrects the result of a query for the groups that moved between cores during the query.
 #[derive(Debug)]
 struct Recheck<T> {
     cores: Weak<Cores>,
@@ -37,7 +37,8 @@ struct Recheck<T> {
 }
 
 impl<T> Recheck<T> {
-    /// Removes the moved groups from `found`, and asks for each of them again. A request for one group follows it.
+    /// Removes the moved groups from `found`, and asks for each of them again. A request for a single group is
+    /// forwarded if that group moves again.
     fn ask_again(self, found: &mut Vec<T>) -> Vec<Part<T>> {
         let moved = self.moved.take();
         let Some(cores) = self.cores.upgrade().filter(|_| !moved.is_empty()) else { return Vec::new() };
@@ -120,7 +121,7 @@ impl<T: Unpin> Future for Statuses<T> {
     }
 }
 
-/// The first core's answer is moved instead of copied. Often it is the only one.
+/// The first core's reply is moved instead of copied, because it is often the only reply.
 fn add<T>(found: &mut Vec<T>, part: Vec<T>) {
     if found.is_empty() {
         *found = part;

@@ -48,7 +48,7 @@ impl Node {
             let task = task();
             Box::pin(async move { drop(reply.send(Ok(task.await))) }) as std::pin::Pin<Box<dyn Future<Output = ()>>>
         };
-        // If the core is gone, this drops the reply.
+        // If the core has stopped, this drops the reply.
         drop(self.all().mailbox(core).post(Mail::Spawn(Task(Box::new(begin)))));
         Pending::sent(answer, || Err(TaskLost))
     }

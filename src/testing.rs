@@ -82,8 +82,10 @@ impl TestCluster {
             ..defaults
         };
         let wal = |initialised| WalConfig { initialised, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-        let (core, all) =
-            self.network.start(config, wal, Arc::new(machines)).expect("it goes on with these state machines");
+        let (core, all) = self
+            .network
+            .start(config, wal, Arc::new(machines))
+            .expect("cannot open the node with these state machines");
         Node::in_memory(node, core, all)
     }
 

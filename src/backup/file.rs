@@ -70,7 +70,7 @@ pub(super) fn check(path: &Path) -> Result<(LogPosition, u32), BackupError> {
     Ok((pieces.position, pieces.checksum))
 }
 
-/// The pieces of an exported file.
+/// Reads the chunks of an exported file.
 pub(super) struct Pieces<'a> {
     path: &'a Path,
     file: Summed<BufReader<File>>,
