@@ -305,8 +305,8 @@ impl Node {
 
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
     ///
-    /// The limit applies separately to sending and to receiving. Exports count as sent bytes, and imports count as
-    /// received bytes. The limit is divided equally among the cores, and each core divides its share equally among its
+    /// The limit applies separately to sending and to receiving. Imports count as received bytes, but exports are not
+    /// limited. The limit is divided equally among the cores, and each core divides its share equally among its
     /// transfers.
     ///
     /// The limit takes effect immediately, including for transfers in progress, and lasts until the node stops. The
