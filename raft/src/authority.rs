@@ -1,8 +1,8 @@
-//! What a leader knows of its own authority: who acknowledged which heartbeat, whether a majority still hears it, and
-//! what may rest on that - its leadership, read indexes, leases.
+//! Tracks a leader's authority: which peers acknowledged which heartbeat, and whether a majority is still in contact. The quorum
+//! check, read indexes and leases all depend on this.
 //!
-//! It must never take an acknowledgement for newer than the heartbeat that it answers: everything counts from the moment
-//! a heartbeat was sent, by the leader's own clock (Raft thesis, sections 6.2 and 6.4.1).
+//! An acknowledgement must never count as newer than the heartbeat that it acknowledges. All times are measured on the leader's
+//! clock, from the moment when the heartbeat was sent (Raft thesis, sections 6.2 and 6.4.1).
 
 use crate::flags::Flag;
 use crate::leader::Leadership;
@@ -12,8 +12,8 @@ use crate::raft::{Raft, State};
 use crate::types::{Instant, ReplicaId, Term};
 use core::time::Duration;
 
-/// A leader that commits nothing in so many election time-outs, though it has something to commit and a majority to do it with,
-/// steps down.
+/// A leader steps down if it commits nothing for this many election timeouts, although it has uncommitted entries and is in
+/// contact with a majority.
 const STALLED_TIMEOUTS: u32 = 4;
 
 impl Raft {
@@ -24,8 +24,8 @@ impl Raft {
         self.send_heartbeats(now);
     }
 
-    /// Sends a heartbeat to every peer, and an empty append to each that is behind and answered none since the last
-    /// heartbeat, so that a lost one is sent again. No effect unless this replica leads.
+    /// Sends a heartbeat to every peer. A lagging peer that has not replied to any append since the last heartbeat also gets an
+    /// empty append, so that the leader detects and resends a lost append. Has no effect unless this replica is the leader.
     pub fn send_heartbeats(&mut self, now: Instant) {
         if let State::Leader(leadership) = &mut self.state {
             leadership.start_round(now);
@@ -36,7 +36,8 @@ impl Raft {
         }
     }
 
-    /// When this leader last began a round of heartbeats; zero if it never did, or doesn't lead.
+    /// Returns the time at which this leader started its last heartbeat round. Returns zero if it has not started a round, or if
+    /// this replica is not the leader.
     #[must_use]
     pub fn round(&self) -> Instant {
         if let State::Leader(leadership) = &self.state { leadership.round } else { Instant(0) }
@@ -52,13 +53,13 @@ impl Raft {
         }
     }
 
-    /// The last round of heartbeats that a majority has acknowledged: when it was sent, nobody else could have been
-    /// elected by that majority.
+    /// Returns the latest heartbeat round that a majority has acknowledged. When that round was sent, this majority cannot have
+    /// elected another leader.
     pub(crate) fn confirmed(&self) -> Instant {
         self.agreed_round(|peer| peer.acked)
     }
 
-    /// Whether this replica stands by a leader, perhaps itself, so that no vote request moves it.
+    /// Returns whether this replica currently supports a leader (possibly itself) and therefore ignores vote requests.
     pub(crate) fn is_loyal(&self, now: Instant) -> bool {
         match self.state {
             State::Leader(_) => self.is_alone() || now < self.confirmed().after(self.settings.election_timeout_min),
@@ -66,21 +67,22 @@ impl Raft {
         }
     }
 
-    /// Whether the promises of a majority still bind it: until then no other leader can be elected. A replica that is a
-    /// majority by itself needs none.
+    /// Returns whether a majority is still bound by its promises, so that no other leader can be elected. A replica that is a
+    /// majority on its own needs no promises.
     pub(crate) fn holds_lease(&self, now: Instant) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
         if leadership.lease_ended || !self.settings.leases {
             return false;
         }
         let promised = self.agreed_round(Progress::promised);
-        // A round's name may be later than the moment it was sent: a lease counts from the moment.
+        // A round's timestamp may be later than its real send time. The lease must count from the real send time.
         let latest = Instant(now.0.saturating_add(u64::from(leadership.names_ahead)));
         let runs = planted(Bug::LeaseWithoutEnd) && promised > Instant(0);
         self.is_alone() || runs || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
     }
 
-    /// Looks whether a majority has acknowledged anything for an election time-out, and whether anything is committed.
+    /// Runs the leader's periodic check. The leader steps down if no majority has acknowledged a heartbeat within an election
+    /// timeout, or if commits have stalled.
     pub(crate) fn check_leadership(&mut self, now: Instant) {
         if self.check_transfer(now) && self.leave_term(now) {
             return;
@@ -98,16 +100,17 @@ impl Raft {
             self.step_down(now);
             return self.sit_out(now, timeout);
         }
-        // A majority that was heard a moment ago is looked at again when that moment is a time-out old.
+        // Check again one timeout after the last contact with a majority.
         let heard = if first || alone { now } else { confirmed };
         self.deadline = heard.after(timeout).max(Instant(now.0 + 1));
         self.hasten_for_transfer();
         self.note_enough();
     }
 
-    /// Whether no majority that is heard has what is committed, but will when those have it who are being helped: nobody else could
-    /// commit anything sooner, and another leader would begin their snapshots anew. Who is not heard is not helped: a snapshot may
-    /// have waited for ever to be begun.
+    /// Returns whether commits are only waiting for followers that are catching up. That is the case if the reachable members
+    /// that have all committed entries are not a majority, but would be one together with the followers that are catching up. No
+    /// other leader could commit sooner, and a new leader would restart their snapshots. An unreachable follower does not count
+    /// as catching up, because its snapshot may never start.
     fn waits_for_help(&mut self, now: Instant) -> bool {
         let (own, commit, timeout) = (self.seat.map(usize::from), self.commit, self.settings.election_timeout_max);
         let State::Leader(leadership) = &mut self.state else { return false };
@@ -122,7 +125,7 @@ impl Raft {
         !quorum(able) && quorum(able | helped) && !planted(Bug::HelpNotAwaited)
     }
 
-    /// A leader also looks when a transfer ends.
+    /// Moves the leader's deadline forward to the deadline of a pending leadership transfer, if that is earlier.
     pub(crate) fn hasten_for_transfer(&mut self) {
         let transfer = self.rare.as_ref().and_then(|rare| rare.transfer.as_ref());
         if let Some(transfer) = transfer {
@@ -130,10 +133,12 @@ impl Raft {
         }
     }
 
-    /// A transfer that came to nothing has ended the leases of its term: whoever was asked to take over may still do so at any time. In
-    /// the next term that request is void. So this leader has itself elected again, by those who follow it; no promise to it stands
-    /// against its own wish. If no majority was heard lately it disturbs nobody with a new term, and only stops. Says whether it did
-    /// either.
+    /// Leaves the current term after a failed leadership transfer, so that leases can be used again.
+    ///
+    /// The transferee may still act on its `TimeoutNow` at any time, so no lease is safe in this term. In the next term that
+    /// request is void. The leader therefore starts a new election, and marks it as a transfer so that its followers' promises do
+    /// not block it. If it has had no recent contact with a majority, it only steps down, to avoid disrupting the group with a
+    /// new term. Returns whether it did either.
     fn leave_term(&mut self, now: Instant) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
         let due = leadership.lease_ended && self.settings.leases;
@@ -149,13 +154,14 @@ impl Raft {
         true
     }
 
-    /// Whether this replica by itself is a majority.
+    /// Returns whether this replica is a majority on its own.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.configuration.is_quorum(self.own_bit())
     }
 
-    /// It could commit nothing, though it was heard: its disk may be the reason. Others try first.
+    /// Lets other replicas campaign first. This leader was in contact with a majority but could not commit, so its own disk may
+    /// be at fault.
     fn sit_out(&mut self, now: Instant, timeout: Duration) {
         self.flags.raise(Flag::SitsOut);
         if self.deadline != Instant::NEVER {
@@ -168,14 +174,15 @@ impl Raft {
         let own = self.seat.map(usize::from);
         self.configuration.agreed(|seat| match leadership.at(own, seat) {
             Some(peer) => of(peer),
-            // With itself it always agrees. The others may have been heard since its last round, by beats that are none.
+            // The leader always agrees with itself. Its last round would be too low a value, because peers may have acknowledged
+            // later coalesced heartbeats, which are not rounds.
             None => Instant::NEVER,
         })
     }
 }
 
 impl Leadership {
-    /// Begins a round of heartbeats, later than all before it.
+    /// Starts a heartbeat round whose timestamp is later than that of every earlier round.
     pub(crate) fn start_round(&mut self, now: Instant) {
         self.round = now.max(Instant(self.round.0 + 1));
         let ahead = u32::try_from(self.round.0 - now.0).unwrap_or(u32::MAX);
@@ -186,7 +193,7 @@ impl Leadership {
         }
     }
 
-    /// For how long nothing was committed, of what there was to commit.
+    /// Returns how long the commit index has not advanced while there were entries to commit.
     fn stalled_for(&mut self, now: Instant, behind: bool) -> Duration {
         let moved = core::mem::take(&mut self.committed);
         if moved || !behind || self.progress_at == Instant(0) {

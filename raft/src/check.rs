@@ -1,65 +1,65 @@
-//! Which messages may be acted on. A peer's bytes are hostile until they have passed here: this file changes nothing
-//! and must never panic; the rules behind it rely on what it promises.
+//! Validates incoming messages. A peer's message is untrusted until it has passed these checks. This module changes no state and
+//! must never panic. The protocol rules rely on its guarantees.
 
 use crate::codec::ConfigurationEntry;
 use crate::message::{Body, Message, Sender};
 use crate::raft::{NOBODY, Raft, State};
 use crate::types::{Entry, EntryKind, GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 
-/// Why a message was refused. No correct replica of the group sends such a message to this one.
+/// The reason why a message was rejected. A correct replica of the group never sends such a message to this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// It is for another group.
+    /// The message is addressed to another group.
     #[error("the message is for another group, {0}")]
     WrongGroup(GroupId),
-    /// It is for another replica.
+    /// The message is addressed to another replica.
     #[error("the message is for another replica, {0}")]
     WrongReplica(ReplicaId),
-    /// Its sender can't be: this replica itself, or nobody.
+    /// The sender is invalid: it is this replica itself, or its replica id or node id is zero.
     #[error("the message is from replica {0}, which is not a peer of this replica")]
     NoPeer(ReplicaId),
-    /// It came from another node than the one that holds its sender.
+    /// The message came from a node that does not host its sender.
     #[error("a message from replica {replica} came from node {node}, which does not host that replica")]
     WrongNode {
         /// The sender.
         replica: ReplicaId,
-        /// Where it came from.
+        /// The node that the message came from.
         node: NodeId,
     },
-    /// A term or an index is zero where it can't be, or out of range.
+    /// A term or an index is out of range, or is zero where zero is not allowed.
     #[error("a term or an index of the message is out of range")]
     OutOfRange,
-    /// The entries of an append don't follow each other, or not what is before them.
+    /// The entries of an append have a gap, or do not directly follow the append's previous position.
     #[error("an append has entry {found} where entry {expected} was expected")]
     NotContiguous {
-        /// The index that should be there.
+        /// The expected index.
         expected: LogIndex,
-        /// The index that is.
+        /// The index that was found.
         found: LogIndex,
     },
-    /// The term of an entry is below that of the one before it, or above the message's.
+    /// An entry's term is zero, is lower than the previous entry's term, or is higher than the message's term.
     #[error(
         "entry {index} of an append has the invalid term {term}: terms must start at 1, must not decrease, and must \
          not exceed the message's term"
     )]
     TermOutOfOrder {
-        /// The entry.
+        /// The entry's index.
         index: LogIndex,
-        /// Its term.
+        /// The entry's term.
         term: Term,
     },
-    /// An entry should hold a configuration and doesn't.
+    /// A configuration entry cannot be decoded.
     #[error("entry {0} of an append does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
-    /// It contradicts what is committed here.
+    /// The message conflicts with an entry that this replica has committed.
     #[error("an append conflicts with the committed entry at index {index} (the commit index is {commit})")]
     ContradictsCommitted {
-        /// Where.
+        /// The index of the conflict.
         index: LogIndex,
         /// The commit index.
         commit: LogIndex,
     },
-    /// It is from a second leader of the term.
+    /// The sender claims to lead a term that already has another leader.
     #[error("replica {from} claims to lead term {term}, but another replica leads that term")]
     SecondLeader {
         /// The sender.
@@ -67,21 +67,26 @@ pub enum MessageError {
         /// The term.
         term: Term,
     },
-    /// It speaks of entries that this replica doesn't have, as if it had.
+    /// The message assumes that this replica has entries beyond the end of its log.
     #[error("a message refers to index {index}, but the log ends at {last}")]
     BeyondLog {
         /// The index in the message.
         index: LogIndex,
-        /// The last index here.
+        /// The last index of this replica's log.
         last: LogIndex,
     },
 }
 
 impl Raft {
-    /// After this: terms and indexes can be added to without overflow; an append is contiguous, its terms in order and
-    /// its configurations readable; what answers this leader speaks of what it has said; and, if its term is not behind,
-    /// it is from the only leader of its term and doesn't contradict what is committed. A sender that this replica
-    /// doesn't know may be one that was added or removed without its knowledge.
+    /// Validates a message. If it passes, the following holds:
+    ///
+    /// - Additions to its terms and indexes cannot overflow.
+    /// - An append is contiguous, its terms are in order, and its configurations can be decoded.
+    /// - A reply to this leader refers only to entries and heartbeats that the leader can have sent.
+    /// - A leader's message whose term is not stale comes from the only leader of that term, and does not conflict with committed
+    ///   entries.
+    ///
+    /// An unknown sender is allowed, because it may have been added or removed without this replica's knowledge.
     pub(crate) fn check(&self, from: Sender, message: &Message<'_>) -> Result<(), MessageError> {
         if message.group != self.group {
             return Err(MessageError::WrongGroup(message.group));
@@ -96,7 +101,7 @@ impl Raft {
             return Err(MessageError::WrongNode { replica: message.from, node: from.node });
         }
         if message.term == Term(0) || message.term > Term::MAX {
-            // A pre-vote is refused by replicas that were never in a term.
+            // A replica that is still in term zero can reject a pre-vote.
             if !matches!(message.body, Body::PreVoteAnswer { granted: false }) || message.term > Term::MAX {
                 return Err(MessageError::OutOfRange);
             }
@@ -112,7 +117,8 @@ impl Raft {
             Body::Append { .. } => self.check_append(message),
             Body::Heartbeat { commit, .. } => {
                 self.check_leader(message)?;
-                // A leader tells a follower at most what it knows it to hold; it can't know of what a disk has lost.
+                // A leader caps the commit index at the follower's match index, but it cannot know about entries that the
+                // follower's disk has lost.
                 let exact = message.term >= self.term && !self.is_limited();
                 if exact { self.check_in_log(commit) } else { check_index(commit) }
             }
@@ -135,7 +141,7 @@ impl Raft {
                 if hint.index > rejected || hint.index > last { Err(MessageError::OutOfRange) } else { Ok(()) }
             }
             Body::HeartbeatAnswer { sent, .. } => match &self.state {
-                // Nobody can have heard what was not said yet.
+                // A peer cannot acknowledge a heartbeat that has not been sent yet.
                 State::Leader(leadership) if self.is_answered_by(message) && sent > leadership.round => {
                     Err(MessageError::OutOfRange)
                 }
@@ -175,8 +181,8 @@ impl Raft {
         if message.term < self.term { Ok(()) } else { self.check_committed(last) }
     }
 
-    /// Every leader has all that is committed (Raft paper, section 5.4.3), so it never contradicts it. What was compacted
-    /// can't be compared any more.
+    /// Every leader has all committed entries (Raft paper, section 5.4.3), so it never conflicts with them. Compacted entries can
+    /// no longer be compared.
     fn check_committed(&self, position: LogPosition) -> Result<(), MessageError> {
         let comparable = position.index <= self.commit && position.index >= self.log.base().index;
         if !comparable || self.log.contains(position) {
@@ -222,7 +228,7 @@ fn check_index(index: LogIndex) -> Result<(), MessageError> {
     if index > LogIndex::MAX { Err(MessageError::OutOfRange) } else { Ok(()) }
 }
 
-/// Only the beginning of the log has term zero, and no entry is of a later term than who speaks of it.
+/// Checks that only index zero has term zero, and that the position's term is not higher than the sender's term.
 fn check_position(position: LogPosition, term: Term) -> Result<(), MessageError> {
     check_index(position.index)?;
     let begins = position.index == LogIndex(0);

@@ -1,16 +1,16 @@
-//! How coalesced heartbeats reach a replica. Its caller and the callers of its peers have agreed that their heartbeats
-//! with each other stand for those of this group. Before anything else happens to the replica, the caller passes on
-//! what these heartbeats have shown. So the replica knows the same as if it had got heartbeats of its own, only later.
+//! Delivers coalesced heartbeats to a replica. The replica's caller and the callers of its peers have agreed that the heartbeats
+//! between them replace this group's heartbeats. Before any other input, the caller passes on what those heartbeats have shown.
+//! The replica therefore learns the same facts as from individual heartbeats, only later.
 //!
-//! The caller must never pass on a heartbeat that doesn't stand for this group.
+//! The caller must never pass on a heartbeat that does not cover this group.
 
 use crate::progress::Mode;
 use crate::raft::{NOBODY, Raft, State};
 use crate::types::{Instant, LogIndex, ReplicaId};
 
 impl Raft {
-    /// A heartbeat of the leader that this replica follows was received at `at`, a moment in the past. Has the effect
-    /// that a heartbeat would have had then; none if the replica follows nobody.
+    /// Reports that a heartbeat from this replica's leader was received at `at`, which is in the past. The effect is the same as
+    /// that of an individual heartbeat at that time. Has no effect if the replica has no leader.
     pub fn handle_leader_heard(&mut self, at: Instant) {
         if self.leader == NOBODY || !matches!(self.state, State::Follower(_)) {
             return;
@@ -19,7 +19,7 @@ impl Raft {
         let before = self.deadline;
         self.reset_deadline(at);
         if before != Instant::NEVER {
-            // A message may have been received later than that.
+            // A message that was received after `at` may have set a later deadline.
             self.deadline = self.deadline.max(before);
         }
         self.remind();
@@ -27,7 +27,7 @@ impl Raft {
 
     /// A peer has acknowledged a coalesced heartbeat that was sent at `sent`. No effect unless this replica leads.
     pub fn handle_heartbeat_acked(&mut self, peer: ReplicaId, sent: Instant, keeps_promises: bool) {
-        // A read that began at that very moment may have begun after the heartbeat was sent.
+        // A read with the same timestamp may have started after the heartbeat was sent, so this heartbeat must not confirm it.
         let sent = Instant(sent.0.saturating_sub(1));
         self.handle_heartbeat_answer(peer, sent, keeps_promises);
     }
@@ -47,8 +47,8 @@ impl Raft {
         self.caught_up()
     }
 
-    /// The members that are caught up with this leader, itself among them, as bits by member index. None while the log
-    /// is not wholly committed, or while something is under way that needs individual heartbeats.
+    /// Returns the members that are caught up with this leader, including the leader, as a bit mask by member index. Returns zero
+    /// while the log has uncommitted entries, or while an operation that needs individual heartbeats is in progress.
     #[must_use]
     pub fn caught_up(&self) -> u32 {
         let State::Leader(leadership) = &self.state else { return 0 };
@@ -85,8 +85,8 @@ impl Raft {
         news
     }
 
-    /// Repeats this replica's unanswered requests to its leader and its disk, as every individual heartbeat does.
-    /// Returns whether there were any.
+    /// Repeats this replica's pending requests to its leader and its disk, as every individual heartbeat does. Returns whether
+    /// there were any.
     pub fn remind(&mut self) -> bool {
         // Not `||`: both have to run.
         self.ask_again() | self.fetch_again()

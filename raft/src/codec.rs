@@ -1,19 +1,20 @@
-//! Configurations as bytes: in a log's entries, in the creation of a replica, and on the wire. Version 1, little-endian:
+//! The binary encoding of a configuration. It is used in log entries, in the record that creates a replica, and on the wire.
+//! Version 1 is little-endian and has this layout:
 //!
-//! | offset | bytes | what |
+//! | offset | bytes | contents |
 //! |---|---|---|
 //! | 0 | 1 | version, 1 |
 //! | 1 | 1 | number of members, at most 32 |
-//! | 2 | 1 | who is to lead: a member's place here, counted from 1; 0: nobody is named |
+//! | 2 | 1 | preferred leader: its position in the member list, starting at 1; 0 if there is none |
 //! | 3 | 1 | zero |
-//! | 4 | 4 | voters (of the new half), a bit a seat |
-//! | 8 | 4 | voters of the old half; zero unless joint |
-//! | 12 | 4 | voters of the old half that stay as learners, and learners that get a vote when they have caught up |
+//! | 4 | 4 | voters (the new set if joint), one bit per member |
+//! | 8 | 4 | old set of voters; zero unless joint |
+//! | 12 | 4 | old voters that stay as learners, and learners that are promoted once they have caught up |
 //! | 16 | 8 | highest replica id ever used |
 //! | 24 | 16 each | members by replica id: replica, node |
 //!
-//! An entry of kind `Configuration` holds: version 1, flags (1: forced), two zeroes, length of the configuration (4),
-//! the configuration, and the context that the change was proposed with.
+//! An entry of kind `Configuration` contains, in order: the version (1), flags (1 means forced), two zero bytes, the length of
+//! the configuration (4 bytes), the configuration, and the context that the change was proposed with.
 
 use crate::configuration::{Configuration, Parts};
 use crate::types::{Member, NodeId, ReplicaId};
@@ -29,14 +30,14 @@ const ENTRY_HEADER_BYTES: usize = 8;
 #[error("the bytes are not a configuration that this version can decode")]
 pub struct DecodeError;
 
-/// What an entry of kind [`EntryKind::Configuration`](crate::EntryKind::Configuration) holds.
+/// The contents of an entry of kind [`EntryKind::Configuration`](crate::EntryKind::Configuration).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigurationEntry {
     /// The members from this entry on.
     pub configuration: Configuration,
-    /// What the change was proposed with; empty when a leader ends a joint configuration.
+    /// The context that the change was proposed with. It is empty in the entry that leaves a joint configuration.
     pub context: Bytes,
-    /// An operator forced it on a group that had lost its majority.
+    /// Whether an operator forced this configuration on a group that had lost its majority.
     pub forced: bool,
 }
 
@@ -88,10 +89,10 @@ fn decode(bytes: &[u8]) -> Option<Configuration> {
 }
 
 impl ConfigurationEntry {
-    /// Bytes an entry has at most beside its context.
+    /// Maximum size of an encoded entry in bytes, excluding its context.
     pub const OVERHEAD_BYTES_MAX: usize = ENTRY_HEADER_BYTES + Configuration::ENCODED_BYTES_MAX;
 
-    /// The data of the entry.
+    /// Encodes the entry's data.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(ENTRY_HEADER_BYTES + Configuration::ENCODED_BYTES_MAX + self.context.len());
@@ -103,10 +104,11 @@ impl ConfigurationEntry {
         out.into()
     }
 
-    /// Reads an entry's data.
+    /// Decodes an entry's data.
     ///
     /// # Errors
-    /// Bytes of another version, or that break a rule of a configuration; one without a voter is none.
+    ///
+    /// Returns an error if the encoding has an unknown version, or if the configuration is invalid or has no voter.
     pub fn decode(data: &Bytes) -> Result<ConfigurationEntry, DecodeError> {
         let (header, rest) = data.split_first_chunk::<ENTRY_HEADER_BYTES>().ok_or(DecodeError)?;
         let [VERSION, flags, 0, 0, len @ ..] = *header else { return Err(DecodeError) };
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_a_vote_later_is_marked_where_the_demoted_are() {
+    fn pending_promotions_and_demotions_share_one_encoded_mask() {
         let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
         let five = [MemberChange::AddVoterWhenCaughtUp(member(6)), MemberChange::Demote(ReplicaId(1))];
         let changes = [&five[..], &[MemberChange::Remove(ReplicaId(2))]].concat();
@@ -155,8 +157,8 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_lead_is_a_place_among_the_members() {
-        // Two are on node 13 until the change is over.
+    fn preferred_leader_is_encoded_as_a_member_position() {
+        // Node 13 hosts two members until the change completes.
         let on_13 = Member { replica: ReplicaId(6), node: NodeId(13) };
         let renewed = [MemberChange::Remove(ReplicaId(3)), MemberChange::AddVoter(on_13)];
         let members = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id + 10) });
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_version_1() {
+    fn version_1_encoding_matches_the_golden_bytes() {
         let mut out = Vec::new();
         joint().encode(&mut out);
         let mut golden = vec![1, 5, 0, 0, 0b01001, 0, 0, 0, 0b00111, 0, 0, 0, 0b00010, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0];
@@ -188,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_empty_one_comes_back_but_is_no_entry() {
+    fn empty_configuration_round_trips_but_is_not_a_valid_entry() {
         let mut out = Vec::new();
         Configuration::joining().encode(&mut out);
         assert_eq!(Configuration::decode(&out), Ok(Configuration::joining()));
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_bytes_are_refused_or_another_valid_configuration_and_never_panic() {
+    fn corrupt_bytes_are_rejected_or_decode_to_a_canonical_configuration() {
         let mut out = Vec::new();
         joint().encode(&mut out);
         for bit in 0..out.len() * 8 {

@@ -1,5 +1,7 @@
-//! Who belongs to a group, and what is a majority of it: voters, learners, and the two halves of a joint configuration
-//! (Raft paper, section 6). Values only; who may change them when is decided in `membership`.
+//! A group's members and quorums: voters, learners, and the two voter sets of a joint configuration (Raft paper, section 6). This
+//! module contains only values. `membership` decides when they may change.
+//!
+//! A member's "seat" is its index in the sorted list of members. Sets of members are bit masks by seat.
 
 use crate::planted::{Bug, planted};
 use crate::types::{Member, NodeId, ReplicaId};
@@ -21,21 +23,21 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: Box<[Member]>,
-    /// Voters by seat; of the new half while it is joint.
+    /// The voters, as a bit mask by seat. In a joint configuration, this is the new set.
     pub(crate) voters: u32,
-    /// Voters of the old half; none unless it is joint.
+    /// The old set of voters. It is empty unless the configuration is joint.
     pub(crate) outgoing: u32,
-    /// Those of the old half that stay, as learners.
+    /// The outgoing voters that stay in the group as learners.
     pub(crate) demoted: u32,
-    /// Those without a vote that get one as soon as they have caught up.
+    /// The learners that are promoted as soon as they have caught up.
     pub(crate) rising: u32,
     /// The highest replica id that this group ever had.
     highest: ReplicaId,
-    /// The node that is to lead, a member's; zero if nobody named one.
+    /// The node of the preferred leader, or zero if there is none. That node always hosts a member.
     preferred: NodeId,
 }
 
-/// What a member has to say.
+/// A member's voting status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Vote {
     No,
@@ -44,7 +46,7 @@ enum Vote {
 }
 
 impl Vote {
-    /// By seats, as bits.
+    /// Looks up the status of `seat` in the two bit masks.
     fn of(seat: usize, voters: u32, rising: u32) -> Vote {
         match 1 << seat {
             bit if voters & bit != 0 => Vote::Yes,
@@ -330,7 +332,7 @@ impl Configuration {
     /// new replica for a majority. In that case, add the new replica with
     /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica first.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Configuration, ConfigurationError> {
-        assert!(!self.is_joint(), "one change after the other");
+        assert!(!self.is_joint(), "a joint configuration cannot be changed");
         if changes.is_empty() {
             return Err(ConfigurationError::Unchanged);
         }
@@ -356,8 +358,8 @@ impl Configuration {
         Ok(changed.preferring(preferred.unwrap_or(self.preferred)))
     }
 
-    /// A node holds one replica of a group: a new one can't be there before the one that it replaces is gone, and that stays
-    /// until the change is committed. So the others must be able to commit it.
+    /// Checks that a joint change can commit without the new replicas that replace a replica on the same node. A node hosts only
+    /// one replica of a group, and the old replica stays until the change has committed, so the new replica cannot start earlier.
     fn check_places(&self, joint: &Configuration) -> Result<(), ConfigurationError> {
         let replaces =
             |member: &&Member| self.member_index(member.replica).is_none() && self.member_on(member.node).is_some();
@@ -377,17 +379,20 @@ impl Configuration {
         let stays = |seat: usize| !self.leaving() & (1 << seat) != 0;
         let seats = self.members.iter().enumerate().filter(|(seat, _)| stays(*seat));
         let all = seats.map(|(seat, &member)| (member, self.vote(seat))).collect();
-        let left = Configuration::assemble(all, &[], self.highest).expect("half of a configuration is one");
+        let left = Configuration::assemble(all, &[], self.highest)
+            .expect("the new voters and the learners are a valid configuration");
         left.preferring(self.preferred)
     }
 
-    /// What an operator forces on a group that lost its majority for ever: one voter, and learners.
+    /// Returns the configuration that an operator forces on a group that has permanently lost its majority: one voter and any
+    /// number of learners.
     ///
     /// # Errors
-    /// Says which rule of the invariant the members break.
+    ///
+    /// Returns an error if the members violate an invariant of the configuration.
     pub(crate) fn forced(&self, voter: Member, learners: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         let highest = self.highest;
-        // Members stay; others are new, and their ids must be.
+        // Existing members keep their ids. A new learner needs an id that has never been used.
         if let Some(used) =
             learners.iter().find(|m| m.replica.0 != 0 && m.replica <= highest && !self.members.contains(m))
         {
@@ -413,7 +418,8 @@ impl Configuration {
         most(self.voters) && (self.outgoing == 0 || most(self.outgoing) || planted(Bug::HalfOfJoint))
     }
 
-    /// The highest value that a majority has reached, of both halves if it is joint; `of` tells a seat's.
+    /// Returns the highest value that a majority has reached, in both sets if the configuration is joint. `of` returns the value
+    /// for a seat.
     pub(crate) fn agreed<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
         let half = |mut seats: u32| {
             let mut values = [T::default(); Self::MEMBERS_MAX];
@@ -435,7 +441,7 @@ impl Configuration {
         }
     }
 
-    /// Seats of those who leave when a joint configuration ends.
+    /// Returns the seats of the members that leave the group when the joint configuration ends.
     fn leaving(&self) -> u32 {
         self.outgoing & !self.voters & !self.demoted
     }
@@ -444,7 +450,7 @@ impl Configuration {
         self.members.iter().enumerate().filter(move |(seat, _)| seats & (1 << seat) != 0).map(|(_, member)| *member)
     }
 
-    /// What a member has to say, by its seat; of the new half while it is joint.
+    /// Returns the voting status of the member at `seat`. In a joint configuration, this is its status in the new set.
     fn vote(&self, seat: usize) -> Vote {
         Vote::of(seat, self.voters, self.rising)
     }
@@ -481,14 +487,14 @@ impl Configuration {
         Ok(())
     }
 
-    /// A new member, if its id was never used.
+    /// Checks that a new member's id has never been used.
     fn new_member(&self, member: Member) -> Result<Member, ConfigurationError> {
         let (replica, highest) = (member.replica, self.highest);
         let used = replica <= highest && replica.0 != 0;
         if used { Err(ConfigurationError::ReplicaIdUsed { replica, highest }) } else { Ok(member) }
     }
 
-    /// Puts together those who stay, with their votes, and the old half of a joint configuration.
+    /// Builds a configuration from the remaining members with their voting status and, if it is joint, the old set of voters.
     fn assemble(
         mut all: Vec<(Member, Vote)>,
         outgoing: &[Member],
@@ -547,28 +553,28 @@ fn check_member<'a>(member: &Member, mut before: impl Iterator<Item = &'a Member
     }
 }
 
-/// The parts of a configuration, as its encoding has them.
+/// The fields of an encoded configuration, before validation.
 pub(crate) struct Parts {
     pub(crate) members: Vec<Member>,
     pub(crate) voters: u32,
     pub(crate) outgoing: u32,
-    /// Of the old half's voters those that stay without a vote; of the others those that get one when they have caught up.
+    /// A marked outgoing voter stays as a learner. Any other marked member is promoted once it has caught up.
     pub(crate) marked: u32,
     pub(crate) highest: ReplicaId,
-    /// [`Configuration::preferred_place`].
+    /// The value of [`Configuration::preferred_place`].
     pub(crate) preferred: u8,
 }
 
 impl Configuration {
-    /// One word says both: nobody is of the old half and waits for a vote.
+    /// Combines `demoted` and `rising` in one bit mask. This is unambiguous because an outgoing voter never awaits promotion.
     pub(crate) fn marked(&self) -> u32 {
-        assert!(self.demoted & self.rising == 0, "who voted before waits for no vote");
+        assert!(self.demoted & self.rising == 0, "an outgoing voter never awaits promotion");
         self.demoted | self.rising
     }
 }
 
 impl Parts {
-    /// The configuration of these parts, if they keep its invariant.
+    /// Returns the configuration that these parts describe, or `None` if they violate an invariant.
     pub(crate) fn check(self) -> Option<Configuration> {
         let Parts { members, voters, outgoing, marked, highest, preferred } = self;
         if members.is_empty() {
@@ -586,7 +592,7 @@ impl Parts {
         let all = pick(seated & !leaving).map(|(seat, &member)| (member, vote(seat))).collect();
         let old: Vec<Member> = pick(outgoing).map(|(_, &member)| member).collect();
         let whole = Configuration::assemble(all, &old, highest).ok()?;
-        // Put together again it must be the very same, or something in it was out of place.
+        // The parts are valid and canonical only if the rebuilt configuration matches them exactly.
         let same = *whole.members == *members && whole.voters == voters && whole.outgoing == outgoing;
         let old_ids = old.iter().all(|m| m.replica.0 != 0 && m.node.0 != 0);
         let distinct = members.windows(2).all(|pair| pair[0].replica < pair[1].replica);
@@ -614,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_needs_two_replicas_on_one_node_is_none() {
+    fn change_that_needs_two_replicas_on_one_node_is_rejected() {
         let on = |id, node| Member { replica: ReplicaId(id), node: NodeId(node) };
         let group = |count| Configuration::new((1..=count).map(|id| on(id, id)).collect()).expect("distinct nodes");
         let replaced = |of: &Configuration, new| of.changed(&[MemberChange::Remove(ReplicaId(2)), new]);
@@ -626,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn one_voter_changes_at_once_and_more_by_a_joint_step() {
+    fn changing_more_than_one_voter_needs_a_joint_configuration() {
         let simple = trio().changed(&[MemberChange::AddVoter(member(4))]).expect("one more voter");
         assert!(!simple.is_joint());
         let on_three = Member { replica: ReplicaId(7), node: NodeId(3) };
@@ -641,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn a_demoted_voter_stays_as_learner_when_the_step_ends() {
+    fn demoted_voter_is_a_learner_after_the_joint_configuration() {
         let changes = [MemberChange::Demote(ReplicaId(2)), MemberChange::AddVoter(member(4))];
         let joint = trio().changed(&changes).expect("two voters change");
         assert!(joint.is_joint() && joint.is_voter(ReplicaId(2)) && !joint.keeps_vote(ReplicaId(2)));
@@ -649,10 +655,10 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_a_vote_keeps_waiting_until_it_is_promoted_or_demoted() {
+    fn pending_promotion_lasts_until_the_learner_is_promoted_or_demoted() {
         let on_three = Member { replica: ReplicaId(4), node: NodeId(3) };
         let changes = [MemberChange::Remove(ReplicaId(3)), MemberChange::AddVoterWhenCaughtUp(on_three)];
-        let two = trio().changed(&changes).expect("the place of one that was lost");
+        let two = trio().changed(&changes).expect("a lost replica is replaced");
         assert!(!two.is_joint(), "only one voter changes");
         assert_eq!((ids(two.voters()), ids(two.learners()), ids(two.promoting())), (vec![1, 2], vec![4], vec![4]));
         let joint = [MemberChange::AddVoter(member(5)), MemberChange::Remove(ReplicaId(1))];
@@ -665,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_lead_is_remembered_by_node_while_it_has_a_member() {
+    fn leader_preference_lasts_while_its_node_hosts_a_member() {
         let named = trio().preferring(NodeId(3));
         assert_eq!((trio().preferred_leader(), named.preferred_leader()), (None, Some(NodeId(3))));
         let on_three = Member { replica: ReplicaId(4), node: NodeId(3) };
@@ -682,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_cannot_be_are_refused() {
+    fn invalid_membership_changes_are_rejected() {
         use MemberChange as C;
         let cases = [
             (vec![], ConfigurationError::Unchanged),
@@ -710,7 +716,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_id_never_comes_back() {
+    fn removed_replica_id_cannot_be_reused() {
         let two = trio().changed(&[MemberChange::Remove(ReplicaId(3))]).expect("two stay");
         let again = two.changed(&[MemberChange::AddVoter(member(3))]);
         let (replica, highest) = (ReplicaId(3), ReplicaId(3));
@@ -718,7 +724,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_forces_no_id_that_was_used_before() {
+    fn forced_configuration_cannot_reuse_a_replica_id() {
         let two = trio().changed(&[MemberChange::Remove(ReplicaId(3))]).expect("two stay");
         let forced = two.forced(member(1), vec![member(2), member(4)]).expect("one stays, one is new");
         assert_eq!((ids(forced.voters()), ids(forced.learners())), (vec![1], vec![2, 4]));
@@ -732,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn agreement_needs_both_halves() {
+    fn joint_agreement_needs_both_voter_sets() {
         let changes = [MemberChange::Remove(ReplicaId(3)), MemberChange::AddVoter(member(4))];
         let joint = trio().changed(&changes).expect("a replacement");
         // Seats: 1, 2, 3, 4.

@@ -1,7 +1,8 @@
-//! Elections: pre-votes, votes, and the ways into and out of a term.
+//! Elections: pre-votes, votes, and term changes.
 //!
-//! Owns term, vote and deadline. It must never count a vote of this replica that is not durable, never let a pre-vote
-//! change anything, and never help to elect anybody while a promise to a leader stands.
+//! This module owns the term, the vote and the election deadline. It must never count this replica's own vote before the vote is
+//! durable, never let a pre-vote change the term or the vote, and never help to elect a leader while a promise to another leader
+//! is in force.
 
 use crate::configuration::Configuration;
 use crate::flags::Flag;
@@ -14,7 +15,7 @@ use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, Rep
 use alloc::boxed::Box;
 use bytes::Bytes;
 
-/// Election time-outs after which a replica without a vote doubts that it is a member.
+/// Number of election timeouts without a leader after which a replica that cannot campaign asks whether it is still a member.
 const UNSURE_AFTER: u32 = 10;
 
 /// The reason why a replica cannot start an election.
@@ -26,7 +27,7 @@ pub enum CampaignError {
     /// The replica is not a voter, so it cannot lead.
     #[error("this replica is not a voter in its group")]
     NotVoter,
-    /// It is too early for an election. A follower that hears from its leader promises not to start an election for a
+    /// It is too early for an election. A follower that is in contact with its leader promises not to start an election for a
     /// while. A replica that has just restarted may also have to wait, in case it made that promise before the restart.
     #[error("this replica has promised a leader not to start an election yet")]
     Promised {
@@ -43,11 +44,13 @@ pub enum CampaignError {
 }
 
 impl Raft {
-    /// Starts a pre-vote now: asks whether it could win an election, before it disturbs anybody with a new term (Raft
-    /// thesis, section 9.6).
+    /// Starts a pre-vote now. The replica asks whether it could win an election before it disrupts the group with a new term
+    /// (Raft thesis, section 9.6).
     ///
     /// # Errors
-    /// If it leads or can't, or if it promised a leader not to: a leader that was heard is not disturbed.
+    ///
+    /// Returns an error if this replica is already the leader, is not eligible to lead, or has promised a leader not to campaign
+    /// yet.
     pub fn campaign(&mut self, now: Instant) -> Result<(), CampaignError> {
         if matches!(self.state, State::Leader(_)) {
             return Err(CampaignError::Leads);
@@ -66,7 +69,7 @@ impl Raft {
             return Err(CampaignError::LastTerm);
         }
         if self.is_forced() {
-            // An operator made it a candidate that needs nobody but its disk.
+            // An operator has forced this replica to be a candidate. It waits only for its own vote to become durable.
             return Ok(());
         }
         if planted(Bug::Disturbance) {
@@ -74,28 +77,28 @@ impl Raft {
             return Ok(());
         }
         self.forget_leader();
-        // A pre-vote promises nothing, so one's own needs no disk.
+        // A pre-vote is not binding, so the replica's own pre-vote counts without a disk write.
         self.state = State::PreCandidate(Ballot { granted: self.own_bit(), requests: self.other_voters() });
         self.count_pre_vote(now, self.replica);
         Ok(())
     }
 
-    /// The deadline passed, and the caller has no room for another campaign now: this replica waits another time-out. One
-    /// that leads is not put off.
+    /// Postpones an expired election deadline by another timeout. Call this when there is no capacity for another campaign. Has
+    /// no effect on a leader.
     pub fn put_off(&mut self, now: Instant) {
         if now >= self.deadline && !matches!(self.state, State::Leader(_)) {
             self.reset_deadline(now);
         }
     }
 
-    /// Of two replicas with equal logs the one with the higher priority should lead: it refuses the other its pre-vote
-    /// and campaigns itself. Zero at the start, and not kept over a restart.
+    /// Sets the election priority. If two replicas have equal logs, the replica with the higher priority rejects the other's
+    /// pre-vote and campaigns itself. The priority is initially zero and is not persisted.
     pub fn set_priority(&mut self, priority: u8) {
         self.priority = priority;
     }
 
-    /// Stops leading or campaigning, in the same term and without a message: for a node whose log failed, so that its
-    /// peers elect another by themselves.
+    /// Stops leading or campaigning, without changing the term or sending a message. Call this when the node's log has failed, so
+    /// that the peers time out and elect another leader.
     pub fn step_down(&mut self, now: Instant) {
         if !matches!(self.state, State::Follower(_)) {
             if matches!(self.state, State::Leader(_)) {
@@ -105,16 +108,16 @@ impl Raft {
         }
     }
 
-    /// Would this replica vote so? It says so and changes nothing (Raft thesis, section 9.6): not its term, not its
-    /// vote. While it hears a leader it says no, so that a replica that was cut off can't disturb a group that works;
-    /// one that was removed is told so.
+    /// Replies whether this replica would grant the vote, without changing its term or vote (Raft thesis, section 9.6). It
+    /// rejects the pre-vote while it is in contact with a leader, so that a partitioned replica cannot disrupt a healthy group. A
+    /// requester that has been removed is also notified of its removal.
     pub(crate) fn handle_pre_vote(&mut self, now: Instant, peer: Member, term: Term, last: LogPosition, priority: u8) {
         let leads = matches!(self.state, State::Leader(_));
         let could = term > self.term || (term == self.term && self.may_vote_for(peer.replica));
         let mut granted = could && now >= self.promise && !leads && self.is_new_enough(last);
         if granted && self.is_rather_leader(last, priority) {
             granted = false;
-            // Whoever refuses for being the better one has to stand up.
+            // A replica that rejects a pre-vote because of its own higher priority must campaign itself.
             self.deadline = self.deadline.min(now);
         }
         let answered = if granted { term } else { self.term };
@@ -124,8 +127,8 @@ impl Raft {
         }
     }
 
-    /// Tells who is no member that it is none, as far as this replica knows. It may know less: so this is said beside a
-    /// refusal, never in the place of a vote that a new member needs.
+    /// Notifies a peer that it is not a member, as far as this replica knows. This replica's configuration may be outdated. The
+    /// notice therefore only accompanies a rejection, and never replaces a vote that a new member needs.
     fn tell_stranger(&mut self, peer: Member) {
         let (committed, index) = self.committed_configuration();
         let knows = |c: &Configuration| c.member_index(peer.replica).is_some();
@@ -135,7 +138,7 @@ impl Raft {
     }
 
     pub(crate) fn handle_pre_vote_granted(&mut self, now: Instant, peer: Member, term: Term) {
-        // An answer to an older question says nothing about this one.
+        // A reply to a pre-vote for another term does not count for this campaign.
         if term == self.term.next() {
             self.count_pre_vote(now, peer.replica);
         }
@@ -151,8 +154,11 @@ impl Raft {
         }
     }
 
-    /// Without a vote it waits to be spoken to, and a removal that it missed nobody tells it of. So who has heard no leader for long
-    /// asks the voters for a pre-vote: with an empty log, so that it is refused, and told if it is a stranger to them.
+    /// Asks the voters whether this replica is still a member.
+    ///
+    /// A replica that cannot campaign normally sends nothing unprompted, so it would never learn of a removal that it missed.
+    /// After a long time without a leader, it therefore sends a pre-vote request that claims an empty log. The voters reject the
+    /// request, and add a `NotMember` notice if they do not know the replica.
     pub(crate) fn ask_for_seat(&mut self) {
         if self.may_campaign() || planted(Bug::LearnerNotTold) {
             return;
@@ -164,10 +170,11 @@ impl Raft {
         }
     }
 
-    /// This replica was removed from the group and missed it: it stays quiet, until a leader speaks to it after all.
-    /// Only a later configuration than its own can know, or its own, if that is what removed it.
+    /// Handles a notice that this replica missed its removal from the group. The replica stays quiet until a leader contacts it
+    /// again. The notice counts only if it refers to a later configuration than the replica's own, or to the replica's own
+    /// configuration if that is the one that removed it.
     pub(crate) fn handle_not_member(&mut self, index: LogIndex) {
-        // Who got as far as a candidacy has the word of a majority that it is one, or an operator's.
+        // A candidate ignores the notice, because a pre-vote majority or an operator has confirmed that it is a member.
         let waits = matches!(self.state, State::Follower(_) | State::PreCandidate(_));
         if self.leader == NOBODY && waits {
             self.handle_removal(index);
@@ -186,9 +193,9 @@ impl Raft {
         }
     }
 
-    /// One vote a term, first come first served, and only for a log that has all this one may have helped to commit
-    /// (Raft paper, sections 5.2 and 5.4.1). The answer leaves when the vote is durable. A promise to a leader stands
-    /// against it, unless that leader itself asked for the election.
+    /// Grants at most one vote per term, first come first served. The candidate's log must contain every entry that this replica
+    /// may have helped to commit (Raft paper, sections 5.2 and 5.4.1). The reply is sent once the vote is durable. A promise to a
+    /// leader blocks the vote, unless that leader requested the election.
     pub(crate) fn handle_vote(&mut self, now: Instant, peer: Member, last: LogPosition, transfer: bool) {
         let free = transfer || now >= self.promise;
         let granted = free && self.may_vote_for(peer.replica) && self.is_new_enough(last);
@@ -197,13 +204,14 @@ impl Raft {
                 self.vote = peer.replica;
                 self.flags.raise(Flag::HardChanged);
             }
-            // Only a granted vote buys the candidate time (Raft paper, section 5.2), so a hopeless one delays nobody.
+            // Only a granted vote resets the election timer (Raft paper, section 5.2), so a candidate that cannot win does not
+            // delay other candidates.
             self.reset_deadline(now);
         }
         self.owe(OwedAnswer::Vote { to: peer, granted });
     }
 
-    /// The leader of this term wants this replica to take over.
+    /// Handles the current leader's request that this replica take over.
     pub(crate) fn handle_timeout_now(&mut self, now: Instant, peer: Member, last: LogIndex) {
         let votes = self.configuration.is_voter(self.replica) && !self.is_limited();
         let follows = matches!(self.state, State::Follower(_)) && self.leader == peer.replica;
@@ -212,8 +220,8 @@ impl Raft {
         }
     }
 
-    /// Counts a vote for this candidate; its own is counted when it is durable. One that has no seat any more has no vote
-    /// of its own, and was answered only because its term was durable.
+    /// Counts a vote for this candidate. Its own vote is counted once it is durable. A candidate that is no longer a member has
+    /// no vote to wait for, but its term is still durable, because its vote requests were sent only after that write.
     pub(crate) fn count_vote(&mut self, voter: ReplicaId) {
         let (bit, own) = (self.bit(voter), self.own_bit());
         if let State::Candidate(ballot) = &mut self.state {
@@ -224,7 +232,7 @@ impl Raft {
         }
     }
 
-    /// This candidate's own vote is durable.
+    /// Counts this candidate's own vote, which has become durable.
     pub(crate) fn count_own_vote(&mut self) {
         if self.is_forced() {
             return self.become_leader();
@@ -232,7 +240,7 @@ impl Raft {
         self.count_vote(self.replica);
     }
 
-    /// Moves to a later term, in which this replica has not voted. What it owed in the old one nobody waits for.
+    /// Moves to a later term, in which this replica has not voted. Drops the replies that were pending in the old term.
     pub(crate) fn enter_term(&mut self, term: Term) {
         assert!(term > self.term, "terms never go back");
         self.term = term;
@@ -241,7 +249,7 @@ impl Raft {
         self.forget_leader();
     }
 
-    /// Follows. A deadline that runs goes on: only a leader or a vote given puts it off.
+    /// Becomes a follower. A running election timer continues, because only contact with a leader or a granted vote resets it.
     pub(crate) fn become_follower(&mut self, now: Instant) {
         let led = matches!(self.state, State::Leader(_));
         if !matches!(self.state, State::Follower(_)) {
@@ -260,8 +268,9 @@ impl Raft {
         }
     }
 
-    /// Somewhere between the minimum and the maximum from now, so that votes seldom split (Raft paper, section 5.2), and
-    /// not before a promise ends. Who can't lead has time to [ask](Raft::ask_for_seat).
+    /// Picks a random deadline between the minimum and the maximum election timeout, so that split votes are rare (Raft paper,
+    /// section 5.2). The deadline is never before the current promise expires. A replica that cannot campaign gets a longer
+    /// deadline, at which it [asks](Raft::ask_for_seat) whether it is still a member.
     pub(crate) fn reset_deadline(&mut self, now: Instant) {
         if self.flags.has(Flag::Quiet) || self.limit() == DiskLoss::Amnesia {
             self.deadline = Instant::NEVER;
@@ -277,7 +286,8 @@ impl Raft {
         self.deadline = now.after(timeout).max(after_promise);
     }
 
-    /// The leader of this term speaks. Whoever campaigns in it gives up (Raft paper, section 5.2), and promises it time.
+    /// Handles contact from the leader of the current term. This replica abandons any campaign (Raft paper, section 5.2) and
+    /// promises not to elect another leader for the minimum election timeout.
     pub(crate) fn hear_leader(&mut self, now: Instant, leader: Member) {
         assert!(!matches!(self.state, State::Leader(_)), "a term has one leader");
         self.become_follower(now);
@@ -293,7 +303,7 @@ impl Raft {
         self.reset_deadline(now);
     }
 
-    /// No leader is known any more, and nobody waits for what was owed to the last one.
+    /// Forgets the current leader, and drops all pending replies and read requests.
     pub(crate) fn forget_leader(&mut self) {
         self.leader = NOBODY;
         self.flags.lower(Flag::AcceptedOwed);
@@ -311,7 +321,7 @@ impl Raft {
         }
     }
 
-    /// The bit of a member; none of a stranger.
+    /// Returns a member's bit in a mask of seats, or zero if `replica` is not a member.
     pub(crate) fn bit(&self, replica: ReplicaId) -> u32 {
         self.configuration.member_index(replica).map_or(0, |seat| 1 << seat)
     }
@@ -320,15 +330,16 @@ impl Raft {
         self.seat.map_or(0, |seat| 1 << seat)
     }
 
-    /// Whether this replica has a vote, or had one until its log's last configuration, which may not be committed: as long
-    /// as it isn't, nobody else may have it, and nobody without it can be elected (Raft thesis, section 4.2.2).
+    /// Returns whether this replica is a voter, or was a voter before a latest configuration that may be uncommitted. In the
+    /// second case, this replica may be the only one with that entry, and no replica that lacks the entry may be able to win an
+    /// election (Raft thesis, section 4.2.2).
     fn may_lead(&self) -> bool {
         let votes = |configuration: &Configuration| configuration.is_voter(self.replica);
         let pending = self.configuration_index > self.commit;
         votes(&self.configuration) || (pending && self.former().is_some_and(|(_, former)| votes(former)))
     }
 
-    /// Whether it does so when it hears no leader.
+    /// Returns whether this replica campaigns when its election timer expires.
     fn may_campaign(&self) -> bool {
         !self.flags.has(Flag::Quiet) && !self.is_limited() && self.may_lead()
     }
@@ -344,13 +355,13 @@ impl Raft {
         }
     }
 
-    /// Whether a log that ends there has all that this replica may have helped to commit.
+    /// Returns whether a log that ends at `last` contains every entry that this replica may have helped to commit.
     fn is_new_enough(&self, last: LogPosition) -> bool {
         let newer = last.at_least_as_new_as(self.log.last()) && self.meets_bound(last);
         newer || planted(Bug::VoteForAnyLog)
     }
 
-    /// Whether this replica, with a log as good as that of the candidate, ought to lead in its stead.
+    /// Returns whether this replica should lead instead of the candidate, because it has an equal log and a higher priority.
     fn is_rather_leader(&self, last: LogPosition, priority: u8) -> bool {
         let able = matches!(self.state, State::Follower(_)) && self.may_campaign() && !self.flags.has(Flag::SitsOut);
         able && self.priority > priority && last == self.log.last()
@@ -378,18 +389,19 @@ impl Raft {
         self.state = State::Leader(Box::new(Leadership::new(peers, next, uncommitted)));
         self.leader = self.replica;
         if self.seat.is_none() {
-            // Its removal is not committed, and it was needed.
+            // This replica was elected although it is being removed, because its removal is not committed yet.
             let node = self.former().and_then(|(_, former)| former.node_of(self.replica)).unwrap_or_default();
             self.rare().outsider = Some(Member { replica: self.replica, node });
         }
-        // The candidate's deadline runs on: it is the first at which it has to be heard.
+        // The candidate's deadline stays in place and triggers the new leader's first quorum check.
         self.flags.lower(Flag::Transfer);
         if let Some(forced) = self.rare.as_mut().and_then(|rare| rare.forced.take()) {
             self.give_up_bound(next);
             self.tidy();
             return self.append_configuration(forced, Bytes::new(), true);
         }
-        // Entries of earlier terms are committed only by one of this term on top (Raft paper, sections 5.4.2 and 8).
+        // Entries of earlier terms are committed only together with an entry of the current term (Raft paper, sections 5.4.2 and
+        // 8).
         self.append_as_leader(Entry { term: self.term, index: next, kind: EntryKind::Empty, data: Bytes::new() });
     }
 }

@@ -1,8 +1,9 @@
-//! Entries that are on disk alone and are needed again: to be applied after a start, or sent to a peer that fell behind.
+//! Fetches entries that are only on disk and are needed again, either to be applied after a restart or to be sent to a lagging
+//! peer.
 //!
-//! The protocol can't read a disk. It says what it needs, at most one piece for each peer and one for applying at a time,
-//! holds what it is given for as long as that is of use, and never believes that it is what it asked for: the log has
-//! moved on since, and may have been cut. What is here is seldom in use, and takes no memory when it isn't.
+//! The protocol cannot read from disk, so it asks the caller. At most one fetch is in flight for each peer, and one for applying.
+//! Fetched entries are held for as long as they are useful. They are always checked against the log, which may have been
+//! truncated or compacted since the request. Fetches are rare, so this state takes no memory while it is unused.
 
 use crate::leader::Leadership;
 use crate::log::prefix;
@@ -13,22 +14,22 @@ use crate::types::{Entry, EntryKind, LogIndex, ReplicaId};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Entries to be read from disk, to be given back with [`Raft::handle_fetched`] or [`Raft::handle_fetch_failed`].
+/// A request to read entries from disk. Complete it with [`Raft::handle_fetched`] or [`Raft::handle_fetch_failed`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
-    /// The first entry. At least this one is needed.
+    /// The index of the first entry. At least this entry must be returned.
     pub first: LogIndex,
-    /// The last entry that is of use.
+    /// The index of the last entry that is useful.
     pub last: LogIndex,
-    /// About how many bytes ([`Entry::cost`]) are of use.
+    /// Approximate maximum number of bytes ([`Entry::cost`]) to return.
     pub bytes_max: usize,
-    /// What for.
+    /// Why the entries are needed.
     pub purpose: Purpose,
-    /// That of the log. Entries read before it was cut are others.
+    /// The log's generation at the time of the request. Entries that were read before a truncation are stale.
     pub(crate) generation: u32,
 }
 
-/// What entries are fetched for.
+/// The reason why entries are fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
     /// To be applied.
@@ -37,7 +38,7 @@ pub enum Purpose {
     Append(ReplicaId),
 }
 
-/// What became of a fetch.
+/// A fetch and its result.
 #[derive(Debug)]
 pub(crate) struct Page {
     fetch: Fetch,
@@ -46,24 +47,25 @@ pub(crate) struct Page {
 
 #[derive(Debug)]
 enum Content {
-    /// It has no answer yet. It stays so whatever happens, so that no two are under way for one purpose.
+    /// The fetch is in flight. The page stays until the caller completes it, even if the entries are no longer needed, so that
+    /// there are never two fetches in flight for one purpose.
     UnderWay,
-    /// It can't be read now. Asked again after the next beat.
+    /// The read failed. It is retried after the next heartbeat.
     Failed,
-    /// Entries of this log, from the first asked for; and their bytes.
+    /// The fetched entries, starting at the first requested index, and their size in bytes.
     Held(Vec<Entry>, usize),
 }
 
 impl Raft {
-    /// Leaves the entries up to `upto` to the disk, as far as they are applied and durable: they no longer take memory, and
-    /// are read again if anybody needs them ([`poll_fetch`](Raft::poll_fetch)). Says how many bytes
-    /// ([`Entry::cost`]) that frees. Its cost is that of the entries it drops.
+    /// Evicts the entries up to `upto` from memory, as far as they are applied and durable. They are read from disk if they are
+    /// needed again ([`poll_fetch`](Raft::poll_fetch)). Returns the number of bytes ([`Entry::cost`]) freed. The running time is
+    /// proportional to the number of evicted entries.
     pub fn evict(&mut self, upto: LogIndex) -> usize {
         self.log.evict(upto.min(self.applied).min(self.log.durable()))
     }
 
-    /// As [`evict`](Raft::evict), of all that is durable, whether or not it is applied: for a caller whose memory is full of entries
-    /// that no majority takes. What is committed of them after all is read again, to be sent and to be applied.
+    /// Like [`evict`](Raft::evict), but evicts all durable entries, even if they are not applied. Use it when memory is full of
+    /// entries that no majority accepts. Entries that are needed later, to be sent or applied, are read from disk again.
     pub fn evict_unapplied(&mut self) -> usize {
         let durable = self.log.durable();
         let bytes = self.log.bytes_between(self.commit, durable);
@@ -74,8 +76,9 @@ impl Raft {
         self.log.evict(durable)
     }
 
-    /// Up to where nobody is known to need entries again: they are applied here, and every member that this replica leads has
-    /// them. For [`evict`](Raft::evict); should another leader need them after all, its disk has them.
+    /// Returns the index up to which entries are not expected to be needed again. They are applied here and, if this replica is
+    /// the leader, every member has them. Pass it to [`evict`](Raft::evict). A later leader that needs them reads them from its
+    /// own disk.
     #[must_use]
     pub fn needed_by_none(&self) -> LogIndex {
         match &self.state {
@@ -86,15 +89,16 @@ impl Raft {
         }
     }
 
-    /// Index of the first entry in memory, or of the next if there is none. Those before it are on disk alone.
+    /// Returns the index of the first entry in memory, or of the next entry if none is in memory. Earlier entries are only on
+    /// disk.
     #[must_use]
     pub fn first_in_memory(&self) -> LogIndex {
         self.log.floor().index.next()
     }
 
-    /// The next entries to be read from disk. Each is answered once, at any time, by
-    /// [`handle_fetched`](Raft::handle_fetched) or [`handle_fetch_failed`](Raft::handle_fetch_failed); until then none is
-    /// asked for the same purpose. Poll it last in a turn: it also gives back what was fetched and is done with.
+    /// Returns the next range of entries to read from disk. The caller completes each fetch exactly once, at any time, with
+    /// [`handle_fetched`](Raft::handle_fetched) or [`handle_fetch_failed`](Raft::handle_fetch_failed). Until then, no other fetch
+    /// is issued for the same purpose. Poll this last in a turn, because it also frees fetched entries that are no longer needed.
     #[inline]
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
         if self.rare.is_none() && !self.log.is_paged() { None } else { self.next_fetch() }
@@ -113,8 +117,8 @@ impl Raft {
         Some(fetch)
     }
 
-    /// What `fetch` asks for, if that is known without the disk: what a leader begins its term with is empty, unless it names
-    /// members. After a start most of very many groups lack nothing else, and none of them need be read for it.
+    /// Returns the leading entries of `fetch` that can be reconstructed without a disk read. The first entry of a term is empty
+    /// unless it is a configuration. After a restart, most groups of a large node need no other entries, so they need no read.
     #[must_use]
     pub fn known_entries(&self, fetch: &Fetch) -> Option<Vec<Entry>> {
         let mut known = Vec::new();
@@ -128,15 +132,17 @@ impl Raft {
         (!known.is_empty()).then_some(known)
     }
 
-    /// Up to where `fetch` is worth a read of the disk: the entries of one term. What the next begins with is mostly known.
+    /// Returns the last index of `fetch` that is worth a disk read, which is the end of the first entry's term. The first entry
+    /// of the next term can usually be reconstructed.
     #[must_use]
     pub fn unknown_until(&self, fetch: &Fetch) -> LogIndex {
         self.log.term(fetch.first).map_or(fetch.last, |term| self.log.highest_at_most(fetch.last, term))
     }
 
-    /// The entries that `fetch` asked for: from its first on, as many as there are up to its last and about its bytes, but
-    /// at least one. They are held, counted in [`log_bytes`](Raft::log_bytes), until they are handed out or of no use any
-    /// more. What is no answer to a fetch under way is ignored; entries that are not those of the log count as a failure.
+    /// Completes `fetch`. `entries` must start at its first index and contain at least one entry, and should respect its last
+    /// index and its byte limit. The entries are held, and counted in [`log_bytes`](Raft::log_bytes), until they are handed out
+    /// or no longer needed. The call is ignored if `fetch` is not in flight. Entries that do not match the log count as a failed
+    /// fetch.
     pub fn handle_fetched(&mut self, fetch: Fetch, mut entries: Vec<Entry>) {
         let most = fetch.last.0.saturating_sub(fetch.first.0).saturating_add(1);
         entries.truncate(usize::try_from(most).unwrap_or(usize::MAX));
@@ -147,12 +153,13 @@ impl Raft {
         self.answer_fetch(fetch, if good { Content::Held(entries, bytes) } else { Content::Failed });
     }
 
-    /// What `fetch` asked for can't be read now. It is asked for again after the next beat, if it is still needed.
+    /// Reports that the entries of `fetch` cannot be read now. They are requested again after the next heartbeat if they are
+    /// still needed.
     pub fn handle_fetch_failed(&mut self, fetch: Fetch) {
         self.answer_fetch(fetch, Content::Failed);
     }
 
-    /// A beat: what could not be read may be now. Says whether there is any of that.
+    /// Allows failed fetches to be retried. Called on every heartbeat. Returns whether there were any.
     pub(crate) fn fetch_again(&mut self) -> bool {
         let Some(rare) = &mut self.rare else { return false };
         let before = rare.pages.len();
@@ -169,32 +176,33 @@ impl Raft {
         index == self.configuration_index || former.iter().any(|(at, _)| *at == index)
     }
 
-    /// As [`poll_committed`](Raft::poll_committed), of entries that were fetched.
+    /// Like [`poll_committed`](Raft::poll_committed), for fetched entries.
     #[cold]
     pub(crate) fn poll_fetched(&mut self, last: LogIndex, bytes_max: usize) -> Option<Entries<'_>> {
         let first = self.applied.next();
         let pages = &self.rare.as_ref()?.pages;
         let entries = held(pages, Purpose::Apply, self.log.generation(), first)?;
         self.applied = prefix(entries.iter(), first, bytes_max).0;
-        assert!(self.applied <= last, "no more was asked for than is committed");
+        assert!(self.applied <= last, "fetched entries end at or before the last applicable index");
         Some((&entries[..(self.applied.0 + 1 - first.0) as usize], &[]))
     }
 
-    /// What was fetched for a peer, from the one after `previous` to `last`: they were found there when this was planned.
+    /// Returns the entries after `previous`, up to `last`, that were fetched for a peer. The append was planned from these
+    /// entries, so they are present.
     #[cold]
     pub(crate) fn fetched(&self, replica: ReplicaId, previous: LogIndex, last: LogIndex) -> Entries<'_> {
         let pages = self.rare.as_ref().map_or(&[][..], |rare| &rare.pages);
         let entries = held(pages, Purpose::Append(replica), self.log.generation(), previous.next());
-        (&entries.expect("it is planned from what is held")[..(last.0 - previous.0) as usize], &[])
+        (&entries.expect("the append was planned from fetched entries")[..(last.0 - previous.0) as usize], &[])
     }
 
-    /// Bytes of what was fetched and is held.
+    /// Returns the size in bytes of the fetched entries that are held.
     pub(crate) fn fetched_bytes(&self) -> usize {
         let bytes = |page: &Page| if let Content::Held(_, bytes) = page.content { bytes } else { 0 };
         self.rare.as_ref().map_or(0, |rare| rare.pages.iter().map(bytes).sum())
     }
 
-    /// What was asked of a log that was cut or compacted since is of no use, whatever the answer.
+    /// Records the result of a fetch. The result is discarded if the log has since been truncated, or compacted past its start.
     fn answer_fetch(&mut self, fetch: Fetch, content: Content) {
         let Some(rare) = &mut self.rare else { return };
         let asked = |page: &Page| page.fetch == fetch && matches!(page.content, Content::UnderWay);
@@ -213,7 +221,8 @@ impl Raft {
         (first <= last && self.is_free(Purpose::Apply)).then_some((Purpose::Apply, first, last))
     }
 
-    /// Only for a peer that is known to agree with what is before: one that is probed may need less, or more.
+    /// Fetches only for a peer whose log is known to match up to the first entry. A peer that is being probed may turn out to
+    /// need a different range.
     fn wanted_to_send(&self) -> Option<(Purpose, LogIndex, LogIndex)> {
         let State::Leader(leadership) = &self.state else { return None };
         let last = self.log.floor().index;
@@ -229,7 +238,7 @@ impl Raft {
         self.rare.as_ref().is_none_or(|rare| rare.pages.iter().all(|page| page.fetch.purpose != purpose))
     }
 
-    /// Drops what was fetched and is of no use any more: handed out, or overtaken.
+    /// Drops fetched entries that have been handed out or are obsolete.
     fn drop_pages(&mut self) {
         let Some(rare) = &mut self.rare else { return };
         if rare.pages.is_empty() {
@@ -255,7 +264,7 @@ impl Raft {
         next.is_some_and(|next| next > self.log.base().index && page.held(self.log.generation(), next).is_some())
     }
 
-    /// The members that this leader sends to, with what it knows of them.
+    /// Returns this leader's peers with their progress.
     fn others<'a>(
         &'a self,
         leadership: &'a Leadership,

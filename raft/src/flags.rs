@@ -1,28 +1,29 @@
-//! What is yes or no of a replica. In the bits of one byte, because a node hosts many that are idle.
+//! A replica's boolean state. It is packed into one byte, because a node hosts many idle replicas.
 
-/// One yes or no.
+/// One boolean of a replica's state.
 #[derive(Clone, Copy, Debug)]
 #[repr(u8)]
 pub(crate) enum Flag {
-    /// Term or vote changed since they were handed out.
+    /// The term or the vote has changed since it was last handed out to be persisted.
     HardChanged = 1 << 0,
-    /// A snapshot took the log's place since it was handed out.
+    /// A snapshot has replaced the log, and the new base has not been handed out to be persisted yet.
     Reset = 1 << 1,
-    /// `accepted` is owed to this term's leader.
+    /// The current leader is owed an acknowledgement of `accepted`.
     AcceptedOwed = 1 << 2,
-    /// A part of what is accepted was handed out to be persisted, and the leader is to know before the rest is.
+    /// Only part of the accepted entries has been handed out to be persisted. That part is acknowledged without waiting for the
+    /// rest.
     PartOwed = 1 << 7,
-    /// This term's leader is owed an answer to its heartbeat.
+    /// The current leader is owed a heartbeat response.
     HeartbeatOwed = 1 << 3,
-    /// It campaigns because its leader asked for it.
+    /// The replica is campaigning at its leader's request.
     Transfer = 1 << 4,
-    /// It was told that it is no member any more, and campaigns no more until a leader speaks to it.
+    /// The replica was notified that it is no longer a member. It does not campaign until a leader contacts it.
     Quiet = 1 << 5,
-    /// It led and could commit nothing: it lets others try first.
+    /// The replica could not commit anything as leader, so it lets other replicas campaign first.
     SitsOut = 1 << 6,
 }
 
-/// All of them.
+/// A set of flags.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Flags(u8);
 
@@ -39,7 +40,7 @@ impl Flags {
         self.0 &= !(flag as u8);
     }
 
-    /// Lowers it; says whether it was raised.
+    /// Clears the flag and returns whether it was set.
     pub(crate) const fn take(&mut self, flag: Flag) -> bool {
         let raised = self.has(flag);
         self.lower(flag);

@@ -1,7 +1,7 @@
-//! The follower's side of replication: takes what the leader's log has, and owes it the answers.
+//! The follower's side of replication: appends the leader's entries and queues the replies.
 //!
-//! It must never say that it holds more than this leader's appends have verified, and never remove an entry that
-//! doesn't contradict the leader's.
+//! A follower must never acknowledge more than the current leader's appends have verified, and never remove an entry that does
+//! not conflict with the leader's log.
 
 use crate::flags::Flag;
 use crate::message::{Body, Entries};
@@ -11,8 +11,8 @@ use crate::types::{EntryKind, Instant, LogIndex, LogPosition, Member};
 use alloc::sync::Arc;
 
 impl Raft {
-    /// Takes entries if the log has what is before them, and says where the logs can agree if not (Raft paper, section
-    /// 5.3). `check` has made sure that nothing committed is contradicted.
+    /// Appends the entries if the log contains `previous`. Otherwise, rejects them with a hint of where the logs may match (Raft
+    /// paper, section 5.3). `check` has ensured that the entries do not conflict with a committed entry.
     pub(crate) fn handle_append(
         &mut self,
         now: Instant,
@@ -22,7 +22,7 @@ impl Raft {
         entries: Entries<'_>,
     ) {
         if previous.index < self.log.base().index {
-            // What is below the base is committed, so the leader has it too (Raft paper, section 5.4.3).
+            // Entries below the base are committed, so the leader has them too (Raft paper, section 5.4.3).
             return self.owe_accepted(self.commit);
         }
         if !self.log.contains(previous) {
@@ -34,24 +34,25 @@ impl Raft {
         let members = Arc::clone(&self.configuration);
         self.take(entries);
         if !Arc::ptr_eq(&members, &self.configuration) {
-            // It may have got a vote, or lost it.
+            // This replica may have gained or lost its vote.
             self.reset_deadline(now);
         }
         self.lift_by_append(now, matched);
         self.owe_accepted(matched);
-        // Beyond what this append verified the log may still differ from the leader's (Raft paper, figure 2).
+        // After the range that this append verified, the log may still differ from the leader's log (Raft paper, figure 2).
         self.commit_to(commit.min(matched));
     }
 
-    /// The leader says what is committed, at most what it knows this replica to hold.
+    /// Handles a heartbeat. The leader has capped `commit` at this replica's match index.
     pub(crate) fn handle_heartbeat(&mut self, commit: LogIndex, sent: Instant) {
-        // Of several the last is answered: it says more than those before it.
+        // Reply only to the latest heartbeat, because that reply covers the earlier heartbeats.
         if let State::Follower(following) = &mut self.state {
             let before = if self.flags.has(Flag::HeartbeatOwed) { following.heartbeat } else { sent };
             following.heartbeat = sent.max(before);
             self.flags.raise(Flag::HeartbeatOwed);
         }
-        // It rests on what this replica acknowledged, and its disk may have lost that.
+        // The heartbeat's commit index relies on this replica's earlier acknowledgements, and its disk may have lost those
+        // entries.
         if !self.is_limited() {
             self.commit_to(commit);
         }
@@ -59,8 +60,9 @@ impl Raft {
         self.fetch_again();
     }
 
-    /// A message of an earlier term: whoever leads or campaigns in it learns of this one. A replica that was cut off
-    /// with a higher term would otherwise never be heard: it refuses the leader, and its pre-votes are refused.
+    /// Replies to a message from an earlier term, so that a stale leader or candidate learns the current term. Without this
+    /// reply, a replica that reached a higher term during a partition could never rejoin: it rejects the leader, and the other
+    /// replicas reject its pre-votes.
     pub(crate) fn answer_stale(&mut self, peer: Member, body: &Body<'_>) {
         match *body {
             Body::Vote { .. } => self.owe(OwedAnswer::Vote { to: peer, granted: false }),
@@ -72,27 +74,28 @@ impl Raft {
                 let answer = self.rejection(peer, last);
                 self.owe(answer);
             }
-            // It names no heartbeat: one that leads this term by now would take it for the answer to one of its own.
+            // Do not echo the timestamp. If the sender has become the leader of the current term by now, it would mistake the
+            // reply for an acknowledgement in this term.
             Body::Heartbeat { .. } => self.owe(OwedAnswer::Heartbeat { to: peer, sent: Instant(0) }),
-            // Late answers to questions nobody asks any more.
+            // The other stale messages need no reply.
             _ => {}
         }
     }
 
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
-        assert!(index <= self.log.last_index(), "only what is in the log is committed");
+        assert!(index <= self.log.last_index(), "the commit index is within the log");
         self.commit = self.commit.max(index);
     }
 
-    /// Appends what is new. Removes only from the first entry that contradicts: an append that was overtaken by a later
-    /// one ends before the log does, and cutting there would lose entries already acknowledged (Raft paper, figure 2).
+    /// Appends the entries that are new. Truncates the log only at the first conflicting entry. A delayed append may end before
+    /// the log does, and truncating there would lose acknowledged entries (Raft paper, figure 2).
     fn take(&mut self, entries: Entries<'_>) {
         for entry in entries.0.iter().chain(entries.1) {
             if self.log.contains(entry.position()) {
                 continue;
             }
             if entry.index <= self.log.last_index() {
-                assert!(entry.index > self.commit, "what is committed never changes");
+                assert!(entry.index > self.commit, "committed entries are never truncated");
                 self.log.truncate(entry.index);
                 self.revert(entry.index);
             }
@@ -107,7 +110,7 @@ impl Raft {
         let last = self.log.last_index();
         let from = previous.index.min(last);
         let agree = self.log.highest_at_most(from, previous.term);
-        // Below the base nothing is known but that it is committed; the base itself is the lowest that can be told.
+        // Terms below the base are unknown, so the base is the lowest position that can serve as a hint.
         let hint = if agree < self.log.base().index { LogPosition::default() } else { self.log.position(agree) };
         OwedAnswer::Rejected { to, rejected: previous.index, last, hint }
     }

@@ -1,7 +1,7 @@
-//! The leader's side of replication: what its peers hold, what is committed, what is to be sent next.
+//! The leader's side of replication: tracks the peers' logs, advances the commit index, and decides what to send next.
 //!
-//! It must never commit an entry of an earlier term by counting, and never count its own entries before they are
-//! durable. Its appends and heartbeats are formed in `output`, when they are polled.
+//! A leader must never commit an entry of an earlier term by counting replicas, and never count its own entries before they are
+//! durable. `output` builds the appends and heartbeats when they are polled.
 
 use crate::configuration::Configuration;
 use crate::fetch::{self, Purpose};
@@ -13,30 +13,30 @@ use crate::settings::Settings;
 use crate::types::{Entry, Instant, LogIndex, LogPosition, ReplicaId};
 use alloc::boxed::Box;
 
-/// What only a leader knows.
+/// The state that only a leader has.
 #[derive(Debug)]
 pub(crate) struct Leadership {
-    /// One for each member but itself, by seat.
+    /// The progress of every member except the leader, in seat order.
     pub(crate) peers: Box<[Progress]>,
-    /// Bytes of the entries above the commit index that were in memory when it began to lead, or came since. Of those that left it
-    /// before they are committed [`Rare::left`] knows.
+    /// Size in bytes of the uncommitted entries that were in memory at the election or were appended since. This includes entries
+    /// that were evicted before they committed, which [`Rare::left`] tracks.
     pub(crate) uncommitted_bytes: usize,
-    /// When the last round of heartbeats began; no two begin at the same moment.
+    /// The timestamp of the last heartbeat round. Every round has a distinct timestamp.
     pub(crate) round: Instant,
-    /// By how many nanoseconds the name of a round was ever ahead of its moment.
+    /// The largest amount, in nanoseconds, by which a round's timestamp has been ahead of its real start time.
     pub(crate) names_ahead: u32,
-    /// When, at a look whether a majority still answers, the commit index had moved or nothing was missing; zero before
-    /// the first look at these members.
+    /// The time of the last quorum check at which the commit index had advanced or nothing was waiting to commit. It is zero
+    /// before the first check with the current configuration.
     pub(crate) progress_at: Instant,
-    /// The commit index moved since the last look.
+    /// Whether the commit index has advanced since the last quorum check.
     pub(crate) committed: bool,
     /// No heartbeat of the last round was polled yet.
     pub(crate) round_unsent: bool,
-    /// Somebody was asked to campaign in spite of all promises: no lease rests on them any more.
+    /// A peer was asked to campaign regardless of all promises, so the promises no longer support a lease.
     pub(crate) lease_ended: bool,
 }
 
-/// What a leader sends next.
+/// The next message that a leader sends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
     Heartbeat {
@@ -44,7 +44,7 @@ pub(crate) enum Next {
         commit: LogIndex,
         sent: Instant,
     },
-    /// The entries after `previous` up to `last`; none if that is `previous` itself.
+    /// The entries after `previous`, up to `last`. The append is empty if the two are equal.
     Append {
         seat: usize,
         previous: LogIndex,
@@ -72,7 +72,7 @@ impl Leadership {
         }
     }
 
-    /// The progress of the member at `seat`; none of the leader's `own`.
+    /// Returns the progress of the member at `seat`, or `None` if that is the leader's `own` seat.
     pub(crate) fn at(&self, own: Option<usize>, seat: usize) -> Option<&Progress> {
         place(own, seat).map(|place| &self.peers[place])
     }
@@ -81,7 +81,7 @@ impl Leadership {
         place(own, seat).map(|place| &mut self.peers[place])
     }
 
-    /// The next message, heartbeats of a peer first: they are small, and what they keep from happening is an election.
+    /// Returns the next message to send. Each peer's heartbeat goes first, because it is small and prevents an election.
     pub(crate) fn next(
         &mut self,
         (own, members): (Option<u8>, &Configuration),
@@ -97,7 +97,8 @@ impl Leadership {
                 return Some(Next::Heartbeat { seat, commit: commit.min(peer.matched), sent: self.round });
             }
             let previous = peer.next.previous();
-            // What went before may be lost, and can't be sent again: a silent peer waits for no answer to that.
+            // The earlier appends may have been lost, and their entries are compacted. A silent peer therefore gets the snapshot
+            // without waiting for a reply to them.
             let asked_again = peer.probe && peer.mode != Mode::Snapshot;
             if previous < base && (asked_again || peer.may_send(settings)) {
                 peer.sent_snapshot(base);
@@ -118,7 +119,8 @@ impl Leadership {
                     return Some(Next::Append { seat, previous, last });
                 }
             }
-            // The log may have grown since that was owed, by the end of a change of members: it would be refused.
+            // The log may have grown since the request was queued, by the entry that leaves a joint configuration. The peer would
+            // ignore the request until it has that entry.
             if peer.matched >= log.last_index() && core::mem::take(&mut peer.timeout_now) {
                 return Some(Next::TimeoutNow { seat });
             }
@@ -126,13 +128,14 @@ impl Leadership {
         None
     }
 
-    /// Whether anything is to be sent to anybody.
+    /// Returns whether any peer has a message waiting to be sent.
     pub(crate) fn owes(&self, last: LogIndex, settings: &Settings) -> bool {
         let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now;
         self.peers.iter().any(|peer| owed(peer) || (peer.next <= last && peer.may_send(settings)))
     }
 
-    /// The members changed: who stays keeps its progress, new ones begin at `next`.
+    /// Rebuilds the progress list after a configuration change. Remaining members keep their progress, and new members start at
+    /// `next`.
     pub(crate) fn reseat(
         &mut self,
         (old, old_own): (&Configuration, Option<u8>),
@@ -149,8 +152,9 @@ impl Leadership {
     }
 }
 
-/// Sends a peer that needs entries which are on disk alone those that were fetched for it. Where the logs agree is asked
-/// without entries first: none is read before it is known to be needed. Says up to where what goes out reaches.
+/// Plans an append for a peer that needs entries which are only on disk, using the entries that were fetched for it. The match
+/// point is first probed with empty appends, so that no entry is read before it is known to be needed. Returns the last index of
+/// the append, or `None` if the entries have not been fetched yet.
 #[cold]
 fn send_paged(
     peer: &mut Progress,
@@ -177,7 +181,7 @@ fn place(own: Option<usize>, seat: usize) -> Option<usize> {
 }
 
 impl Raft {
-    /// The peer's log equals this one up to `matched`, durably.
+    /// Records that the peer's durable log matches this log up to `matched`.
     pub(crate) fn handle_append_accepted(&mut self, replica: ReplicaId, matched: LogIndex) {
         let Some(peer) = self.peer(replica) else { return };
         if peer.accepted(matched) {
@@ -186,9 +190,9 @@ impl Raft {
         self.push_transfer();
     }
 
-    /// The peer lacks the entry before the ones it was sent: go back, whole terms at a time (Raft paper, end of section
-    /// 5.3). From the hint the leader looks for the last entry of its own that is not of a later term. If the peer's disk
-    /// `lost` entries, that goes for those too which it acknowledged.
+    /// Handles a peer that lacks the entry before an append. The leader backs up a whole term at a time (Raft paper, end of
+    /// section 5.3): starting at the hint, it finds its last entry whose term is not higher than the hint's term. If the peer's
+    /// disk `lost` entries, the leader may also back up past entries that the peer has acknowledged.
     pub(crate) fn handle_append_rejected(
         &mut self,
         replica: ReplicaId,
@@ -205,7 +209,7 @@ impl Raft {
         }
     }
 
-    /// The progress of a peer, if this replica leads and that is one.
+    /// Returns the progress of `replica`, if this replica is the leader and `replica` is one of its peers.
     pub(crate) fn peer(&mut self, replica: ReplicaId) -> Option<&mut Progress> {
         let seat = self.configuration.member_index(replica)?;
         match &mut self.state {
@@ -220,8 +224,8 @@ impl Raft {
         self.log.push(entry);
     }
 
-    /// Commits what a majority holds, if that is an entry of this term: one of an earlier term on a majority can still
-    /// be replaced (Raft paper, section 5.4.2 and figure 8).
+    /// Commits the highest entry that a majority has, if that entry is from the current term. An entry from an earlier term can
+    /// still be overwritten even when a majority has it (Raft paper, section 5.4.2 and figure 8).
     pub(crate) fn advance_commit(&mut self) {
         let State::Leader(leadership) = &self.state else { return };
         let durable = if planted(Bug::OwnMatchEarly) { self.log.last_index() } else { self.log.durable() };
@@ -238,13 +242,15 @@ impl Raft {
         }
     }
 
-    /// Bytes of uncommitted entries that were left to the disk, if all of them are committed now.
+    /// Takes the byte count of the entries that were evicted while uncommitted, once all of them are committed. Returns zero
+    /// until then.
     fn take_left(&mut self, commit: LogIndex) -> usize {
         let Some(rare) = self.rare.as_mut().filter(|rare| rare.left.1 > 0 && rare.left.0 <= commit) else { return 0 };
         core::mem::take(&mut rare.left).1
     }
 
-    /// Whether an entry of this term is committed: only then does the leader know all that is (Raft paper, section 8).
+    /// Returns whether an entry of the current term is committed. Only then is the leader's commit index known to be up to date
+    /// (Raft paper, section 8).
     pub(crate) fn knows_commit(&self) -> bool {
         self.log.term(self.commit) == Some(self.term)
     }

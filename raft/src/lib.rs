@@ -1,8 +1,8 @@
-//! The Raft protocol of one replica of one group, and nothing else.
+//! The Raft protocol for one replica of one group.
 //!
-//! This crate owns the rules: elections, replication, commitment, membership, reads, leases, transfer. It must never know
-//! a clock, a socket, a disk, a thread or a source of randomness: time and seeds are inputs, and everything it wants done
-//! is an output that the caller polls. Its caller is a core of `raftyard-runtime`, or a test.
+//! This crate implements elections, replication, commitment, membership changes, reads, leases and leadership transfer. It must
+//! never access a clock, a socket, a disk, a thread or a source of randomness. Time and seeds are inputs, and every action is an
+//! output that the caller polls. The caller is a core of `raftyard-runtime`, or a test.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -1,65 +1,102 @@
-//! What a replica may do whose disk lost something that it may have acknowledged, and when it is whole again.
+//! Restricts a replica whose disk lost data that it may have acknowledged, and decides when the restriction ends. The code calls
+//! such a replica "limited".
 //!
-//! Other replicas counted on what it said: an entry may be committed, or a vote refused, because this one said that it has
-//! the entry. So it must go on voting as if it still had it, and must never win an election by its own log.
+//! Other replicas rely on those acknowledgements: an entry may have been committed because this replica reported that it had the
+//! entry. The replica must therefore keep voting as if it still had the lost entries, and it must not win an election with its
+//! shortened log.
 //!
-//! **Bound.** Of a lost log it is known where it ended: the newest position by the order of the writes, `b`, in the log L
-//! that ended there. The hard state is known too. Every entry that this replica ever acknowledged and that is committed, or
-//! ever will be with its acknowledgement counted, is in L: whoever cut it off L was a later leader, and all of those have
-//! it (Raft paper, section 5.4.3).
+//! # `DiskLoss::Bound`
 //!
-//! - *Votes.* It votes for logs at least as new as `b` and as its own end. With L intact it would have asked for no more
-//!   than that: if it has taken entries of a later leader since, L's end would be theirs or `b`. So leader completeness
-//!   holds by the same proof. It never campaigns: its own log may lack what L had.
-//! - *Promises.* Its answers to heartbeats count for leases and reads: they promise not to vote for others, and it votes
-//!   for fewer than an intact replica would.
-//! - *Commit.* A leader may still count what was acknowledged before the loss, and late or doubled acknowledgements may
-//!   make it count that again. That is safe, for the vote is as if it were there. But the leader must send it anew. So
-//!   answers to heartbeats say `lost`, which makes a leader that has nothing to send ask, and rejections say it, which
-//!   takes `matched` down. A late acknowledgement that raises it again costs one more rejection, and there are finitely
-//!   many. A heartbeat's commit index rests on `matched`, so a limited replica doesn't follow it; that of an append rests
-//!   on what this append verified.
-//! - *The end.* What is to be shown is that it holds every such entry e again. L had e at or below `b`, with a term not
-//!   above that of `b`. (a) Its log contains `b`: then it is L up to there, by log matching. (b) A leader of its term
-//!   verified its log up to a position p at or above `b`, by term and then index. The leader has e if that is committed,
-//!   in its own log or as its own entry. With the term of `b`, p has an index not below that of `b`, nor below e's; with a
-//!   later term, e is before p because terms rise along the leader's log. (c) A snapshot at a position p at or above
-//!   `b` came: e is committed, if ever, in the log that the snapshot ends, and is below p by the same argument. That its
-//!   index is not below that of `b` would do as well, but not where `b` is the newer of two bounds, as below.
-//! - *Two losses.* A limited replica may lose more before it is whole, of a log that ended at `b2`. An e of either log has a
-//!   term and an index that the argument of (b) and (c) needs for the newer of the two, and (a) is the case of (b) then:
-//!   what the log lacks after the loss it can only have from a leader.
-//! - That its own log ends at or above `b` proves nothing, and that it ends below `b` neither: a leader of a later term may
-//!   replace many entries by few, and what it has beyond the verified part may be what the lost part had replaced.
-//! - When it is whole, it holds all that any leader of its term has counted as `matched`: those are such entries too. So
-//!   rejections are ordinary again, and so is a heartbeat's commit index.
+//! The hard state is intact, and the end of the lost log is known. Let `L` be the log before the loss, and let `b`, the bound, be
+//! its last position (the position written last, which is not necessarily the highest ever written).
 //!
-//! **Amnesia.** Not even that is known. It takes nothing and says nothing, for ever: as if its node was down. A majority
-//! without it has to elect, and meets every majority that committed anything, with it or not, in another replica.
+//! Call an entry *required* if this replica acknowledged it and it is committed, or will be committed with that acknowledgement
+//! counted. Every required entry is in `L`. Only a later leader could have truncated it from `L`, and every later leader has the
+//! entry (Raft paper, section 5.4.3).
+//!
+//! ## Votes
+//!
+//! The replica votes only for a log that is at least as up to date as both `b` and its own last position. With `L` intact it
+//! would have demanded no more: `L` would end at `b`, or at the entries that the replica has accepted from a later leader since.
+//! The usual proof of Leader Completeness therefore still holds. The replica never campaigns, because its own log may lack
+//! entries of `L`.
+//!
+//! ## Leases and reads
+//!
+//! The replica's heartbeat responses still count for leases and read indexes. They only promise not to vote for another
+//! candidate, and a restricted replica grants no vote that an intact replica would reject.
+//!
+//! ## Commits
+//!
+//! A leader may still count an acknowledgement from before the loss, and a delayed or duplicated acknowledgement may make the
+//! leader count it again. This is safe, because the replica votes as if it had the entries. However, the leader must resend the
+//! entries, so the replica sets `lost` in two kinds of reply:
+//!
+//! - In a heartbeat response, `lost` makes the leader send a probe even if it has no new entries.
+//! - In a rejection, `lost` makes the leader lower `matched`. A delayed acknowledgement can raise `matched` again, but that costs
+//!   only one more rejection, and there are finitely many such acknowledgements.
+//!
+//! The commit index in a heartbeat relies on `matched`, so a restricted replica ignores it. The commit index in an append is safe
+//! to use, because it is capped at the range that this append verified.
+//!
+//! ## Lifting the restriction
+//!
+//! The restriction ends when the replica provably has every required entry `e` again. Because `e` is in `L`, neither its index
+//! nor its term is higher than that of `b`. Below, positions are compared by term and then by index. Each of these conditions is
+//! sufficient:
+//!
+//! - (a) The log contains `b`. By Log Matching, it then equals `L` up to `b`.
+//! - (b) The leader of the replica's current term has verified the log up to a position `p` at or above `b`. That leader has `e`,
+//!   either from an earlier term or as an entry that it appended. If `p` has the same term as `b`, its index is at least that of
+//!   `b`, and so at least that of `e`. If `p` has a later term, `e` precedes `p` because terms never decrease along the leader's
+//!   log.
+//! - (c) The replica has received a snapshot at a position `p` at or above `b`. The snapshot is a prefix of the committed log,
+//!   and it includes `e` by the same argument as in (b). For a single loss it would be enough that the index of `p` is at least
+//!   that of `b`, but that does not hold if `b` is the newer of two bounds (see below).
+//!
+//! A restricted replica may suffer a second loss, of a log that ended at `b2`. The bound is then the newer of the two positions.
+//! Every required entry of either log is at or below that bound by term and then index, which is all that (b) and (c) need.
+//! Condition (a) becomes a special case of (b), because the entries that were missing after the loss can only have come from a
+//! leader.
+//!
+//! The replica's own last position proves nothing, whether it is above or below `b`. A leader of a later term may replace many
+//! entries with a few, and the entries after the verified range may be old entries that the lost part had overwritten.
+//!
+//! Once the restriction is lifted, the replica has everything that the leader of its term has counted in `matched`, because those
+//! are required entries too. Rejections no longer set `lost`, and the commit index in a heartbeat is used again.
+//!
+//! # `DiskLoss::Amnesia`
+//!
+//! The bound or the hard state is unknown. The replica permanently ignores all messages and sends none, as if its node were down.
+//! Any election needs a majority without this replica. That majority intersects every majority that committed an entry, and the
+//! intersection contains a replica other than this one.
 
 use crate::planted::{Bug, planted};
 use crate::raft::Raft;
 use crate::types::{Instant, LogIndex, LogPosition};
 
-/// What a replica may do after its disk lost something. Whoever finds that out makes it durable before the replica is
-/// opened with it; the replica says when it is over ([`Persist::limit`](crate::Persist::limit)).
+/// The restriction on a replica whose disk has lost data. The component that detects the loss must persist this value before it
+/// opens the replica. The replica reports when the restriction ends ([`Persist::limit`](crate::Persist::limit)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum DiskLoss {
-    /// Nothing is lost.
+    /// No data was lost.
     #[default]
     None,
-    /// It once had a log that ended here, by the order of the writes, and may have acknowledged all of it. It has less now:
-    /// the beginning of a log that it once had. Term and vote are not lost. It takes what its leader sends, and votes for
-    /// logs at least as new as this one; it does not campaign until it is whole again. Where a replica that is limited
-    /// loses more, there are two such positions: of those that what it has now doesn't contain, the newer one by term and
-    /// then index.
+    /// The log ended at this position when it was last written, and the replica may have acknowledged all of it. Only a prefix of
+    /// an earlier state of the log remains. The term and the vote are intact.
+    ///
+    /// The replica accepts entries from its leader, and votes only for logs that are at least as up to date as this position. It
+    /// does not campaign until it has been repaired.
+    ///
+    /// If a restricted replica loses more data, there are two such positions. Ignore a position that the remaining log contains,
+    /// and use the newer of the rest, by term and then by index.
     Bound(LogPosition),
-    /// Where its log ended, whom it voted for, or in which term, is not known. It takes nothing and answers nobody for ever.
+    /// The end of the log, the vote or the term is unknown. The replica permanently ignores all messages and sends none.
     Amnesia,
 }
 
 impl Raft {
-    /// What this replica may not do, because its disk lost something.
+    /// Returns the restriction that applies to this replica because its disk lost data.
     #[must_use]
     #[inline]
     pub fn limit(&self) -> DiskLoss {
@@ -71,16 +108,16 @@ impl Raft {
         self.limit() != DiskLoss::None
     }
 
-    /// Whether a log that ends at `last` has all that this replica may have acknowledged and lost.
+    /// Returns whether a log that ends at `last` is at least as up to date as the log that this replica lost.
     pub(crate) fn meets_bound(&self, last: LogPosition) -> bool {
         match self.limit() {
             DiskLoss::Bound(bound) => last.at_least_as_new_as(bound) || planted(Bug::BoundIgnored),
-            // With amnesia nobody's question is even heard.
+            // A replica with amnesia drops vote requests before they get here.
             DiskLoss::None | DiskLoss::Amnesia => true,
         }
     }
 
-    /// A leader of this term has verified the log up to `verified`.
+    /// Lifts the restriction if condition (a) or (b) holds. The current leader has verified the log up to `verified`.
     #[inline]
     pub(crate) fn lift_by_append(&mut self, now: Instant, verified: LogIndex) {
         if let DiskLoss::Bound(bound) = self.limit() {
@@ -97,7 +134,8 @@ impl Raft {
         }
     }
 
-    /// All that is committed up to `base` is in this log, or in the state that it goes on from.
+    /// Lifts the restriction if condition (c) holds. All committed entries up to `base` are in this log or in the snapshot that
+    /// precedes it.
     pub(crate) fn lift_by_base(&mut self, now: Instant, base: LogPosition) {
         let DiskLoss::Bound(bound) = self.limit() else { return };
         if base.at_least_as_new_as(bound) {
@@ -105,7 +143,7 @@ impl Raft {
         }
     }
 
-    /// The end of a limit, if it is to be made durable now: not before what ended it is.
+    /// Returns the end of the restriction once it may be persisted, which is after the entries that ended it are durable.
     pub(crate) fn take_lifted(&mut self) -> Option<DiskLoss> {
         self.rare.as_ref()?;
         self.take_lifted_now()
@@ -114,7 +152,7 @@ impl Raft {
     #[cold]
     fn take_lifted_now(&mut self) -> Option<DiskLoss> {
         let by = self.rare.as_ref()?.lifted?;
-        // If it was cut off since, the replica was whole before that.
+        // The log may have been truncated below `by` since. The replica was already repaired before that truncation.
         if self.log.durable() < by.min(self.log.last_index()) {
             return None;
         }
@@ -123,8 +161,8 @@ impl Raft {
         Some(DiskLoss::None)
     }
 
-    /// An operator forced this replica to lead with what it has. What it lost is given up; what it has from `first` on, the
-    /// group's log from then on, begins a new time.
+    /// Drops the restriction because an operator forced this replica to lead. The lost entries are abandoned, and the group's new
+    /// history starts at `first`.
     pub(crate) fn give_up_bound(&mut self, first: LogIndex) {
         if matches!(self.limit(), DiskLoss::Bound(_)) {
             let rare = self.rare();
@@ -132,7 +170,7 @@ impl Raft {
         }
     }
 
-    /// The replica is whole again by its log up to `by`, and may campaign.
+    /// Lifts the restriction, so that the replica may campaign. The log up to `by` is the evidence that it has been repaired.
     fn lift(&mut self, now: Instant, by: LogIndex) {
         let rare = self.rare();
         (rare.limit, rare.lifted) = (DiskLoss::None, Some(by));

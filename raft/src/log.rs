@@ -1,8 +1,8 @@
-//! The log of one replica: its newest entries in memory, what is known of the older ones that are on disk alone, and how far
-//! they are handed out to be persisted and durable.
+//! One replica's log. It holds the newest entries in memory and the terms of the older ("paged") entries that are only on disk.
+//! It also tracks which entries have been handed out to be persisted, and which are durable.
 //!
-//! It must never lose track of which of its entries the disk really holds: see [`Log::generation`]. Used by every part
-//! of the protocol; nobody outside this crate sees it.
+//! The log must never lose track of which entries are really on disk: see [`Log::generation`]. Every part of the protocol uses
+//! it, but it is private to this crate.
 
 use crate::message::Entries;
 use crate::runs::Runs;
@@ -11,32 +11,33 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// Room for so many entries stays while there is any.
+/// A non-empty log does not shrink its buffer if the capacity is at most this many entries.
 const ROOM_KEPT: usize = 4;
 
-/// A replica's log: the paged entries, from the one after the base up to the floor, and those in memory after it.
+/// A replica's log. The entries after the base, up to the floor, are only on disk. The entries after the floor are in memory.
 ///
-/// Invariant: entries are contiguous from the one after the base, their terms never go down, and
+/// Invariant: entries are contiguous after the base, their terms never decrease, and
 /// `base.index <= floor.index <= durable <= durable + under_way <= last index`.
 #[derive(Debug)]
 pub(crate) struct Log {
     entries: VecDeque<Entry>,
-    /// The position before the first entry in memory: that of the last paged one, or the base.
+    /// The position before the first entry in memory. This is the last paged entry, or the base if there is none.
     floor: LogPosition,
     bytes: usize,
     durable: LogIndex,
-    /// How many entries after the durable ones are handed out to be persisted.
+    /// Number of entries after `durable` that have been handed out to be persisted.
     under_way: u32,
-    /// Grows with every truncation. A write handed out before a truncation says nothing about the entries after it:
-    /// the same index and term may have been overwritten on disk since and be on their way there again.
+    /// Incremented by every truncation and reset. A write that was handed out before a truncation proves nothing about the
+    /// current entries: an entry with the same index and term may have been overwritten on disk since, and its rewrite may still
+    /// be in flight.
     generation: u32,
-    /// The terms of the entries that are on disk alone. `None` if there are none: then the floor is the base.
+    /// The terms of the entries that are only on disk. If there are none, this is `None` and the floor is the base.
     paged: Option<Box<Runs>>,
 }
 
 impl Log {
-    /// A log read back from disk; all of it is durable. The caller checked the invariant. `runs` are the first positions of
-    /// the terms of the entries that stay on disk, up to and including `paged`.
+    /// Creates a log from recovered entries, all of which are durable. The caller has checked the invariant. The entries up to
+    /// and including `paged` stay on disk, and `runs` contains the first position of each of their terms.
     pub(crate) fn restore(base: LogPosition, runs: &[LogPosition], paged: LogIndex, entries: Vec<Entry>) -> Log {
         let mut log = Log::new(base);
         if let [.., last] = runs {
@@ -60,7 +61,7 @@ impl Log {
         self.entries.back()
     }
 
-    /// The position before the first entry. What is at or below it is committed and applied.
+    /// The position before the first entry. Everything at or below it is committed and applied.
     pub(crate) fn base(&self) -> LogPosition {
         self.paged.as_ref().map_or(self.floor, |runs| runs.base())
     }
@@ -70,7 +71,7 @@ impl Log {
         self.floor
     }
 
-    /// Whether there are entries on disk alone.
+    /// Whether any entries are only on disk.
     pub(crate) fn is_paged(&self) -> bool {
         self.paged.is_some()
     }
@@ -85,27 +86,27 @@ impl Log {
         LogIndex(self.durable.0 + u64::from(self.under_way))
     }
 
-    /// Highest index that is durable here, with everything before it.
+    /// Highest index up to which all entries are durable on this replica.
     pub(crate) fn durable(&self) -> LogIndex {
         self.durable
     }
 
-    /// Counts the truncations.
+    /// The number of truncations and resets so far.
     pub(crate) fn generation(&self) -> u32 {
         self.generation
     }
 
-    /// Index of the last entry; that of the base if there is none.
+    /// Index of the last entry, or of the base if the log is empty.
     pub(crate) fn last_index(&self) -> LogIndex {
         LogIndex(self.floor.index.0 + self.entries.len() as u64)
     }
 
-    /// Position of the last entry; the base if there is none.
+    /// Position of the last entry, or the base if the log is empty.
     pub(crate) fn last(&self) -> LogPosition {
         self.entries.back().map_or(self.floor, Entry::position)
     }
 
-    /// Term of the entry at `index`, also of the one at the base; `None` below it and beyond the end.
+    /// Term of the entry at `index`, which may be the base. Returns `None` below the base and after the last entry.
     #[inline]
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
         match index.0.checked_sub(self.floor.index.0) {
@@ -126,14 +127,15 @@ impl Log {
         LogPosition { index, term }
     }
 
-    /// Whether this log has that very entry, and so, by log matching, everything before it (Raft paper, section 5.3).
+    /// Whether this log has an entry with this index and term. By Log Matching, all earlier entries then match too (Raft paper,
+    /// section 5.3).
     pub(crate) fn contains(&self, position: LogPosition) -> bool {
         self.term(position.index) == Some(position.term)
     }
 
-    /// The highest index at or below `index` whose term is at most `term`: the next place where this log can agree
-    /// with one that has `term` at `index`. Skips whole terms at a time (Raft paper, end of section 5.3). It doesn't look
-    /// below the base, where there is nothing to compare.
+    /// Returns the highest index at or below `index` whose term is at most `term`. This is the next index at which this log can
+    /// match a log that has `term` at `index`, so whole terms are skipped (Raft paper, end of section 5.3). The search stops at
+    /// the base, because earlier terms are unknown.
     pub(crate) fn highest_at_most(&self, index: LogIndex, term: Term) -> LogIndex {
         let not_above = match &self.paged {
             Some(runs) if self.floor.term > term => runs.highest_at_most(term),
@@ -152,11 +154,11 @@ impl Log {
         (&left[start.min(middle)..end.min(middle)], &right[start.max(middle) - middle..end.max(middle) - middle])
     }
 
-    /// The last index of a run that starts at `first`, ends at or before `last`, and has at most `bytes_max` bytes, but
-    /// at least one entry; and its bytes. `first` is in memory and not after `last`.
+    /// Returns the last index and the size of the longest range that starts at `first`, ends at or before `last`, and has at most
+    /// `bytes_max` bytes. The range has at least one entry. `first` must be in memory and not after `last`.
     #[inline]
     pub(crate) fn prefix(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> (LogIndex, usize) {
-        // Among very many groups most have one entry at a time.
+        // Fast path: on a node with many groups, most groups handle one entry at a time.
         if let Some(newest) = self.newest().filter(|newest| newest.index == first && first == last) {
             return (first, newest.cost());
         }
@@ -175,14 +177,14 @@ impl Log {
         assert_eq!(entry.index, self.last_index().next(), "entries are contiguous");
         assert!(entry.term >= self.last().term, "terms never go down");
         if self.entries.capacity() == 0 {
-            // Most groups of a large node hold hardly an entry; the usual first step would reserve four.
+            // Most groups on a large node hold at most one entry, but the default first allocation would reserve four.
             self.entries.reserve_exact(1);
         }
         self.bytes += entry.cost();
         self.entries.push_back(entry);
     }
 
-    /// Removes the entries from `first` on, because a leader has others there. They count as never handed out.
+    /// Removes the entries from `first` on, because they conflict with the leader's log. They count as never handed out.
     pub(crate) fn truncate(&mut self, first: LogIndex) {
         assert!(first > self.base().index && first <= self.last_index(), "there is something to remove");
         let last = self.position(first.previous());
@@ -200,7 +202,7 @@ impl Log {
 
     /// Forgets the entries up to `index`, which are applied and durable.
     pub(crate) fn compact(&mut self, index: LogIndex) {
-        assert!(index >= self.base().index && index <= self.durable, "only what is durable is given up");
+        assert!(index >= self.base().index && index <= self.durable, "only durable entries are compacted");
         let base = self.position(index);
         if index < self.floor.index {
             if let Some(runs) = &mut self.paged {
@@ -214,18 +216,19 @@ impl Log {
         self.give_back_room();
     }
 
-    /// A busy log fills its room again; to move what is left of it costs more than the room.
+    /// Shrinks the buffer only when it is mostly empty. A busy log soon needs the capacity again, and moving its remaining
+    /// entries would cost more than the memory is worth.
     fn give_back_room(&mut self) {
         let (len, capacity) = (self.entries.len(), self.entries.capacity());
-        // A follower that is written to holds one entry and two in turns.
+        // Under steady writes, a follower alternates between one and two entries.
         if len == 0 || (len <= capacity / 4 && capacity > ROOM_KEPT) {
             self.entries.shrink_to_fit();
         }
     }
 
-    /// Leaves the entries up to `index` to the disk; says how many bytes that frees. They are durable.
+    /// Evicts the entries up to `index` from memory, and returns the number of bytes freed. The entries must be durable.
     pub(crate) fn evict(&mut self, index: LogIndex) -> usize {
-        assert!(index <= self.durable, "only what is durable can be read again");
+        assert!(index <= self.durable, "only durable entries are evicted");
         let Some(count) = index.0.checked_sub(self.floor.index.0).filter(|count| *count > 0) else { return 0 };
         let floor = self.floor;
         let mut freed = 0;
@@ -242,24 +245,24 @@ impl Log {
         freed
     }
 
-    /// Puts a snapshot in the place of everything: the log goes on after `base`.
+    /// Replaces the whole log with a snapshot. The log continues after `base`.
     pub(crate) fn reset(&mut self, base: LogPosition) {
         *self = Log { generation: self.generation + 1, ..Log::new(base) };
     }
 
-    /// Takes everything up to `index` as handed out to be persisted.
+    /// Marks the entries up to `index` as handed out to be persisted.
     pub(crate) fn hand_out(&mut self, index: LogIndex) {
         assert!(index >= self.handed() && index <= self.last_index(), "entries are handed out in order");
         self.set_handed(index);
     }
 
-    /// What was handed out up to `index` in `generation` is on disk. Says whether that made anything durable.
+    /// Records that the entries handed out in `generation` are on disk up to `index`. Returns whether the durable index advanced.
     pub(crate) fn persisted(&mut self, generation: u32, index: LogIndex) -> bool {
         if generation != self.generation || index <= self.durable {
             return false;
         }
         let handed = self.handed();
-        assert!(index <= handed, "only what was handed out can be on disk");
+        assert!(index <= handed, "only entries that were handed out can be durable");
         self.durable = index;
         self.set_handed(handed);
         true
@@ -270,7 +273,7 @@ impl Log {
     }
 }
 
-/// As [`Log::prefix`], of entries that begin with `first`.
+/// Like [`Log::prefix`], for an iterator of entries that starts at `first`.
 pub(crate) fn prefix<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     first: LogIndex,
@@ -371,9 +374,9 @@ mod tests {
         assert_eq!(log.bytes(), log.bytes_between(LogIndex(0), LogIndex(1)));
     }
 
-    /// The same log, once all in memory and once with its first entries on disk alone.
+    /// Compares two copies of a log: one is entirely in memory, and the other has its first entries only on disk.
     #[test]
-    fn a_paged_log_knows_what_one_in_memory_knows() {
+    fn paged_log_reports_the_same_terms_as_an_in_memory_log() {
         let terms = [1, 1, 2, 2, 2, 5, 7, 7];
         for base in 0..=8u64 {
             for floor in base..=8 {
@@ -384,7 +387,7 @@ mod tests {
                 }
                 whole.compact(LogIndex(base));
                 let cost = paged.bytes() / 8;
-                // Bit by bit, before and after the compaction.
+                // Evict in steps, both before and after the compaction.
                 let mut freed = (0..=floor / 2).map(|index| paged.evict(LogIndex(index))).sum::<usize>();
                 paged.compact(LogIndex(base));
                 freed += paged.evict(LogIndex(floor));
@@ -419,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_restored_with_its_beginning_on_disk() {
+    fn log_is_restored_with_its_first_entries_only_on_disk() {
         let at = |index, term| LogPosition { index: LogIndex(index), term: Term(term) };
         let entry = log(&[1, 1, 1, 1, 1, 9]).entries.pop_back().expect("six entries");
         let log = Log::restore(at(1, 1), &[at(2, 1), at(3, 4)], LogIndex(5), Vec::from([entry]));

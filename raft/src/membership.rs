@@ -1,9 +1,9 @@
-//! Changes of a group's members: by one voter at once, or by two steps with a majority of both sets in between (Raft
-//! paper, section 6; Raft thesis, chapter 4).
+//! Membership changes. A change of one voter takes a single step. A larger change passes through a joint configuration, which
+//! needs a majority of both voter sets (Raft paper, section 6; Raft thesis, chapter 4).
 //!
-//! A configuration counts from the moment its entry is in the log, and no longer when the entry is cut off again: what
-//! a replica goes by is always written in its own durable log. It must never begin a change before the one before it is
-//! committed, nor before this leader has committed an entry of its own term: either lets two majorities decide apart.
+//! A configuration takes effect as soon as its entry is in the log, and is reverted if that entry is truncated. A replica's
+//! configuration is therefore always determined by its own log. A leader must never start a change before the previous change is
+//! committed, or before it has committed an entry in its own term. Either mistake would allow two disjoint majorities.
 
 use crate::codec::ConfigurationEntry;
 use crate::configuration::{Configuration, ConfigurationError, MemberChange};
@@ -17,31 +17,31 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Why the members don't change.
+/// The reason why a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// This replica doesn't lead.
+    /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
-    /// The change before is not finished.
+    /// The previous change has not completed.
     #[error("a membership change is in progress at index {index}; wait until it completes")]
     Pending {
-        /// Where it stands in the log.
+        /// The log index of that change.
         index: LogIndex,
     },
-    /// This leader has committed nothing in its term yet; ask again soon.
+    /// The leader has not committed an entry in its term yet. Retry soon.
     #[error("the leader has not committed an entry in its term yet; try again soon")]
     NoCommitYet,
-    /// The leadership is being given away; ask again soon.
+    /// A leadership transfer is in progress. Retry soon.
     #[error("the leadership is being transferred to replica {to}")]
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: ReplicaId,
     },
-    /// The change leads to no configuration.
+    /// The change would result in an invalid configuration.
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
 }
@@ -65,15 +65,16 @@ pub enum ForceError {
 }
 
 impl Raft {
-    /// Changes the members, all in one step. If more than one voter changes, the step has two parts and this leader ends
-    /// it by itself. It is done when [`poll_committed`](Raft::poll_committed) has handed out an entry of kind
-    /// [`Configuration`](EntryKind::Configuration) that is not joint.
+    /// Applies all `changes` as one membership change. If more than one voter changes, the group enters a joint configuration,
+    /// and the leader leaves it automatically. The change is complete when [`poll_committed`](Raft::poll_committed) has returned
+    /// an entry of kind [`Configuration`](EntryKind::Configuration) that is not joint.
     ///
-    /// A leader that is no longer a voter leads until that is committed, and steps down then.
+    /// A leader that loses its vote keeps leading until the change is committed, and then steps down.
     ///
     /// # Errors
-    /// If this replica doesn't lead, another change is under way, or the change leads to no configuration; nothing is
-    /// appended then.
+    ///
+    /// Returns an error if this replica is not the leader, cannot start a change yet, or the resulting configuration would be
+    /// invalid. Nothing is appended in that case.
     pub fn change_membership(&mut self, changes: &[MemberChange], context: Bytes) -> Result<LogPosition, ChangeError> {
         self.may_change_membership()?;
         let configuration = self.configuration.changed(changes)?;
@@ -81,11 +82,13 @@ impl Raft {
         Ok(self.log.last())
     }
 
-    /// Whether a change of members can begin now. If so, this leader's [`configuration`](Raft::configuration) is
-    /// committed, and stays what the next change begins with until this replica takes another input.
+    /// Checks whether a membership change can start now. If so, this leader's [`configuration`](Raft::configuration) is
+    /// committed, and it remains the starting point of the next change until this replica handles another input.
     ///
     /// # Errors
-    /// If this replica doesn't lead, or another change is under way.
+    ///
+    /// Returns an error if this replica is not the leader, has not committed an entry in its term, or has a membership change or
+    /// a leadership transfer in progress.
     pub fn may_change_membership(&self) -> Result<(), ChangeError> {
         if !matches!(self.state, State::Leader(_)) {
             return Err(ChangeError::NotLeader { leader: self.leader() });
@@ -103,18 +106,22 @@ impl Raft {
         Ok(())
     }
 
-    /// For a group that has lost its majority for ever: makes this replica its only voter and those given its learners,
-    /// in a new term, and records that as forced. **What the lost majority committed and this replica lacks is lost**,
-    /// and if that majority comes back there are two groups. Choose the survivor with the highest last position, force
-    /// it there alone, and destroy the others' replicas that aren't named.
+    /// Recovers a group that has permanently lost its majority. In a new term, this replica becomes the only voter and `learners`
+    /// become the learners. The configuration is recorded as forced.
+    ///
+    /// **Committed entries that this replica lacks are lost.** If the lost majority returns, the group splits in two. Choose the
+    /// survivor with the highest last position, call this method only on that replica, and destroy all other replicas that are
+    /// not listed.
     ///
     /// # Errors
-    /// If this replica leads, hears a leader, is limited, knows no group, or the members are no configuration.
+    ///
+    /// Returns an error if this replica is the leader, was recently in contact with a leader, has amnesia, or is not in its own
+    /// configuration, or if the requested members are invalid.
     pub fn force_membership(&mut self, now: Instant, learners: Vec<Member>) -> Result<(), ForceError> {
         if matches!(self.state, State::Leader(_)) {
             return Err(ForceError::Leads);
         }
-        // Of one that nothing is known of not even the term is; what another lost, the operator gives up.
+        // With amnesia, even the term is unknown. After a bounded loss, the operator accepts the loss of the missing entries.
         if self.limit() == DiskLoss::Amnesia {
             return Err(CampaignError::Limited.into());
         }
@@ -126,7 +133,7 @@ impl Raft {
         }
         let node = self.configuration.node_of(self.replica).ok_or(ForceError::NotMember)?;
         let forced = self.configuration.forced(Member { replica: self.replica, node }, learners)?;
-        // Its vote for itself is durable before it leads: no second force can begin the same term.
+        // The replica's own vote is durable before it leads, so a second forced change cannot reuse the term.
         self.flags.lower(Flag::Quiet);
         self.become_candidate(now, false);
         self.state = State::Candidate(Ballot::default());
@@ -153,18 +160,18 @@ impl Raft {
         former.into_iter().find(|(_, index)| *index <= at).unwrap_or(current)
     }
 
-    /// Appends a configuration, which counts from here on.
+    /// Appends a configuration entry, which takes effect immediately.
     pub(crate) fn append_configuration(&mut self, configuration: Configuration, context: Bytes, forced: bool) {
         let index = self.log.last_index().next();
         let held = ConfigurationEntry { configuration, context, forced };
         let data = held.encode();
         self.append_as_leader(Entry { term: self.term, index, kind: EntryKind::Configuration, data });
         self.adopt(index, Arc::new(held.configuration));
-        // A smaller majority may hold already what the larger one lacked.
+        // The new majority may already have entries that the old majority lacked.
         self.advance_commit();
     }
 
-    /// A leader's entry brought a configuration. `check` has made sure that it holds one.
+    /// Adopts the configuration in an entry from the leader. `check` has ensured that the entry can be decoded.
     pub(crate) fn adopt_entry(&mut self, entry: &Entry) {
         let held = ConfigurationEntry::decode(&entry.data).expect("a checked entry");
         self.adopt(entry.index, Arc::new(held.configuration));
@@ -177,11 +184,11 @@ impl Raft {
         self.set_configuration(index, configuration);
     }
 
-    /// The log was cut at `first`: configurations from there on never were.
+    /// Reverts the configurations at and after `first`, where the log was truncated.
     pub(crate) fn revert(&mut self, first: LogIndex) {
         while self.configuration_index >= first && !planted(Bug::ConfigurationKept) {
             let former = self.rare().former.pop();
-            let (index, configuration) = former.expect("one before the first entry is always known");
+            let (index, configuration) = former.expect("the configuration at the base is always known");
             self.set_configuration(index, configuration);
         }
         self.tidy();
@@ -207,8 +214,8 @@ impl Raft {
         self.configuration_at(self.log.base().index)
     }
 
-    /// Goes on with a change whose last part was committed: ends a joint configuration, or steps down if this leader is
-    /// no voter any more (Raft paper, section 6).
+    /// Continues a membership change once its latest entry is committed. The leader leaves a joint configuration, or steps down
+    /// if it is no longer a voter (Raft paper, section 6).
     pub(crate) fn finish_change(&mut self) {
         if self.configuration_index > self.commit {
             return;
@@ -218,7 +225,8 @@ impl Raft {
         }
         if !self.configuration.is_voter(self.replica) {
             self.forget_leader();
-            // A replica without a vote has no deadline, so the time doesn't matter.
+            // The current time is not available here. For a non-voter, the deadline only triggers a membership query, so an early
+            // deadline is harmless.
             self.become_follower(Instant(0));
         }
     }
@@ -228,10 +236,10 @@ impl Raft {
         let leading = self.leading();
         self.seat = seat_of(&configuration, self.replica);
         if let State::Leader(leadership) = &mut self.state {
-            // A new member's first append is the entry that made it one: it need not wait for the beats to notice it.
+            // A new member's first append carries the entry that adds it, so it does not have to wait for a heartbeat.
             let next = self.log.last_index();
             leadership.reseat((&self.configuration, old_seat), (&configuration, self.seat), next);
-            // Who is new has had no time to acknowledge anything: the next look at the majority is the first at this one.
+            // New members have had no time to acknowledge anything, so the next quorum check counts as the first.
             leadership.progress_at = Instant(0);
         }
         if let Some(rare) = self.rare.as_mut().filter(|_| configuration.rising == 0) {
@@ -240,12 +248,12 @@ impl Raft {
         self.configuration = configuration;
         self.configuration_index = index;
         if self.leader != NOBODY && self.configuration.member_index(self.leader).is_none() {
-            // It leads on until that is committed.
+            // A removed leader keeps leading until its removal is committed.
             self.rare().outsider = Some(leading);
         }
     }
 
-    /// The configuration before the current one, unless the log begins after that.
+    /// The previous configuration and its index, or `None` if it has been compacted away.
     pub(crate) fn former(&self) -> Option<&(LogIndex, Arc<Configuration>)> {
         self.rare.as_ref()?.former.last()
     }

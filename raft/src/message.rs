@@ -1,5 +1,5 @@
-//! What replicas of a group say to each other. Borrowed, so that a message is written to a socket from the log and
-//! read from a buffer into the log without a copy of its own.
+//! The messages between the replicas of a group. Messages borrow their entries, so entries go from the log to a socket, and from
+//! a receive buffer to the log, without an intermediate copy.
 
 use crate::configuration::Configuration;
 use crate::types::{Entry, GroupId, Instant, LogIndex, LogPosition, NodeId, ReplicaId, Term};
@@ -12,44 +12,46 @@ pub type Entries<'a> = (&'a [Entry], &'a [Entry]);
 pub struct Message<'a> {
     /// The group both replicas belong to.
     pub group: GroupId,
-    /// Who says it.
+    /// The sender.
     pub from: ReplicaId,
-    /// To whom.
+    /// The receiver.
     pub to: ReplicaId,
-    /// The sender's term; in [`Body::PreVote`] the term it would campaign in.
+    /// The sender's term. In a [`Body::PreVote`], this is the term in which the sender would campaign.
     pub term: Term,
-    /// What is said.
+    /// The contents.
     pub body: Body<'a>,
 }
 
 /// The kinds of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// Would you vote for me? Changes nothing at the receiver (Raft thesis, section 9.6).
+    /// Asks whether the receiver would vote for the sender. It does not change the receiver's term or vote (Raft thesis, section
+    /// 9.6).
     PreVote {
         /// Where the sender's log ends.
         last: LogPosition,
-        /// The sender's priority: of two with equal logs the one with the higher should lead.
+        /// The sender's priority. If two replicas have equal logs, the replica with the higher priority should lead.
         priority: u8,
     },
-    /// Answer to [`Body::PreVote`]; granted: `term` is the term asked about. Refused: the answerer's own.
+    /// The response to [`Body::PreVote`]. If granted, the message's `term` is the requested term. Otherwise, it is the
+    /// responder's own term.
     PreVoteAnswer {
         /// Whether the vote would be given.
         granted: bool,
     },
-    /// Vote for me (Raft paper, section 5.2).
+    /// Requests a vote (Raft paper, section 5.2).
     Vote {
         /// Where the sender's log ends.
         last: LogPosition,
-        /// The leader asked for it ([`Body::TimeoutNow`]): no promise to that leader stands against it.
+        /// The leader requested this election ([`Body::TimeoutNow`]), so promises to that leader do not block the vote.
         transfer: bool,
     },
-    /// Answer to [`Body::Vote`].
+    /// The response to [`Body::Vote`].
     VoteAnswer {
         /// Whether the vote is given.
         granted: bool,
     },
-    /// Entries for the receiver's log, or none: then it probes where the logs agree (Raft paper, section 5.3).
+    /// Entries for the receiver's log. An empty append probes where the logs match (Raft paper, section 5.3).
     Append {
         /// The position before the first entry.
         previous: LogPosition,
@@ -58,89 +60,90 @@ pub enum Body<'a> {
         /// The entries after `previous`.
         entries: Entries<'a>,
     },
-    /// The receiver's log equals the leader's up to `matched`, durably.
+    /// The follower's durable log matches the leader's log up to `matched`.
     AppendAccepted {
         /// Last index known to be equal.
         matched: LogIndex,
     },
-    /// The receiver has no entry at `previous` of the append it answers.
+    /// The follower's log does not contain the `previous` position of an append.
     AppendRejected {
         /// Index of that `previous`.
         rejected: LogIndex,
-        /// The receiver's last index, so that the leader doesn't probe beyond it.
+        /// The follower's last index, so that the leader does not probe beyond it.
         last: LogIndex,
-        /// The highest position of the receiver, at or below `rejected`, whose term is not above that of `previous`:
-        /// the next place where the logs can agree.
+        /// The follower's highest position at or below `rejected` whose term is not higher than the term of `previous`. This is
+        /// the next position at which the logs can match.
         hint: LogPosition,
-        /// The receiver's disk lost entries ([`DiskLoss::Bound`](crate::DiskLoss::Bound)): it holds less than it acknowledged.
+        /// The follower's disk lost entries ([`DiskLoss::Bound`](crate::DiskLoss::Bound)), so it may have fewer entries than it
+        /// acknowledged.
         lost: bool,
     },
-    /// I lead.
+    /// Asserts the sender's leadership.
     Heartbeat {
-        /// What the receiver may commit: at most what it is known to match.
+        /// The leader's commit index, capped at the receiver's match index.
         commit: LogIndex,
-        /// When it was sent, by the leader's clock; no two of a term are the same.
+        /// The send time on the leader's clock. Every round in a term has a distinct value.
         sent: Instant,
     },
-    /// Answer to [`Body::Heartbeat`]: the receiver follows, and promises to elect nobody else for
+    /// The response to [`Body::Heartbeat`]. The follower accepts the leader, and promises not to elect another leader for
     /// [`election_timeout_min`](crate::Settings::election_timeout_min).
     HeartbeatAnswer {
-        /// That of the heartbeat.
+        /// The send time of the acknowledged heartbeat.
         sent: Instant,
-        /// The receiver's disk lost entries, and the leader, who may believe that they are there, is to ask.
+        /// The follower's disk lost entries that the leader may still count on, so the leader should probe its log.
         lost: bool,
     },
-    /// Campaign now: the sender wants to give its leadership to the receiver (Raft thesis, section 3.10).
+    /// Asks the receiver to campaign immediately, in order to transfer the leadership to it (Raft thesis, section 3.10).
     TimeoutNow {
-        /// The leader's last index; a receiver that lacks it doesn't campaign.
+        /// The last index that the receiver must have. A receiver that lacks it does not campaign.
         last: LogIndex,
     },
-    /// Told beside the refusal of a pre-vote to a replica that was removed from the group.
+    /// Notifies a replica that it was removed from the group. It accompanies the rejection of a pre-vote.
     NotMember {
-        /// Index of a committed configuration without it.
+        /// The index of a committed configuration that does not contain the receiver.
         index: LogIndex,
     },
-    /// What may I read (Raft thesis, section 6.4)? From a follower to its leader.
+    /// A follower's request to its leader for a read index (Raft thesis, section 6.4).
     ReadRequest {
-        /// Names the request; never used again, also not after a restart.
+        /// Identifies the request. An id is never reused, even after a restart.
         id: u64,
     },
-    /// Answer to [`Body::ReadRequest`].
+    /// The response to [`Body::ReadRequest`].
     ReadAnswer {
-        /// That of the request.
+        /// The id of the request.
         id: u64,
-        /// Who has applied this may serve the read; `None`: the leader can't tell.
+        /// The index that must be applied before the read is served, or `None` if the leader cannot provide one.
         index: Option<LogIndex>,
     },
-    /// The receiver lacks entries that the leader's log no longer has. The state itself travels apart; this message is
-    /// for the protocol, once the state is whole and durable.
+    /// A snapshot for a receiver that needs entries which the leader has compacted. The state is transferred separately. The
+    /// caller passes this message to the protocol once the state is complete and durable.
     Snapshot {
-        /// The last entry whose effect the state holds.
+        /// The last entry that the snapshot includes.
         last: LogPosition,
         /// The members at that position.
         configuration: &'a Configuration,
-        /// Index of the entry that made them so; zero for the initial members.
+        /// The index of the entry that contains `configuration`, or zero for the initial configuration.
         configuration_index: LogIndex,
     },
 }
 
-/// Who sent a message, as far as the network knows it.
+/// The origin of a message, as reported by the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sender {
-    /// The node it came from, which has proved who it is.
+    /// The authenticated node that sent the message.
     pub node: NodeId,
-    /// Whether that node keeps the promises of its heartbeat answers over a restart. If not, no lease rests on them.
+    /// Whether that node keeps the promises in its heartbeat responses across a restart. If not, they do not count for leases.
     pub keeps_promises: bool,
 }
 
-/// When a message may leave.
+/// When a message may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// At once, in parallel with this replica's own write (Raft thesis, section 10.2.1): appends, heartbeats, pre-vote
-    /// requests and answers, and whatever promises nothing.
+    /// Immediately, in parallel with this replica's own write (Raft thesis, section 10.2.1). This applies to appends, heartbeats,
+    /// pre-vote requests and responses, and all other messages that do not depend on durable state.
     Now,
-    /// Only after everything that this replica's polls have handed out to be persisted up to now is durable: vote
-    /// requests, and every answer to a vote, an append or a heartbeat.
+    /// Only after everything that this replica has handed out to be persisted so far is durable. This applies to vote requests,
+    /// and to every response to a vote request, an append or a heartbeat.
     AfterPersist,
 }
 
@@ -149,14 +152,14 @@ pub enum Durability {
 pub struct Outgoing<'a> {
     /// The message.
     pub message: Message<'a>,
-    /// The node that holds the receiver.
+    /// The node that hosts the receiver.
     pub node: NodeId,
-    /// When it may leave.
+    /// When the message may be sent.
     pub durability: Durability,
 }
 
 impl Body<'_> {
-    /// Whether only a member has a reason to say this, to one that leads or campaigns.
+    /// Whether this is a message that only a member sends, and only to a leader or a candidate.
     pub(crate) const fn is_for_leaders(&self) -> bool {
         match self {
             Body::PreVoteAnswer { .. }
@@ -176,8 +179,8 @@ impl Body<'_> {
         }
     }
 
-    /// The same without a borrow, to be kept; `None` for an append and a snapshot, which are formed from the log and
-    /// never kept.
+    /// Returns a copy that borrows nothing and can be stored. Returns `None` for an append or a snapshot, which are built from
+    /// the log and never stored.
     #[must_use]
     pub const fn detached(&self) -> Option<Body<'static>> {
         Some(match *self {

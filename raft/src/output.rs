@@ -1,7 +1,8 @@
-//! What goes out of a replica: what to persist, what to send, what to apply.
+//! A replica's outputs: state to persist, messages to send, and entries to apply.
 //!
-//! The order of durability is kept here: an answer that depends on this replica's disk is not yielded before all it
-//! depends on was handed out, and is marked so that it leaves only when that is durable.
+//! This module enforces the durability order. A reply that depends on this replica's disk is returned only after the state that
+//! it depends on has been handed out to be persisted. It is also marked, so that the caller sends it only when that state is
+//! durable.
 
 use crate::flags::Flag;
 use crate::leader::Next;
@@ -13,11 +14,11 @@ use crate::types::{HardState, Instant, LogIndex, LogPosition, Member, Term};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Most answers kept for peers at a time. A correct group owes at most one of a kind to each member; what a peer with
-/// made-up names asks beyond is not answered, as if the answer were lost.
+/// Maximum number of queued replies. A correct group needs at most one reply of each kind per member. Further replies, for
+/// example to a peer that invents replica ids, are dropped as if the network had lost them.
 const ANSWERS_MAX: usize = 128;
 
-/// What [`Raft::poll_persist`] handed out, to be given back with [`Raft::handle_persisted`] when it is durable.
+/// Identifies a write from [`Raft::poll_persist`]. Pass it to [`Raft::handle_persisted`] when the write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     pub(crate) generation: u32,
@@ -25,25 +26,25 @@ pub struct Receipt {
     pub(crate) hard: HardState,
 }
 
-/// What to make durable, in one write: all of it or nothing of it may survive a crash, or a prefix of the entries
-/// together with the rest.
+/// The state to make durable in one write. A crash may preserve all of it, none of it, or a prefix of the entries together with
+/// all other fields.
 #[derive(Clone, Debug)]
 pub struct Persist<'a> {
-    /// A snapshot took the place of the whole log, which goes on from here.
+    /// The new base of the log, if a snapshot has replaced the whole log.
     pub base: Option<Base>,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
-    /// The replica is whole again ([`DiskLoss::None`]): what it was limited to is to be forgotten. If that gets lost in a
-    /// crash, the replica is limited once more, which does no harm.
+    /// Set to [`DiskLoss::None`] when the replica has been repaired, so that its stored restriction is cleared. If a crash loses
+    /// this update, the replica is restricted again, which is harmless.
     pub limit: Option<DiskLoss>,
-    /// Entries; the first replaces whatever is at its index and after it.
+    /// The entries to append. They replace any stored entries at or after the first entry's index.
     pub entries: Entries<'a>,
-    /// Names this write.
+    /// Identifies this write.
     pub receipt: Receipt,
 }
 
-/// An answer owed to a peer, other than the common ones to this term's leader. Of each kind at most one a peer is kept,
-/// the latest.
+/// A queued reply, other than the frequent acknowledgements to the current leader. Only the latest reply of each kind is kept for
+/// each peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OwedAnswer {
     PreVote {
@@ -61,7 +62,7 @@ pub(crate) enum OwedAnswer {
         last: LogIndex,
         hint: LogPosition,
     },
-    /// To somebody who still leads an earlier term.
+    /// A reply to a stale leader from an earlier term.
     Heartbeat {
         to: Member,
         sent: Instant,
@@ -81,9 +82,9 @@ pub(crate) enum OwedAnswer {
 type Draft = (Member, Durability, Term, Body<'static>);
 
 impl Raft {
-    /// What is to be made durable and was not handed out yet: a new base, the hard state if it changed, the end of a limit
-    /// when what ended it is durable, and the next entries, of at most `bytes_max` bytes ([`Entry::cost`](crate::Entry::cost)) but at least one. `None` if there is
-    /// nothing.
+    /// Returns the next state to make durable, or `None` if everything has been handed out. The state may include a new base, a
+    /// changed hard state, the end of a data loss restriction (once the entries that ended it are durable), and new entries. The
+    /// entries total at most `bytes_max` bytes ([`Entry::cost`](crate::Entry::cost)), but a single entry may exceed that.
     #[inline]
     pub fn poll_persist(&mut self, bytes_max: usize) -> Option<Persist<'_>> {
         let limit = self.take_lifted();
@@ -103,9 +104,9 @@ impl Raft {
         Some(Persist { base, hard_state, limit, entries: self.log.slice(handed.next(), end), receipt })
     }
 
-    /// The next message. A leader's appends are formed here, one after the other, from the log; entries are borrowed,
-    /// not copied. Messages that wait for durability come only when all they depend on was handed out by
-    /// [`poll_persist`](Raft::poll_persist).
+    /// Returns the next message to send. A leader's appends are built here, one at a time, and borrow their entries from the log.
+    /// A message that waits for durability is returned only after [`poll_persist`](Raft::poll_persist) has handed out the state
+    /// that it depends on.
     pub fn poll_message(&mut self) -> Option<Outgoing<'_>> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
@@ -122,9 +123,9 @@ impl Raft {
         draft.map(|(to, durability, term, body)| self.outgoing(to, durability, term, body))
     }
 
-    /// The next entries to apply: committed, and durable here too, so that a state machine is never ahead of its log;
-    /// at most `bytes_max` bytes but at least one entry. Handed out counts as applied. Entries that are on disk alone come
-    /// when they were fetched ([`poll_fetch`](Raft::poll_fetch)).
+    /// Returns the next entries to apply. They are committed and also locally durable, so that a state machine is never ahead of
+    /// its log. They total at most `bytes_max` bytes, but a single entry may exceed that. Returned entries count as applied.
+    /// Entries that are only on disk are returned once they have been fetched ([`poll_fetch`](Raft::poll_fetch)).
     pub fn poll_committed(&mut self, bytes_max: usize) -> Option<Entries<'_>> {
         let last = self.commit.min(self.log.durable());
         let last = self.rare.as_ref().and_then(|rare| rare.apply_limit).map_or(last, |limit| last.min(limit));
@@ -148,7 +149,7 @@ impl Raft {
         }
     }
 
-    /// What [`poll_committed`](Raft::poll_committed) would hand out, shown to `look`. It does not count as applied.
+    /// Calls `look` with the entries that [`poll_committed`](Raft::poll_committed) would return, without marking them as applied.
     pub fn peek_committed<T>(&mut self, bytes_max: usize, look: impl FnOnce(Entries<'_>) -> T) -> Option<T> {
         let applied = self.applied;
         let seen = self.poll_committed(bytes_max).map(look);
@@ -162,16 +163,16 @@ impl Raft {
         !self.all_handed_out()
     }
 
-    /// Bytes of the next entry that [`poll_persist`](Raft::poll_persist) hands out, however few it is asked for; 0 if there
-    /// is none.
+    /// Returns the size in bytes of the next entry that [`poll_persist`](Raft::poll_persist) hands out regardless of its byte
+    /// limit, or 0 if there is none.
     #[must_use]
     pub fn next_to_persist(&self) -> usize {
         let (handed, last) = (self.log.handed(), self.log.last_index());
         if handed < last { self.log.prefix(handed.next(), last, 0).1 } else { 0 }
     }
 
-    /// Whether any of the polls would yield something. It may say so in vain, but never misses anything: a caller with many
-    /// replicas spares itself the polls after an input that changed nothing, as most acknowledgements do.
+    /// Returns whether any poll may return something. There can be false positives, but no false negatives. A caller with many
+    /// replicas can use this to skip the polls after an input that produced no output, which is true of most acknowledgements.
     #[must_use]
     pub fn has_output(&self) -> bool {
         let answers = self.flags.has(Flag::AcceptedOwed) || self.flags.has(Flag::HeartbeatOwed);
@@ -186,14 +187,14 @@ impl Raft {
         }
     }
 
-    /// What the log goes on from: its base, and the members there.
+    /// Returns the log's base and the configuration at that position.
     #[must_use]
     pub fn base(&self) -> Base {
         let (configuration, configuration_index) = self.base_configuration();
         Base { position: self.log.base(), configuration: Arc::clone(configuration), configuration_index }
     }
 
-    /// Owes an answer; a later one of its kind to the same peer takes its place.
+    /// Queues a reply. It replaces an earlier reply of the same kind to the same peer.
     pub(crate) fn owe(&mut self, answer: OwedAnswer) {
         let answers = &mut self.rare().answers;
         match answers.iter().position(|other| other.replaced_by(&answer)) {
@@ -203,7 +204,7 @@ impl Raft {
         }
     }
 
-    /// Owes this term's leader an acknowledgement. A rejection of what is acknowledged now is out of date.
+    /// Queues an acknowledgement for the current leader, and drops any queued rejection that it makes obsolete.
     pub(crate) fn owe_accepted(&mut self, matched: LogIndex) {
         let State::Follower(following) = &mut self.state else { return };
         following.accepted = following.accepted.max(matched);
@@ -216,13 +217,13 @@ impl Raft {
         }
     }
 
-    /// Whether everything that answers depend on was handed out to be persisted.
+    /// Whether all state that replies depend on has been handed out to be persisted.
     #[inline]
     fn all_handed_out(&self) -> bool {
         self.is_state_handed_out() && self.log.handed() == self.log.last_index()
     }
 
-    /// The same of everything but entries.
+    /// Whether the hard state and the log's base have been handed out to be persisted.
     fn is_state_handed_out(&self) -> bool {
         !self.flags.has(Flag::HardChanged) && !self.flags.has(Flag::Reset)
     }
@@ -237,7 +238,8 @@ impl Raft {
                 let body = Body::PreVote { last: self.log.last(), priority: self.priority };
                 (ballot, Durability::Now, self.term.next(), body)
             }
-            // A vote asked for is one's own vote given: durable first, or after a crash it could be given again.
+            // A vote request implies a vote for oneself. That vote must be durable first, or the replica could vote again in this
+            // term after a crash.
             State::Candidate(ballot) if all => {
                 let body = Body::Vote { last: self.log.last(), transfer: self.flags.has(Flag::Transfer) };
                 (ballot, Durability::AfterPersist, self.term, body)
@@ -252,7 +254,7 @@ impl Raft {
         Some((to, durability, term, body))
     }
 
-    /// Whom a replica asks whether it is a member still ([`Raft::ask_for_seat`]).
+    /// Returns the next query about whether this replica is still a member ([`Raft::ask_for_seat`]).
     fn next_doubt(&mut self) -> Option<Draft> {
         let unsure = &mut self.rare.as_mut()?.unsure;
         if *unsure == 0 {
@@ -264,7 +266,8 @@ impl Raft {
         Some((to, Durability::Now, self.term.next(), Body::PreVote { last: LogPosition::default(), priority: u8::MAX }))
     }
 
-    /// Depends on the term, and an acknowledgement on the entries it speaks of: not on those after them, which may keep coming.
+    /// Returns the next reply to the current leader. Every reply waits for the term to be handed out. An acknowledgement also
+    /// waits for the entries that it covers, but not for later entries, which may keep arriving.
     fn next_answer_to_leader(&mut self) -> Option<Draft> {
         let State::Follower(following) = &self.state else { return None };
         if !self.is_state_handed_out() {
@@ -335,7 +338,7 @@ impl Raft {
 }
 
 impl OwedAnswer {
-    /// Whether it tells of something that a crash could make untrue: this replica's term, its vote, its log.
+    /// Whether the reply reports state that a crash could undo: this replica's term, vote or log.
     const fn needs_disk(&self) -> bool {
         matches!(self, OwedAnswer::Vote { .. } | OwedAnswer::Rejected { .. } | OwedAnswer::Heartbeat { .. })
     }

@@ -1,19 +1,20 @@
-//! What lies apart from a replica in memory. A caller with very many replicas brings it into the processor's caches before it
-//! feeds several of them; this crate can't, and does not know when.
+//! Exposes a replica's heap allocations for prefetching. A caller with many replicas loads them into the CPU caches before it
+//! feeds inputs to a batch of replicas. This crate cannot issue prefetches, and does not know when they would help.
 
 use crate::raft::{Raft, State};
 
-/// Of longer data the processor fetches the rest by itself.
+/// Maximum number of bytes of an entry to prefetch. The hardware prefetcher loads the rest.
 const DATA_BYTES_MAX: usize = 128;
 
-/// Is shown parts of a replica, for where they are and not for what they hold.
+/// Receives references to parts of a replica. Only their addresses matter, not their contents.
 pub trait Viewer {
-    /// One part.
+    /// Visits one part.
     fn view<T: ?Sized>(&self, part: &T);
 }
 
 impl Raft {
-    /// Shows what most inputs need and the replica points to. It reads the replica, so that had better be at hand.
+    /// Visits the allocations that the replica points to and that most inputs need. This reads the replica, so the replica itself
+    /// should already be cached.
     pub fn show_parts(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&**leadership);
@@ -23,13 +24,13 @@ impl Raft {
         }
     }
 
-    /// Shows what those parts point to in turn.
+    /// Visits the allocations that those parts point to.
     pub fn show_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&*leadership.peers);
         }
         if let Some(newest) = self.log.newest() {
-            // It is the next to be applied.
+            // This entry is usually the next to be applied.
             viewer.view(&newest.data[..newest.data.len().min(DATA_BYTES_MAX)]);
         }
     }

@@ -1,4 +1,4 @@
-//! What a leader knows of one peer's log, and how much it may send it. Used by the leader's side of replication only.
+//! Tracks a leader's view of one peer's log, and the flow control for that peer.
 
 use crate::settings::Settings;
 use crate::types::{Instant, LogIndex};
@@ -8,25 +8,25 @@ use alloc::collections::VecDeque;
 /// How a leader sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// It does not know where the logs agree: one append at a time, until one is accepted.
+    /// The match point is unknown. The leader sends one append at a time until the peer accepts one.
     Probe {
-        /// One is on its way. Ended by an answer, or by a beat after a silent interval.
+        /// An append is in flight. The leader waits for a reply, or probes again after a heartbeat interval without one.
         outstanding: bool,
     },
-    /// The logs agree up to `matched`: appends follow each other without waiting (Raft thesis, section 10.2.2).
+    /// The logs match up to `matched`, and appends are pipelined (Raft thesis, section 10.2.2).
     Replicate,
-    /// It lacks entries that this log no longer has: a snapshot is on its way, and nothing else.
+    /// The peer needs compacted entries. A snapshot is in flight, and no entries are sent.
     Snapshot,
 }
 
-/// [`Progress::lone`] counts so many bytes.
+/// The unit of [`Progress::lone`] in bytes.
 const UNIT_BYTES: usize = 16;
 
-/// The peer keeps its promise for [`Progress::acked`] over a restart.
+/// The peer keeps its promise for [`Progress::acked`] across a restart.
 const PROMISES: u8 = 1 << 0;
-/// It got closer to this log since the leader last looked whether anything moves.
+/// The peer's match index has advanced since the leader last checked for progress.
 const MOVED: u8 = 1 << 1;
-/// A snapshot did not get there, and nothing has since.
+/// A snapshot failed, and the peer's match index has not advanced since.
 const FAILED: u8 = 1 << 2;
 /// The caller holds back the automatic promotion of this learner.
 const HELD: u8 = 1 << 3;
@@ -34,33 +34,34 @@ const HELD: u8 = 1 << 3;
 /// What a leader knows of one peer.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    /// Invariant: the peer's durable log equals the leader's up to here, as the peer said in this term; unless its disk lost
-    /// entries since. Then it votes as if it had them.
+    /// Invariant: the peer has reported in this term that its durable log matches the leader's log up to this index. If its disk
+    /// has lost those entries since, it still votes as if it had them.
     pub(crate) matched: LogIndex,
     /// The next entry to send. Invariant: above `matched`.
     pub(crate) next: LogIndex,
     pub(crate) mode: Mode,
     /// A heartbeat is owed.
     pub(crate) heartbeat: bool,
-    /// An empty append is owed, to learn what arrived.
+    /// An empty append is owed, to find out which entries have arrived.
     pub(crate) probe: bool,
-    /// It lacked entries at the last beat and has answered no append since.
+    /// The peer was lagging at the last heartbeat and has not replied to any append since.
     pub(crate) silent: bool,
     /// A request to campaign is owed.
     pub(crate) timeout_now: bool,
-    /// What else is so of it: `PROMISES`, `MOVED`, `FAILED`, `HELD`. In one byte, for a leader keeps this of every peer.
+    /// The flags `PROMISES`, `MOVED`, `FAILED` and `HELD`. They share one byte, because a leader stores them for every peer.
     marks: u8,
-    /// When the last heartbeat that it acknowledged was sent.
+    /// The send time of the last heartbeat that the peer acknowledged.
     pub(crate) acked: Instant,
-    /// One append alone is on its way, up to before `next`: its bytes, in units, rounded up. Zero if there is none, or more.
-    /// Most groups never have more, and these need no memory for it.
+    /// If exactly one append is in flight, its size in units of `UNIT_BYTES`, rounded up. That append ends just before `next`.
+    /// Otherwise zero. Most groups never have more than one append in flight, so they need no allocation.
     lone: u16,
-    /// What is on its way if it is not one append alone.
+    /// The appends in flight, if `lone` cannot represent them.
     inflight: Option<Box<Inflight>>,
 }
 
 impl Progress {
-    /// A new leader knows nothing of its peers and hopes for the best (Raft paper, figure 2, nextIndex).
+    /// A new leader knows nothing about its peers, and optimistically assumes that they are up to date (Raft paper, figure 2,
+    /// nextIndex).
     pub(crate) fn new(next: LogIndex) -> Progress {
         Progress {
             matched: LogIndex(0),
@@ -90,7 +91,7 @@ impl Progress {
         }
     }
 
-    /// An append whose last entry is `last` goes out.
+    /// Records that an append up to `last` is sent.
     #[inline]
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize) {
         self.probe = false;
@@ -110,11 +111,11 @@ impl Progress {
                 }
                 self.next = last.next();
             }
-            Mode::Snapshot => unreachable!("nothing goes beside a snapshot"),
+            Mode::Snapshot => unreachable!("no entries are sent during a snapshot"),
         }
     }
 
-    /// An append without entries goes out.
+    /// Records that an empty append is sent.
     pub(crate) fn sent_probe(&mut self) {
         self.probe = false;
         if let Mode::Probe { outstanding } = &mut self.mode {
@@ -122,7 +123,7 @@ impl Progress {
         }
     }
 
-    /// A snapshot up to `index` goes out.
+    /// Records that a snapshot up to `index` is sent.
     pub(crate) fn sent_snapshot(&mut self, index: LogIndex) {
         self.probe = false;
         self.mode = Mode::Snapshot;
@@ -130,7 +131,7 @@ impl Progress {
         self.nothing_inflight();
     }
 
-    /// The snapshot did not get there.
+    /// Records that the snapshot was not delivered.
     pub(crate) fn snapshot_failed(&mut self) {
         if self.mode == Mode::Snapshot {
             self.marks |= FAILED;
@@ -138,7 +139,8 @@ impl Progress {
         }
     }
 
-    /// Whether it gets what it lacks: a snapshot is on its way, or something came since this was last asked.
+    /// Returns whether the peer is catching up: a snapshot is in flight and no snapshot has failed since the peer last made
+    /// progress, or its match index has advanced since the last call.
     pub(crate) fn take_help(&mut self) -> bool {
         let moved = self.marks & MOVED != 0;
         self.marks &= !MOVED;
@@ -153,7 +155,7 @@ impl Progress {
         self.marks = if held { self.marks | HELD } else { self.marks & !HELD };
     }
 
-    /// The peer acknowledged the heartbeat sent at `sent`. Says whether that is news.
+    /// Records that the peer acknowledged the heartbeat sent at `sent`. Returns whether that is its latest acknowledgement.
     pub(crate) fn heard(&mut self, sent: Instant, promises: bool) -> bool {
         let news = sent > self.acked;
         if news {
@@ -163,12 +165,13 @@ impl Progress {
         news
     }
 
-    /// Since when the peer's promise not to elect another is known; never if it would forget it in a restart.
+    /// Returns the start of the peer's latest promise not to elect another leader, or zero if a restart would make the peer
+    /// forget that promise.
     pub(crate) const fn promised(&self) -> Instant {
         if self.marks & PROMISES != 0 { self.acked } else { Instant(0) }
     }
 
-    /// The peer has everything up to `matched`. Says whether that is news.
+    /// Records that the peer has all entries up to `matched`. Returns whether the match index advanced.
     pub(crate) fn accepted(&mut self, matched: LogIndex) -> bool {
         self.silent = false;
         let news = matched > self.matched;
@@ -182,12 +185,12 @@ impl Progress {
                 self.mode = Mode::Replicate;
                 self.next = self.matched.next();
             }
-            // The snapshot arrived. This log may have been compacted beyond it since: then it needs the next one.
+            // The snapshot has arrived. If the log has been compacted past it since, the peer needs another snapshot.
             Mode::Snapshot if self.matched.next() >= self.next => self.become_probe(),
             Mode::Probe { .. } | Mode::Snapshot => {}
             Mode::Replicate => {
                 if self.matched.next() == self.next {
-                    // The next append is alone again, and needs no look at memory that has left the caches by then.
+                    // Free the queue, so that the next append uses `lone` and does not touch memory that is no longer cached.
                     self.nothing_inflight();
                 } else if let Some(inflight) = &mut self.inflight {
                     inflight.free(self.matched);
@@ -197,12 +200,12 @@ impl Progress {
         news
     }
 
-    /// The peer has no entry at `rejected`; the logs can agree at `agree` at the earliest (which is at or below
-    /// `rejected`, and exactly there only if the append asked for a term that the hint does not have).
+    /// Handles a rejection of the append whose previous index was `rejected`. `agree` is the highest index at which the logs can
+    /// match, and is at most `rejected`.
     pub(crate) fn rejected(&mut self, rejected: LogIndex, agree: LogIndex) {
         self.silent = false;
         match self.mode {
-            // An answer to an append that a later answer has overtaken, or to none that was sent.
+            // The rejection is stale, or refers to an append that was never sent.
             Mode::Replicate if rejected <= self.matched || rejected >= self.next => {}
             Mode::Replicate => self.become_probe(),
             Mode::Probe { .. } if rejected != self.next.previous() || rejected <= self.matched => {}
@@ -210,26 +213,27 @@ impl Progress {
                 self.next = rejected.min(agree.next()).max(self.matched.next());
                 self.mode = Mode::Probe { outstanding: false };
             }
-            // It is asked whether it has what the log begins with now: it hasn't, but it has the snapshot.
+            // The peer was probed at the log's new base. It lacks that entry, but its hint shows that it has the snapshot.
             Mode::Snapshot if rejected >= self.next && agree.next() >= self.next => self.become_probe(),
             Mode::Snapshot => {}
         }
     }
 
-    /// The peer's disk lost entries: nothing above `held` is known to be there. What was committed because it was stays so.
+    /// Lowers the match index to `held`, because the peer's disk lost entries. Entries that were committed with the peer's
+    /// acknowledgement stay committed.
     pub(crate) fn lost_entries(&mut self, held: LogIndex) {
         self.matched = self.matched.min(held);
     }
 
-    /// The link was lost. While probing nothing is assumed to arrive, so nothing changes then; a snapshot has a link of
-    /// its own, and whoever sends it tells when it fails.
+    /// Handles a lost connection. Probing already assumes that appends may be lost, so it is unaffected. A snapshot uses a
+    /// separate connection, and its sender reports a failure.
     pub(crate) fn lost(&mut self) {
         if self.mode == Mode::Replicate {
             self.become_probe();
         }
     }
 
-    /// A new link stands: nothing of what went before is on its way any more.
+    /// Handles a new connection. Nothing that was sent earlier is still in flight.
     pub(crate) fn found(&mut self) {
         match &mut self.mode {
             Mode::Replicate => self.become_probe(),
@@ -238,7 +242,7 @@ impl Progress {
         }
     }
 
-    /// What was on its way may be lost: start again from what is known.
+    /// Restarts from the match index, because the appends in flight may have been lost.
     fn become_probe(&mut self) {
         self.next = self.matched.next();
         self.mode = Mode::Probe { outstanding: false };
@@ -249,20 +253,20 @@ impl Progress {
         (self.lone, self.inflight) = (0, None);
     }
 
-    /// A beat of the leader, whose last entry is `last`. A peer that lacks entries and answered nothing for a whole
-    /// interval gets an empty append: its answer tells what was lost on the way. So does one that a snapshot was sent to:
-    /// nothing else would say that it arrived if its one answer was lost.
+    /// Handles a heartbeat tick of the leader, whose last index is `last`. A lagging peer that has not replied for a whole
+    /// interval gets an empty append, and its reply reveals which entries were lost. The same applies to a peer that was sent a
+    /// snapshot: if its only acknowledgement was lost, the leader has no other way to learn that the snapshot arrived.
     pub(crate) fn beat(&mut self, last: LogIndex) {
         self.heartbeat = true;
         let behind = self.matched < last;
         self.probe |= behind && self.silent;
         self.silent = behind;
-        // An idle group keeps no memory for it; a busy one has something on its way at most beats.
+        // Free the queue of an idle group. A busy group has appends in flight at most ticks, so it keeps its queue.
         self.inflight.take_if(|inflight| inflight.ends.is_empty());
     }
 }
 
-/// The appends on their way to a peer in [`Mode::Replicate`]: last index and bytes of each, oldest first.
+/// The appends in flight to a peer in [`Mode::Replicate`]: the last index and the size of each, oldest first.
 #[derive(Debug, Default)]
 struct Inflight {
     ends: VecDeque<(LogIndex, usize)>,
@@ -299,13 +303,13 @@ mod tests {
     }
 
     #[test]
-    fn the_window_closes_by_appends_and_by_bytes_and_opens_with_answers() {
+    fn inflight_window_limits_appends_and_bytes_until_they_are_acknowledged() {
         let settings = Settings { inflight_appends_max: 2, inflight_bytes_max: 100, ..Settings::default() };
         let mut progress = replicating(&settings);
         progress.sent(LogIndex(2), 10);
         assert!(progress.may_send(&settings));
         progress.sent(LogIndex(4), 10);
-        assert!(!progress.may_send(&settings), "two appends are on their way");
+        assert!(!progress.may_send(&settings), "two appends are in flight");
         progress.accepted(LogIndex(3));
         assert!(progress.may_send(&settings), "one arrived");
         progress.sent(LogIndex(5), 95);
@@ -313,15 +317,15 @@ mod tests {
         assert!(progress.may_send(&settings), "95 bytes are below the limit");
         progress.accepted(LogIndex(5));
         progress.sent(LogIndex(6), 1_000);
-        assert!(!progress.may_send(&settings), "too many bytes are on their way");
+        assert!(!progress.may_send(&settings), "too many bytes are in flight");
     }
 
     #[test]
-    fn an_append_that_is_alone_counts_and_takes_no_memory() {
+    fn single_inflight_append_counts_without_an_allocation() {
         let settings = Settings { inflight_appends_max: 1, inflight_bytes_max: 10_000, ..Settings::default() };
         let mut progress = replicating(&settings);
         progress.sent(LogIndex(3), 10);
-        assert!(!progress.may_send(&settings), "one is on its way");
+        assert!(!progress.may_send(&settings), "one append is in flight");
         progress.accepted(LogIndex(2));
         assert!(!progress.may_send(&settings), "only a part of it arrived");
         progress.accepted(LogIndex(3));
@@ -333,7 +337,7 @@ mod tests {
         progress.accepted(LogIndex(4));
         progress.sent(LogIndex(5), 5_000);
         progress.sent(LogIndex(6), 5_000);
-        assert!(!progress.may_send(&settings), "those of both together");
+        assert!(!progress.may_send(&settings), "the bytes of both appends count");
         progress.accepted(LogIndex(5));
         assert!(progress.may_send(&settings), "the first arrived");
         progress.sent(LogIndex(7), usize::MAX / 2);
@@ -342,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn rejections_that_were_overtaken_change_nothing() {
+    fn stale_rejections_are_ignored() {
         let settings = Settings::default();
         let mut progress = replicating(&settings);
         progress.sent(LogIndex(5), 10);
@@ -353,20 +357,20 @@ mod tests {
         assert_eq!((progress.mode, progress.next), (Mode::Probe { outstanding: false }, LogIndex(2)));
         progress.sent(LogIndex(5), 10);
         progress.rejected(LogIndex(5), LogIndex(0));
-        assert_eq!(progress.mode, Mode::Probe { outstanding: true }, "the answer to an older append");
+        assert_eq!(progress.mode, Mode::Probe { outstanding: true }, "the rejection is for an older append");
     }
 
     #[test]
     fn a_peer_is_probed_after_a_whole_silent_interval() {
         let mut progress = replicating(&Settings::default());
         progress.beat(LogIndex(2));
-        assert!(!progress.probe, "it had no time to answer yet");
+        assert!(!progress.probe, "the peer has had no time to reply");
         progress.beat(LogIndex(2));
         assert!(progress.probe);
         progress.sent_probe();
         progress.accepted(LogIndex(1));
         progress.beat(LogIndex(3));
-        assert!(!progress.probe, "it has answered since");
+        assert!(!progress.probe, "the peer has replied since");
         progress.accepted(LogIndex(3));
         progress.beat(LogIndex(3));
         progress.beat(LogIndex(3));
@@ -374,14 +378,14 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_holds_everything_up_until_it_has_arrived_or_failed() {
+    fn snapshot_pauses_appends_until_it_arrives_or_fails() {
         let settings = Settings::default();
         let mut progress = Progress::new(LogIndex(9));
         progress.sent_snapshot(LogIndex(7));
         assert!(!progress.may_send(&settings));
         progress.accepted(LogIndex(3));
         progress.rejected(LogIndex(7), LogIndex(3));
-        assert_eq!(progress.mode, Mode::Snapshot, "answers from before");
+        assert_eq!(progress.mode, Mode::Snapshot, "these replies are stale");
         progress.snapshot_failed();
         assert_eq!((progress.mode, progress.next), (Mode::Probe { outstanding: false }, LogIndex(4)));
         progress.sent_snapshot(LogIndex(7));
@@ -390,11 +394,11 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_whose_answer_was_lost_is_asked_for() {
+    fn peer_is_probed_when_its_snapshot_acknowledgement_is_lost() {
         let mut progress = Progress::new(LogIndex(9));
         progress.sent_snapshot(LogIndex(7));
         progress.beat(LogIndex(9));
-        assert!(!progress.probe, "it had no time to answer yet");
+        assert!(!progress.probe, "the peer has had no time to reply");
         progress.beat(LogIndex(9));
         assert!(progress.probe);
         progress.sent_probe();
@@ -409,12 +413,12 @@ mod tests {
     }
 
     #[test]
-    fn a_promise_counts_only_from_an_answer_that_made_it() {
+    fn promise_counts_only_if_the_latest_acknowledgement_made_it() {
         let mut progress = Progress::new(LogIndex(1));
         assert!(progress.heard(Instant(5), true));
         assert_eq!(progress.promised(), Instant(5));
         assert!(progress.heard(Instant(9), false));
-        assert!(!progress.heard(Instant(7), true), "it was overtaken");
+        assert!(!progress.heard(Instant(7), true), "the acknowledgement is stale");
         assert_eq!((progress.acked, progress.promised()), (Instant(9), Instant(0)));
     }
 }

@@ -1,8 +1,9 @@
-//! Learners that get their vote by themselves, as soon as they have caught up (Raft thesis, section 4.2.1).
+//! Promotes learners automatically once they have caught up (Raft thesis, section 4.2.1).
 //!
-//! That somebody waits for a vote stands in the configuration, so whoever leads gives it. It must never do so where an
-//! operator's change would be refused: before the last change is committed, or in ignorance of what is. Nor before the
-//! learner has the log: that would break no promise, but a group may commit nothing until its new voter has all it lacks.
+//! A pending promotion is stored in the configuration, so any leader can complete it. The leader must never promote when it would
+//! reject an operator's change: before the previous change is committed, or before it has committed an entry in its term. It must
+//! also wait until the learner has the log. Promoting earlier would be safe, but the group might be unable to commit until the
+//! new voter has caught up.
 
 use crate::configuration::MemberChange;
 use crate::planted::{Bug, planted};
@@ -29,8 +30,8 @@ impl Raft {
         }
     }
 
-    /// A member has just acknowledged a heartbeat, so it lives. If it waits for its vote and has caught up, it gets it;
-    /// what is in the way of that now is not there at some later beat.
+    /// Promotes `replica` if it awaits promotion and has caught up. It has just acknowledged a heartbeat, so it is alive. If the
+    /// promotion is blocked now, a later heartbeat retries it.
     #[inline]
     pub(crate) fn raise_if_ready(&mut self, replica: ReplicaId) {
         if self.configuration.rising != 0 && self.configuration.is_promoting(replica) {
@@ -54,8 +55,9 @@ impl Raft {
         }
     }
 
-    /// A leader looks at its group once an election time-out. What is committed now is enough from now on: under load a
-    /// distant learner never has all that is committed at one moment, but it is never further behind than that.
+    /// Records the current commit index as the target that a learner must reach. The leader calls this once per election timeout.
+    /// Under load, a distant learner never has every committed entry at any one moment, but it does reach a target that is up to
+    /// one timeout old.
     pub(crate) fn note_enough(&mut self) {
         if self.configuration.rising != 0 && matches!(self.state, State::Leader(_)) {
             self.rare().enough = self.commit;

@@ -1,8 +1,8 @@
-//! One replica's protocol state: what it is made from, its inputs and its commands.
+//! One replica's protocol state, its constructor, its inputs and its commands.
 //!
-//! The rules live beside: `election`, `authority`, `follower`, `leader`, `membership`, `reads`, `transfer`, `snapshot`;
-//! what goes out is formed in `output`. This file owns the state and decides which rule an input belongs to. It must
-//! never act on a message that `check` has not passed.
+//! The rules are in `election`, `authority`, `follower`, `leader`, `membership`, `reads`, `transfer` and `snapshot`, and `output`
+//! builds the outputs. This module owns the state and dispatches each input to its rule. It must never act on a message that has
+//! not passed `check`.
 
 use crate::check::MessageError;
 use crate::configuration::Configuration;
@@ -27,19 +27,20 @@ use bytes::Bytes;
 
 /// One replica of one group.
 ///
-/// It does nothing by itself. The caller feeds it and, at the end of a turn, polls it, in this order:
+/// A replica is passive. In each turn, the caller feeds it inputs and then polls it, in this order:
 ///
-/// 1. any number of inputs (`handle_*`) and commands ([`propose`](Raft::propose), [`beat`](Raft::beat), ...);
-/// 2. [`poll_persist`](Raft::poll_persist) until `None`, or until the batch is full: what must be made durable;
-/// 3. [`poll_message`](Raft::poll_message) until `None`: messages marked [`Durability::Now`] may leave at once, those
-///    marked [`Durability::AfterPersist`] when everything handed out by step 2, in this turn and before, is durable;
-/// 4. [`poll_committed`](Raft::poll_committed) until `None`, or as much as the state machine takes;
-/// 5. [`poll_fetch`](Raft::poll_fetch) until `None`: what must be read from disk. Never anything while all entries are in
-///    memory, that is unless it was started with [paged](Restored::paged) ones or told to [`evict`](Raft::evict).
+/// 1. Pass any number of inputs (`handle_*`) and commands ([`propose`](Raft::propose), [`beat`](Raft::beat), ...).
+/// 2. Call [`poll_persist`](Raft::poll_persist) until it returns `None` or the batch is full, and start writing the results.
+/// 3. Call [`poll_message`](Raft::poll_message) until it returns `None`. Messages marked [`Durability::Now`] may be sent
+///    immediately. Messages marked [`Durability::AfterPersist`] must wait until everything from step 2, in this turn and in
+///    earlier turns, is durable.
+/// 4. Call [`poll_committed`](Raft::poll_committed) until it returns `None` or the state machine can accept no more entries.
+/// 5. Call [`poll_fetch`](Raft::poll_fetch) until it returns `None`, and read those entries from disk. There are no fetches
+///    unless the replica was opened with [paged](Restored::paged) entries or the caller has used [`evict`](Raft::evict).
 ///
-/// When what a `poll_persist` handed out is durable, the caller says so with
-/// [`handle_persisted`](Raft::handle_persisted), which is an input of a later turn. Writes may be many at a time; they
-/// are reported in the order of the polls, and a failed one never. Messages may be lost, doubled and reordered.
+/// When a write from `poll_persist` is durable, the caller reports that with [`handle_persisted`](Raft::handle_persisted) in a
+/// later turn. Several writes may be in flight. They must be reported in the order in which they were polled, and a failed write
+/// must never be reported. Messages may be lost, duplicated and reordered.
 ///
 /// [`Durability::Now`]: crate::Durability::Now
 /// [`Durability::AfterPersist`]: crate::Durability::AfterPersist
@@ -91,71 +92,72 @@ use bytes::Bytes;
 pub struct Raft {
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
-    /// The members, by the last entry of the log that says so, committed or not (Raft thesis, section 4.1).
+    /// The latest configuration in the log, whether or not it is committed (Raft thesis, section 4.1).
     pub(crate) configuration: Arc<Configuration>,
     /// Index of that entry.
     pub(crate) configuration_index: LogIndex,
     pub(crate) settings: Arc<Settings>,
     pub(crate) log: Log,
     pub(crate) term: Term,
-    /// Whom it voted for in `term`; nobody is zero.
+    /// The candidate that this replica voted for in `term`, or zero.
     pub(crate) vote: ReplicaId,
     pub(crate) state: State,
-    /// Who leads `term`, if known; nobody has id zero. Its node is that of the configuration, unless it is a leader that
-    /// this replica doesn't know as a member ([`Rare::outsider`]).
+    /// The leader of `term`, or zero if it is unknown. Its node is found in the configuration or, if the leader is not a member
+    /// of that configuration, in [`Rare::outsider`].
     pub(crate) leader: ReplicaId,
     /// Invariant: everything up to here is committed, and in this log.
     pub(crate) commit: LogIndex,
-    /// What was handed out to be applied. Invariant: at most `commit`, and at most what is durable here.
+    /// The last index that was handed out to be applied. Invariant: it exceeds neither `commit` nor the durable index.
     pub(crate) applied: LogIndex,
     pub(crate) deadline: Instant,
-    /// Until then this replica helps to elect nobody, itself neither: it promised that to a leader, or may have done so
-    /// before it was started.
+    /// Until this time, the replica does not help to elect any leader, including itself. It promised that to a leader, or may
+    /// have done so before it restarted.
     pub(crate) promise: Instant,
     pub(crate) random: Random,
     pub(crate) rare: Option<Box<Rare>>,
-    /// This replica's seat in the configuration, if it has one.
+    /// This replica's index in the configuration's members, if it is a member.
     pub(crate) seat: Option<u8>,
-    /// Of two with equal logs the one with the higher should lead.
+    /// If two replicas have equal logs, the replica with the higher priority should lead.
     pub(crate) priority: u8,
     pub(crate) flags: Flags,
 }
 
-/// What few replicas have at a time. Kept apart, so that an idle one is small.
+/// State that few replicas need at any one time. It is allocated separately to keep idle replicas small.
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
-    /// Answers owed to others than this term's leader, or refusing it. Of each kind at most one a peer.
+    /// Queued replies, other than acknowledgements to the current leader. There is at most one of each kind per peer.
     pub(crate) answers: Vec<OwedAnswer>,
-    /// Configurations before the current one, oldest first, with the indexes of their entries: from the one that is in
-    /// force at the log's base. A truncation goes back to one of them.
+    /// The earlier configurations with their indexes, oldest first, starting with the configuration in force at the log's base. A
+    /// truncation reverts to one of them.
     pub(crate) former: Vec<(LogIndex, Arc<Configuration>)>,
-    /// A leadership being given away.
+    /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
-    /// Members that asked this leader what they may read, and wait for it to be sure that it leads.
+    /// Read index requests from members, which wait until this leader has confirmed its leadership.
     pub(crate) asked: Vec<Asked>,
-    /// What this follower asked its leader.
+    /// This follower's read index requests to its leader.
     pub(crate) asking: Option<Asking>,
-    /// What to begin with as leader: an operator's word.
+    /// The configuration that an operator forced. The replica appends it as its first entry when it becomes the leader.
     pub(crate) forced: Option<Configuration>,
-    /// The leader, if it is no member by the configuration here.
+    /// The leader, if it is not a member of this replica's configuration.
     pub(crate) outsider: Option<Member>,
     /// Voters that are still to be asked whether this replica is a member, by seat.
     pub(crate) unsure: u32,
-    /// Entries asked for that are on disk alone, at most one piece for each purpose.
+    /// Fetches of entries that are only on disk, at most one per purpose.
     pub(crate) pages: Vec<Page>,
-    /// What a learner must have that waits for a vote of this leader: what was committed when it last looked. Zero: all that is.
+    /// The index that a learner must reach to be promoted: the commit index at this leader's last quorum check. Zero means the
+    /// current commit index.
     pub(crate) enough: LogIndex,
-    /// Uncommitted entries that this leader left to the disk: up to where, and their bytes, which still count as uncommitted.
+    /// The last index and the size of the uncommitted entries that this leader evicted. Their bytes still count as uncommitted.
     pub(crate) left: (LogIndex, usize),
     /// No entry after this index is handed out to be applied.
     pub(crate) apply_limit: Option<LogIndex>,
-    /// What it may not do, because its disk lost something.
+    /// The restriction that applies because the disk lost data.
     pub(crate) limit: DiskLoss,
-    /// The limit has ended, by what the log has up to here, and that is still to be made durable.
+    /// Set while the end of a restriction is not persisted yet. The log up to this index ended the restriction.
     pub(crate) lifted: Option<LogIndex>,
 }
 
-/// What a replica is, with what only that role needs.
+/// A replica's role, with the state that only that role needs.
 #[derive(Debug)]
 pub(crate) enum State {
     Follower(Following),
@@ -164,21 +166,21 @@ pub(crate) enum State {
     Leader(Box<Leadership>),
 }
 
-/// What a follower owes its leader.
+/// The acknowledgements that a follower owes its leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Following {
-    /// The highest index that this term's leader's appends verified. Many appends, one answer.
+    /// The highest index that the current leader's appends have verified. One reply acknowledges many appends.
     pub(crate) accepted: LogIndex,
-    /// The last heartbeat that is to be answered.
+    /// The send time of the latest heartbeat to acknowledge.
     pub(crate) heartbeat: Instant,
 }
 
-/// A campaign, by seats.
+/// The state of a campaign, as bit masks by seat.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ballot {
-    /// Who (pre-)granted its vote.
+    /// The members that granted their vote or pre-vote.
     pub(crate) granted: u32,
-    /// Who is still to be asked.
+    /// The voters that have not been sent a request yet.
     pub(crate) requests: u32,
 }
 
@@ -187,29 +189,30 @@ pub(crate) const NOBODY: ReplicaId = ReplicaId(0);
 /// Why a command was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This replica doesn't lead.
+    /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
     /// Too many bytes are uncommitted ([`Settings::uncommitted_bytes_max`]).
     #[error("too many uncommitted bytes (uncommitted_bytes_max)")]
     Uncommitted,
-    /// The leadership is being given away; ask again soon.
+    /// A leadership transfer is in progress. Retry soon.
     #[error("the leadership is being transferred to replica {to}")]
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: ReplicaId,
     },
 }
 
 impl Raft {
-    /// Opens a replica with what its disk held. `seed` decides its election time-outs and names its read requests: it
-    /// must differ between replicas and between starts.
+    /// Opens a replica from its recovered state. `seed` determines the election timeouts and the ids of read requests. It must
+    /// differ between replicas and between restarts.
     ///
     /// # Errors
-    /// If a setting can't be, or what was read is no log that this crate wrote.
+    ///
+    /// Returns an error if a setting is invalid, or if the recovered state is not a state that this crate could have persisted.
     pub fn new(
         group: GroupId,
         replica: ReplicaId,
@@ -234,11 +237,11 @@ impl Raft {
             vote: hard_state.vote.unwrap_or_default(),
             state: State::Follower(Following::default()),
             leader: NOBODY,
-            // The commit index costs no write of its own: what was applied was committed, the rest is learnt again.
+            // The commit index is not persisted. Applied entries are known to be committed, and the rest is learned again.
             commit: applied,
             applied,
             deadline: Instant::NEVER,
-            // A promise given before the start binds after it.
+            // A promise that was made before the restart still binds the replica.
             promise: if promised_for.is_zero() || planted(Bug::PromiseForgotten) {
                 Instant(0)
             } else {
@@ -254,7 +257,7 @@ impl Raft {
         }
         if let Some(machine) = machine.filter(|machine| !raft.log.contains(machine.position)) {
             if machine.position.term > raft.term {
-                // A snapshot whose leader's term got lost with it: nothing was said in that term.
+                // The snapshot was installed, but a crash lost its leader's term. The replica has sent nothing in that term.
                 raft.enter_term(machine.position.term);
             }
             raft.begin_after(machine);
@@ -265,17 +268,18 @@ impl Raft {
             raft.lift_by_append(now, raft.log.base().index);
         }
         if limit == DiskLoss::Amnesia {
-            // It says nothing any more, not even to its disk.
+            // A replica with amnesia produces no output, not even disk writes.
             raft.flags = Flags::default();
         }
         raft.reset_deadline(now);
         Ok(raft)
     }
 
-    /// Takes a message from a peer, which came from the node `from`.
+    /// Handles a message that a peer sent from the node `from`.
     ///
     /// # Errors
-    /// A message that no correct replica of this group sends to this one is refused and changes nothing.
+    ///
+    /// Returns an error, and changes nothing, if no correct replica of this group could have sent the message to this replica.
     pub fn handle_message(&mut self, now: Instant, from: Sender, message: Message<'_>) -> Result<(), MessageError> {
         if self.limit() == DiskLoss::Amnesia {
             let asks = matches!(message.body, Body::PreVote { .. } | Body::Vote { .. });
@@ -286,11 +290,11 @@ impl Raft {
         self.check(from, &message)?;
         let peer = Member { replica: message.from, node: from.node };
         if message.body.is_for_leaders() && self.configuration.member_index(peer.replica).is_none() {
-            // Who is no member any more has nothing to answer, and its term is nobody's.
+            // Ignore responses and read requests from a non-member, and do not adopt its term.
             return Ok(());
         }
         match message.body {
-            // Pre-votes carry a term that nobody is in yet, so they stay out of the rules for terms.
+            // Pre-votes carry a term that has not started yet, so the usual term rules do not apply to them.
             Body::PreVote { last, priority } => self.handle_pre_vote(now, peer, message.term, last, priority),
             Body::PreVoteAnswer { granted: true } => self.handle_pre_vote_granted(now, peer, message.term),
             Body::NotMember { index } if peer.replica == self.leader => self.handle_removal(index),
@@ -305,11 +309,11 @@ impl Raft {
                 self.count_vote(peer.replica);
             }
             _ if message.term < self.term => self.answer_stale(peer, &message.body),
-            // Not even its term is taken: that alone would depose the leader (Raft thesis, section 4.2.3).
+            // Do not even adopt the term, because that alone would depose the leader (Raft thesis, section 4.2.3).
             Body::Vote { transfer: false, .. }
                 if message.term > self.term && self.is_loyal(now) && !planted(Bug::Disturbance) => {}
             _ => {
-                // A higher term ends whatever this replica was (Raft paper, section 5.1).
+                // A higher term turns every role into a follower (Raft paper, section 5.1).
                 if message.term > self.term {
                     self.enter_term(message.term);
                     self.become_follower(now);
@@ -320,7 +324,8 @@ impl Raft {
         Ok(())
     }
 
-    /// The deadline passed: who follows campaigns, who leads looks whether it is still heard. Harmless when early.
+    /// Handles an expired deadline. A follower or candidate campaigns, and a leader checks that it is still in contact with a
+    /// majority. An early call has no effect.
     pub fn handle_deadline(&mut self, now: Instant) {
         if now < self.deadline {
             return;
@@ -335,8 +340,8 @@ impl Raft {
         }
     }
 
-    /// What was handed out with `receipt`, and everything before it, is durable. Own vote and own match count from here
-    /// on, not earlier (Raft thesis, section 10.2.1).
+    /// Reports that the write with this `receipt`, and every earlier write, is durable. Only now do the replica's own vote and
+    /// its own entries count towards a majority (Raft thesis, section 10.2.1).
     pub fn handle_persisted(&mut self, receipt: Receipt) {
         let durable_grew = self.log.persisted(receipt.generation, receipt.index);
         if matches!(self.state, State::Candidate(_)) && receipt.hard == self.hard_state() {
@@ -348,28 +353,29 @@ impl Raft {
         }
     }
 
-    /// The link to the node of `replica` was lost: what was on its way may never arrive, so one append at a time goes
-    /// there until one is answered. Only a leader cares.
+    /// Reports that the connection to the node of `replica` was lost. Appends in flight may never arrive, so the leader sends one
+    /// append at a time until one is accepted. Has no effect unless this replica is the leader.
     pub fn handle_unreachable(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.lost();
         }
     }
 
-    /// A link to the node of `replica` stands again: if it lacks entries it is sent an append now, not after the beats
-    /// that would notice its silence. Only a leader cares.
+    /// Reports that the node of `replica` is connected again. If that peer lacks entries, the leader sends an append now instead
+    /// of waiting for heartbeats to detect the gap. Has no effect unless this replica is the leader.
     pub fn handle_reachable(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.found();
         }
     }
 
-    /// Appends a command to the log of the leader. It is committed when
-    /// [`poll_committed`](Raft::poll_committed) hands out an entry of that very position; another entry at that index
-    /// means that it never will be.
+    /// Appends a command to the leader's log. The command is committed when [`poll_committed`](Raft::poll_committed) returns an
+    /// entry with the returned position. If it returns a different entry at that index, the command will never be committed.
     ///
     /// # Errors
-    /// If this replica doesn't lead, gives its leadership away, or too much is uncommitted; nothing is appended then.
+    ///
+    /// Returns an error if this replica is not the leader, is transferring its leadership, or has too many uncommitted bytes.
+    /// Nothing is appended in that case.
     pub fn propose(&mut self, data: Bytes) -> Result<LogPosition, ProposeError> {
         let State::Leader(leadership) = &self.state else {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -389,7 +395,7 @@ impl Raft {
 }
 
 impl Raft {
-    /// A message of this replica's own term.
+    /// Dispatches a message from this replica's current term.
     fn handle_in_term(&mut self, now: Instant, peer: Member, keeps_promises: bool, body: Body<'_>) {
         match body {
             Body::Vote { last, transfer } => self.handle_vote(now, peer, last, transfer),
@@ -423,7 +429,8 @@ impl Raft {
             }
             Body::ReadRequest { id } => self.handle_read_request(now, peer, id),
             Body::ReadAnswer { id, index } => self.handle_read_answer(id, index),
-            // A refusal; if its term was higher, it has already done its work. The others never come here.
+            // A rejected pre-vote matters only for its term, which the caller has already handled. The other two kinds never get
+            // here.
             Body::PreVoteAnswer { .. } | Body::PreVote { .. } | Body::NotMember { .. } => {}
         }
     }
@@ -432,19 +439,19 @@ impl Raft {
         HardState { term: self.term, vote: (self.vote.0 != 0).then_some(self.vote) }
     }
 
-    /// Who leads this term; nobody has id zero.
+    /// Returns the leader of the current term. Its ids are zero if there is no known leader.
     pub(crate) fn leading(&self) -> Member {
         let node = self.configuration.node_of(self.leader);
         let outsider = || self.rare.as_ref().and_then(|rare| rare.outsider).unwrap_or_default();
         node.map_or_else(outsider, |node| Member { replica: self.leader, node })
     }
 
-    /// What is seldom needed, made at need.
+    /// Returns the rarely used state, and allocates it if necessary.
     pub(crate) fn rare(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
     }
 
-    /// Gives the memory back that nothing needs any more.
+    /// Frees the rarely used state if it is empty.
     pub(crate) fn tidy(&mut self) {
         self.rare.take_if(|rare| rare.is_empty());
     }

@@ -1,10 +1,10 @@
-//! A small generator of pseudo-random numbers for election time-outs and the names of read requests. Its seed is an
-//! input: equal seeds, equal runs.
+//! A small pseudo-random number generator for election timeouts and read request ids. The seed is an input, so runs are
+//! reproducible.
 
 use core::time::Duration;
 
-/// A Weyl sequence and a mixing function. Four bytes of state, since every replica has one; far from cryptographic, which
-/// nobody needs here.
+/// A Weyl sequence and a mixing function. The state has only four bytes, because every replica has a generator. It is not
+/// cryptographically secure, and does not need to be.
 #[derive(Debug)]
 pub(crate) struct Random(u32);
 

@@ -1,16 +1,16 @@
-//! Reads that are no older than their request, without a write (Raft thesis, section 6.4): by read index, on the leader or
-//! through it, and by lease.
+//! Linearizable reads without a log write (Raft thesis, section 6.4). A read uses either a lease or a read index, which a
+//! follower requests from its leader.
 //!
-//! A read index is confirmed only by heartbeats that were sent after the request came: an acknowledgement from before,
-//! late or doubled, says nothing about who leads now (etcd-io/raft#397). Nothing is kept here for a reader on the
-//! leader: its ticket names the round of heartbeats that must be acknowledged.
+//! Only heartbeats that were sent after a request arrived can confirm its read index. A delayed or duplicated acknowledgement of
+//! an earlier heartbeat does not prove current leadership (etcd-io/raft#397). The leader stores nothing for a local read, because
+//! the ticket identifies the heartbeat round that must be acknowledged.
 
 use crate::output::OwedAnswer;
 use crate::planted::{Bug, planted};
 use crate::raft::{NOBODY, Raft, State, leader_hint};
 use crate::types::{Instant, LogIndex, Member, Term};
 
-/// A read that waits to know its index. Ask [`Raft::read_state`] after every turn.
+/// A read that is waiting for its read index. Call [`Raft::read_state`] after every turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadTicket {
     term: Term,
@@ -19,61 +19,61 @@ pub struct ReadTicket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wants {
-    /// On the leader: the round, or a later one, is acknowledged by a majority.
+    /// On the leader: a majority must acknowledge this round or a later round.
     Round { round: Instant, index: LogIndex },
-    /// On a follower: the leader's answer to this request, or a later one.
+    /// On a follower: the leader must respond to this request or a later request.
     Request { id: u64 },
 }
 
-/// How far a read is.
+/// The state of a pending read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadState {
     /// Not confirmed yet.
     Waiting,
-    /// A state machine that has applied this index serves the read.
+    /// The read can be served once the state machine has applied this index.
     Ready(LogIndex),
-    /// The leader changed or could not tell; ask again.
+    /// The leader changed or could not provide an index. Retry the read.
     Lost,
 }
 
-/// Why a read can't be served here and now.
+/// The reason why this replica cannot serve a read now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This replica doesn't lead, and knows nobody to ask.
+    /// This replica is not the leader. For a read index, it also has no known leader to ask.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
-    /// This leader has committed nothing in its term yet, so it can't tell what is committed; ask again soon.
+    /// The leader has not committed an entry in its term yet, so its commit index may be outdated. Retry soon.
     #[error("the leader has not committed an entry in its term yet; try again soon")]
     NoCommitYet,
     /// Leases are off ([`Settings::leases`](crate::Settings::leases)).
     #[error("leases are disabled")]
     LeasesOff,
-    /// No majority has promised, lately and durably, to elect nobody else; or the leadership was being given away.
+    /// No majority has recently made a durable promise not to elect another leader, or a leadership transfer has ended the lease.
     #[error("the leader currently holds no lease")]
     NoLease,
 }
 
-/// A follower's conversation with its leader about reads: one request at a time, in which many readers share.
+/// A follower's read index requests to its leader. One request is in flight at a time, and many readers share it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asking {
-    /// The last request, answered or not.
+    /// The id of the latest request, whether or not it has a response.
     id: u64,
-    /// It has no answer yet.
+    /// The request has no response yet.
     pub(crate) open: bool,
-    /// It is to be sent, for the first time or again.
+    /// The request must be sent or resent.
     pub(crate) owed: bool,
-    /// It was sent before; who comes now needs the next.
+    /// The request has been sent, so a new reader must wait for the next request.
     sent: bool,
-    /// Readers wait for the next.
+    /// Readers are waiting for the next request.
     more: bool,
-    /// The last answer.
+    /// The id and the result of the latest response.
     answer: Option<(u64, Option<LogIndex>)>,
 }
 
-/// A member that asked this leader.
+/// A member's read index request that this leader has yet to confirm.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     to: Member,
@@ -83,11 +83,12 @@ pub(crate) struct Asked {
 }
 
 impl Raft {
-    /// Asks for an index that holds everything committed before now. On the leader it takes one round of heartbeats, in
-    /// which all readers of a turn share; on a follower one more message each way.
+    /// Requests a read index that covers every entry committed before this call. On the leader, this takes one heartbeat round,
+    /// which all readers of a turn share. On a follower, it also takes a round trip to the leader.
     ///
     /// # Errors
-    /// If no leader is known, or the leader has yet to commit in its term.
+    ///
+    /// Returns an error if there is no known leader, or if this replica is a leader that has not committed an entry in its term.
     pub fn read_index(&mut self, now: Instant) -> Result<ReadTicket, ReadError> {
         let term = self.term;
         if matches!(self.state, State::Leader(_)) {
@@ -97,7 +98,7 @@ impl Raft {
         if self.leader == NOBODY {
             return Err(ReadError::NotLeader { leader: None });
         }
-        // A replica that starts again does so at another moment, and names its requests otherwise.
+        // Mix in the time, so that a restarted replica uses different request ids.
         let first = now.0.rotate_left(32) ^ u64::from(self.random.next());
         let asking = self.rare().asking.get_or_insert(Asking {
             id: first,
@@ -110,7 +111,7 @@ impl Raft {
         Ok(ReadTicket { term, wants: Wants::Request { id: asking.join() } })
     }
 
-    /// How far a read is.
+    /// Returns the state of a pending read.
     #[must_use]
     pub fn read_state(&self, ticket: &ReadTicket) -> ReadState {
         if ticket.term != self.term {
@@ -131,11 +132,12 @@ impl Raft {
         }
     }
 
-    /// The index that a read needs now, on the strength of the followers' promises alone: no message, no wait. As safe
-    /// as [`Settings::clock_drift_max_ppm`](crate::Settings::clock_drift_max_ppm) is true.
+    /// Returns a read index immediately, based on the leader's lease and without any message. This is safe only if no clock
+    /// drifts by more than [`Settings::clock_drift_max_ppm`](crate::Settings::clock_drift_max_ppm).
     ///
     /// # Errors
-    /// If this replica doesn't lead, has yet to commit in its term, or holds no lease.
+    ///
+    /// Returns an error if this replica is not the leader, has not committed an entry in its term, or holds no lease.
     pub fn lease_read(&self, now: Instant) -> Result<LogIndex, ReadError> {
         if !matches!(self.state, State::Leader(_)) {
             return Err(ReadError::NotLeader { leader: self.leader() });
@@ -149,7 +151,7 @@ impl Raft {
         if self.holds_lease(now) { Ok(self.commit) } else { Err(ReadError::NoLease) }
     }
 
-    /// A member wants to know what it may read.
+    /// Handles a member's request for a read index.
     pub(crate) fn handle_read_request(&mut self, now: Instant, peer: Member, id: u64) {
         let known = |asked: &&Asked| asked.to == peer && asked.id == id;
         if self.rare.as_ref().is_some_and(|rare| rare.asked.iter().any(|asked| known(&asked))) {
@@ -166,7 +168,7 @@ impl Raft {
         }
     }
 
-    /// The leader's answer.
+    /// Handles the leader's response to a read index request.
     pub(crate) fn handle_read_answer(&mut self, id: u64, index: Option<LogIndex>) {
         if let Some(asking) = self.rare.as_mut().and_then(|rare| rare.asking.as_mut())
             && asking.open
@@ -176,13 +178,14 @@ impl Raft {
         }
     }
 
-    /// The leader lives, and the question may have been lost.
+    /// Resends the open request, which may have been lost. Called when the leader is known to be alive. Returns whether there is
+    /// an open request.
     pub(crate) fn ask_again(&mut self) -> bool {
         let asking = self.rare.as_mut().and_then(|rare| rare.asking.as_mut()).filter(|asking| asking.open);
         asking.map(|asking| asking.owed = true).is_some()
     }
 
-    /// Answers those whose round was acknowledged.
+    /// Responds to the requests whose heartbeat round a majority has acknowledged.
     pub(crate) fn answer_asked(&mut self) {
         if self.rare.as_ref().is_none_or(|rare| rare.asked.is_empty()) {
             return;
@@ -209,7 +212,7 @@ impl Raft {
         Some(asking.id)
     }
 
-    /// The commit index, and a round of heartbeats that leaves after this and shows that it was the latest.
+    /// Returns the commit index, and the heartbeat round that will confirm it. That round is sent after this call.
     fn confirm(&mut self, now: Instant) -> Result<(Instant, LogIndex), ReadError> {
         if !self.knows_commit() {
             return Err(match self.state {
@@ -221,8 +224,9 @@ impl Raft {
         let State::Leader(leadership) = &mut self.state else {
             return Err(ReadError::NotLeader { leader: self.leader() });
         };
-        // A round of which nothing has left yet will leave after this request. But its name must not be older than the request:
-        // a beat that spoke for the group since the round began would confirm it, and may have left before.
+        // The read can join a round that is still entirely unsent, because that round leaves after the request. However, the
+        // round's timestamp must not be older than the request. Otherwise, a coalesced heartbeat that was sent between the two
+        // could confirm the read.
         let joins = leadership.round_unsent && (leadership.round >= now || planted(Bug::ReadJoinsEarlier));
         if !joins && !planted(Bug::ReadByOldRound) {
             leadership.start_round(now);
@@ -232,7 +236,7 @@ impl Raft {
 }
 
 impl Asking {
-    /// The request that a reader who comes now waits for.
+    /// Returns the id of the request that a new reader must wait for.
     fn join(&mut self) -> u64 {
         if self.open && self.sent {
             self.more = true;
@@ -258,11 +262,11 @@ impl Asking {
     }
 
     fn state(&self, id: u64) -> ReadState {
-        // Ids of one conversation follow each other, and may wrap round.
+        // The ids of one `Asking` are consecutive, and may wrap around.
         let reaches = |last: u64| last.wrapping_sub(id) < u64::MAX / 2;
         match self.answer {
             Some((answered, index)) if reaches(answered) => index.map_or(ReadState::Lost, ReadState::Ready),
-            // The next request is the last that anybody waits for; beyond is what an earlier conversation asked.
+            // No reader waits for an id after the next request. Such an id belongs to an earlier `Asking`.
             _ if reaches(self.id.wrapping_add(1)) => ReadState::Waiting,
             _ => ReadState::Lost,
         }
@@ -274,18 +278,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_of_another_conversation_is_lost_or_served_but_never_waits() {
+    fn read_from_an_earlier_request_sequence_never_waits() {
         let fresh = Asking { id: u64::MAX - 1, open: false, owed: false, sent: false, more: false, answer: None };
         let mut asking = fresh;
         let first = asking.join();
         assert_eq!((first, asking.join(), asking.state(first)), (u64::MAX, first, ReadState::Waiting));
         asking.sent = true;
         let second = asking.join();
-        assert_eq!((second, asking.state(second)), (0, ReadState::Waiting), "names wrap round");
-        assert_eq!(asking.state(1), ReadState::Lost, "nobody asks that here");
+        assert_eq!((second, asking.state(second)), (0, ReadState::Waiting), "ids wrap around");
+        assert_eq!(asking.state(1), ReadState::Lost, "this id was never issued");
         asking.take(Some(LogIndex(7)));
         assert_eq!((asking.state(first), asking.state(second)), (ReadState::Ready(LogIndex(7)), ReadState::Waiting));
-        assert_eq!(asking.state(first.wrapping_sub(9)), ReadState::Ready(LogIndex(7)), "what began before is served");
+        assert_eq!(asking.state(first.wrapping_sub(9)), ReadState::Ready(LogIndex(7)), "an earlier read is served");
         asking.take(None);
         assert_eq!((asking.state(second), asking.state(9)), (ReadState::Lost, ReadState::Lost));
     }

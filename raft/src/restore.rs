@@ -1,4 +1,4 @@
-//! What a replica is opened with. A disk's word is checked before anything relies on it.
+//! The recovered state that a replica is opened with. State from disk is validated before anything relies on it.
 
 use crate::codec::ConfigurationEntry;
 use crate::configuration::Configuration;
@@ -9,41 +9,45 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// What a replica's disk held when it was opened.
+/// The state that was recovered from a replica's disk.
 #[derive(Clone, Debug)]
 pub struct Restored {
     /// Term and vote.
     pub hard_state: HardState,
-    /// What the log goes on from.
+    /// The position and configuration that precede the log's first entry.
     pub base: Base,
-    /// The entries after the base that are not read, as far as they must be known.
+    /// The metadata of the entries after the base that stay on disk.
     pub paged: Paged,
     /// All entries after the paged ones.
     pub entries: Vec<Entry>,
-    /// What the state machine already holds; at or above the base. Not looked at if `machine` is known.
+    /// The state machine's applied index, which is at or above the base. Ignored if `machine` is set.
     pub applied: LogIndex,
-    /// Where a state machine with a disk of its own is. It may be ahead of the log, or at an entry that the log has lost:
-    /// then the log goes on from there, and the first [`poll_persist`](crate::Raft::poll_persist) says so. A snapshot that
-    /// was installed when the node went down leaves it so, perhaps with a term above that of the hard state. To be known
-    /// of every such machine with a [`DiskLoss::Bound`]: the entry at its index may be another than that in the log.
+    /// The position of a state machine that has its own storage.
+    ///
+    /// The position may be ahead of the log, or at an entry that the log has lost. The log then continues from that position, and
+    /// the first [`poll_persist`](crate::Raft::poll_persist) returns the new base. This happens if the node crashed while it
+    /// installed a snapshot, and the position's term may then be higher than the term in the hard state.
+    ///
+    /// With a [`DiskLoss::Bound`], this field is required for such a state machine, because the entry that it applied may differ
+    /// from the log's entry at that index.
     pub machine: Option<Base>,
-    /// What the replica may not do, because its disk lost something.
+    /// The restriction that applies because the replica's disk lost data.
     pub limit: DiskLoss,
-    /// For how long from now the replica keeps promises that it may have given before
-    /// ([`Settings::promise_after_restart`](crate::Settings::promise_after_restart) of the settings it had then); zero
-    /// if none of its answers could have been counted for a lease.
+    /// How long from now the replica must keep the promises that it may have made before the restart. Use
+    /// [`Settings::promise_after_restart`](crate::Settings::promise_after_restart) of its previous settings, or zero if none of
+    /// its responses can have counted for a lease.
     pub promised_for: Duration,
 }
 
-/// Entries that stay on disk until somebody needs them ([`Raft::poll_fetch`](crate::Raft::poll_fetch)). By default there
-/// are none.
+/// Entries that stay on disk until they are needed ([`Raft::poll_fetch`](crate::Raft::poll_fetch)). By default there are none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Paged {
-    /// Index of the last one; of no meaning if there are none.
+    /// The index of the last paged entry. Ignored if there are no paged entries.
     pub last: LogIndex,
-    /// The first position of each term, rising; the first is that of the entry after the base. Empty if there are none.
+    /// The first position of each term, in ascending order, starting with the entry after the base. Empty if there are no paged
+    /// entries.
     pub terms: Vec<LogPosition>,
-    /// The members that those of kind [`Configuration`](EntryKind::Configuration) brought, by index, rising.
+    /// The paged entries of kind [`Configuration`](EntryKind::Configuration), in ascending index order.
     pub configurations: Vec<(LogIndex, Configuration)>,
 }
 
@@ -173,7 +177,7 @@ pub enum RestoreError {
 }
 
 impl Restored {
-    /// Whether this is a log that this crate could have had persisted; the configurations in its entries.
+    /// Checks that this crate could have persisted this state. Returns the configurations in `entries`.
     pub(crate) fn check(&self) -> Result<Vec<(LogIndex, Configuration)>, RestoreError> {
         let current = self.hard_state.term;
         if current > Term::MAX {
@@ -215,7 +219,7 @@ impl Restored {
 }
 
 impl Restored {
-    /// Checks where the state machine is, by a log that ends at `last`.
+    /// Checks the state machine's applied index against a log that ends at `last`.
     fn check_applied(&self, last: LogIndex) -> Result<(), RestoreError> {
         let base = self.base.position.index;
         let (applied, most) = match &self.machine {
@@ -242,13 +246,13 @@ impl Base {
     }
 }
 
-/// Only the beginning of a log has term zero, and none has entries of a later term than its replica's.
+/// Checks that only index zero has term zero, and that the position's term is not higher than the replica's term.
 fn is_valid(position: LogPosition, current: Term) -> bool {
     (position.index.0 == 0) == (position.term.0 == 0) && position.term <= current && position.index <= LogIndex::MAX
 }
 
 impl Paged {
-    /// Checks the paged part; says where it ends.
+    /// Validates the paged entries and returns their last position.
     fn check(&self, base: LogPosition, current: Term) -> Result<LogPosition, RestoreError> {
         let mut before = base;
         for (place, run) in self.terms.iter().enumerate() {

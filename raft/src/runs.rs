@@ -1,11 +1,12 @@
-//! The terms of entries that are on disk alone, as runs: so that the log can be compared with others without reading it.
+//! Stores the terms of the entries that are only on disk, run-length encoded, so that logs can be compared without a disk read.
 
 use crate::types::{LogIndex, LogPosition, Term};
 use alloc::vec::Vec;
 
-/// The terms of consecutive entries, of which there is at least one. Where they end, the log knows.
+/// The terms of one or more consecutive entries. The log knows the index of the last entry.
 ///
-/// Invariant: terms never go down; `later` begin after the first entry, and their indexes and terms rise.
+/// Invariant: terms never decrease. The positions in `later` are after the first entry, and their indexes and terms strictly
+/// increase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Runs {
     /// The position before the first entry.
@@ -17,7 +18,7 @@ pub(crate) struct Runs {
 }
 
 impl Runs {
-    /// Those that begin at `runs`, of which the first is the one after `base`.
+    /// Creates the runs from the first position of each term. The first position must directly follow `base`.
     pub(crate) fn new(base: LogPosition, runs: &[LogPosition]) -> Runs {
         assert_eq!(runs[0].index, base.index.next(), "entries are contiguous");
         Runs { base, first: runs[0].term, later: Vec::from(&runs[1..]) }
@@ -27,7 +28,7 @@ impl Runs {
         self.base
     }
 
-    /// Term of the entry at `index`, which is not beyond the end; also of the base, `None` below it.
+    /// Returns the term at `index`, which may be the base but must not be after the last entry. Returns `None` below the base.
     pub(crate) fn term(&self, index: LogIndex) -> Option<Term> {
         if index <= self.base.index {
             return (index == self.base.index).then_some(self.base.term);
@@ -36,7 +37,8 @@ impl Runs {
         Some(begun.checked_sub(1).map_or(self.first, |last| self.later[last].term))
     }
 
-    /// The highest index whose term is at most `term`, which the last entry's is above; that of the base if there is none.
+    /// Returns the highest index whose term is at most `term`, or the base's index if there is none. The last entry's term must
+    /// be higher than `term`.
     pub(crate) fn highest_at_most(&self, term: Term) -> LogIndex {
         if self.first > term {
             return self.base.index;
@@ -45,14 +47,14 @@ impl Runs {
         self.later[above].index.previous()
     }
 
-    /// Adds an entry after the last, whose term is `last`.
+    /// Appends an entry. `last` is the term of the previous entry.
     pub(crate) fn extend(&mut self, last: Term, entry: LogPosition) {
         if entry.term > last {
             self.later.push(entry);
         }
     }
 
-    /// Removes the entries from `first` on, which is after the base. Says whether none is left.
+    /// Removes the entries from `first` on, which must be after the base. Returns true if no entry remains.
     pub(crate) fn truncate(&mut self, first: LogIndex) -> bool {
         let kept = self.later.partition_point(|run| run.index < first);
         self.later.truncate(kept);
@@ -60,7 +62,7 @@ impl Runs {
         first == self.base.index.next()
     }
 
-    /// Forgets the entries up to `base`, which is one of them or the base, but not the last.
+    /// Forgets the entries up to `base`, which must be at or after the current base and before the last entry.
     pub(crate) fn compact(&mut self, base: LogPosition) {
         let first = base.index.next();
         self.first = self.term(first).expect("it is after the base");

@@ -1,28 +1,28 @@
-//! The limits and times of a group. One value serves all groups of a node, so a replica holds it by reference count.
+//! The limits and timeouts of a group. All groups of a node share one reference-counted value.
 
 use core::time::Duration;
 
-/// The limits and times of a group.
+/// The limits and timeouts of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// A follower campaigns at the earliest after this much silence, and refuses pre-votes until then.
+    /// Minimum time without contact from a leader before a follower campaigns. It also rejects pre-votes during this time.
     pub election_timeout_min: Duration,
-    /// A follower campaigns at the latest after this much silence. Well above the minimum, or votes split for ever
-    /// (Raft paper, section 5.2).
+    /// Maximum time without contact from a leader before a follower campaigns. Keep it well above the minimum, or split votes may
+    /// repeat indefinitely (Raft paper, section 5.2).
     pub election_timeout_max: Duration,
-    /// Most bytes ([`Entry::cost`](crate::Entry::cost)) of one append; a larger entry travels alone.
+    /// Maximum size of one append in bytes ([`Entry::cost`](crate::Entry::cost)). A larger entry is sent in a separate append.
     pub append_bytes_max: usize,
-    /// Most appends on their way to one peer.
+    /// Maximum number of appends in flight to one peer.
     pub inflight_appends_max: usize,
-    /// No further append goes to a peer while this many bytes are on their way to it.
+    /// The leader sends no further append to a peer while this many bytes are in flight to it.
     pub inflight_bytes_max: usize,
-    /// Most bytes of entries above the commit index; a proposal beyond is refused. An entry that alone is larger is
-    /// taken when nothing else is uncommitted.
+    /// Maximum size in bytes of the uncommitted entries. A proposal that would exceed it is rejected, unless no other entry is
+    /// uncommitted.
     pub uncommitted_bytes_max: usize,
     /// Whether a leader may serve reads on its followers' promises alone ([`Raft::lease_read`](crate::Raft::lease_read)).
     /// Safe only while no clock drifts by more than `clock_drift_max_ppm`.
     pub leases: bool,
-    /// How far any clock of the group may run fast or slow against true time, in millionths. Leases are shorter by it.
+    /// Maximum rate at which any clock in the group may run fast or slow, in parts per million. Leases are shortened accordingly.
     pub clock_drift_max_ppm: u32,
 }
 
@@ -86,7 +86,8 @@ impl Settings {
     /// Checks every field.
     ///
     /// # Errors
-    /// Names the first field that can't be.
+    ///
+    /// Returns an error for the first invalid field.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let (min, max) = (self.election_timeout_min, self.election_timeout_max);
         if min.is_zero() {
@@ -113,8 +114,8 @@ impl Settings {
         Ok(())
     }
 
-    /// How long a leader relies on a promise of [`Settings::election_timeout_min`], counted from before it was made: what
-    /// is left of it when the leader's clock is as slow and the follower's as fast as allowed.
+    /// Returns the duration of a lease, measured from when the heartbeat was sent. This is the followers' promise of
+    /// [`Settings::election_timeout_min`], shortened for the worst case of a slow leader clock and a fast follower clock.
     #[must_use]
     pub fn lease(&self) -> Duration {
         let ppm = u128::from(self.clock_drift_max_ppm);
@@ -122,8 +123,8 @@ impl Settings {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// How long a replica that starts again keeps the promises it may have made before: as long as any leader relies on
-    /// them, by a clock that may run fast.
+    /// Returns how long a restarted replica keeps the promises that it may have made before the restart. This covers the time for
+    /// which any leader relies on them, even if the replica's clock runs fast.
     #[must_use]
     pub fn promise_after_restart(&self) -> Duration {
         let ppm = u128::from(self.clock_drift_max_ppm);

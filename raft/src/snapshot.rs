@@ -1,8 +1,8 @@
-//! Compaction, and snapshots for peers that lack what it removed (Raft paper, section 7). The state travels apart; here
-//! only the log and the members are put right.
+//! Log compaction, and snapshots for peers that need compacted entries (Raft paper, section 7). The state is transferred
+//! separately. This module updates only the log and the configuration.
 //!
-//! It must never give up an entry that is not applied and durable, nor take a snapshot in the place of entries that this
-//! log has beyond it.
+//! It must never compact an entry that is not both applied and durable, and never let a snapshot discard matching entries that
+//! follow the snapshot's position.
 
 use crate::configuration::Configuration;
 use crate::flags::Flag;
@@ -12,10 +12,10 @@ use crate::restore::Base;
 use crate::types::{Instant, LogIndex, LogPosition, ReplicaId};
 use alloc::sync::Arc;
 
-/// Why the log is not compacted.
+/// The reason why the log cannot be compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
-    /// Only what was applied can be given up.
+    /// Only applied entries can be compacted.
     #[error("index {index} is above the applied index {applied}")]
     NotApplied {
         /// The index asked for.
@@ -23,7 +23,7 @@ pub enum CompactError {
         /// The applied index.
         applied: LogIndex,
     },
-    /// It was given up before.
+    /// The log has already been compacted past this index.
     #[error("index {index} is below the log's base {base}")]
     Compacted {
         /// The index asked for.
@@ -31,8 +31,8 @@ pub enum CompactError {
         /// The log's base.
         base: LogIndex,
     },
-    /// This replica joined the group and was sent its log from the beginning: who was a member then is in no entry. A
-    /// snapshot at that index could not tell.
+    /// The configuration at this index is unknown, so a snapshot could not record it. This replica joined the group later and
+    /// received the log from the start, but no entry contains the initial configuration.
     #[error(
         "the membership at index {index} is not known on this node; compact at or after the first membership \
          change"
@@ -44,11 +44,12 @@ pub enum CompactError {
 }
 
 impl Raft {
-    /// Forgets the entries up to `index`, whose effect the state machine holds durably. Peers that lack them will get a
+    /// Compacts the log up to `index`. The state machine must have made those entries durable. Peers that lack them will get a
     /// snapshot.
     ///
     /// # Errors
-    /// If that is not applied yet, or was given up before.
+    ///
+    /// Returns an error if `index` is not applied yet, is below the log's base, or has no known configuration.
     pub fn compact(&mut self, index: LogIndex) -> Result<(), CompactError> {
         let (applied, base) = (self.applied, self.log.base().index);
         if index > applied {
@@ -65,8 +66,8 @@ impl Raft {
         Ok(())
     }
 
-    /// What a log that begins after `index` goes on from; `None` if this log doesn't know that index, or not who was a member
-    /// then.
+    /// Returns the base of a log that starts after `index`. Returns `None` if the term or the configuration at that index is
+    /// unknown.
     #[must_use]
     pub fn base_at(&self, index: LogIndex) -> Option<Base> {
         let position = LogPosition { index, term: self.log.term(index)? };
@@ -75,17 +76,17 @@ impl Raft {
         known.then(|| Base { position, configuration: Arc::clone(configuration), configuration_index })
     }
 
-    /// A snapshot for `replica` did not get there, or was lost there in a crash before the protocol's own write was
-    /// durable. Only a leader cares; it tries again.
+    /// Reports that a snapshot did not reach `replica`, or that the replica lost it in a crash before the protocol's write was
+    /// durable. The leader tries again. Has no effect unless this replica is the leader.
     pub fn handle_snapshot_failed(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.snapshot_failed();
         }
     }
 
-    /// A replica that has joined, and knows no members, begins with a state that an operator gives to all members of a new
-    /// group alike, as others begin with an empty one. It is whole and durable here. Returns false, and changes nothing, if
-    /// this replica has a log or knows members.
+    /// Starts a joining replica from an imported state instead of an empty state. An operator gives the same state to every
+    /// member of a new group, and it must be complete and durable here. Returns false, and changes nothing, if this replica has a
+    /// log, knows any members, or has lost data.
     pub fn begin_with(&mut self, now: Instant, base: Base) -> bool {
         let is_new = self.configuration.is_empty() && self.log.last() == LogPosition::default();
         if !is_new || self.limit() != DiskLoss::None {
@@ -100,8 +101,8 @@ impl Raft {
         true
     }
 
-    /// The leader's state up to `last` is whole and durable here. The log goes on from it, unless it has that entry: then
-    /// everything is there already, and only known to be committed now.
+    /// Handles a snapshot up to `last`, which is complete and durable here. The snapshot replaces the log, unless the log
+    /// contains `last`. In that case, only the commit index advances.
     pub(crate) fn handle_snapshot(
         &mut self,
         now: Instant,
@@ -125,7 +126,7 @@ impl Raft {
         self.owe_accepted(last.index);
     }
 
-    /// The log goes on after a state that holds everything up to `base`, whatever it had.
+    /// Discards the whole log and continues after a state that includes everything up to `base`.
     pub(crate) fn begin_after(&mut self, base: Base) {
         self.log.reset(base.position);
         self.flags.raise(Flag::Reset);

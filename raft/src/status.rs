@@ -1,4 +1,4 @@
-//! What can be asked of a replica: nothing here changes anything.
+//! Read-only accessors for a replica's state.
 
 use crate::configuration::Configuration;
 use crate::flags::Flag;
@@ -8,7 +8,7 @@ use crate::raft::{NOBODY, Raft, State};
 use crate::types::{GroupId, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::sync::Arc;
 
-/// What a replica is in its group (Raft paper, section 5.1; the pre-candidate: Raft thesis, section 9.6).
+/// A replica's role in its group (Raft paper, section 5.1; for the pre-candidate, Raft thesis, section 9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Follows a leader, or waits for one.
@@ -24,18 +24,18 @@ pub enum Role {
 /// Another member, as far as the leader knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Who.
+    /// The peer's replica and node.
     pub member: Member,
-    /// It has everything up to here, durably.
+    /// The index up to which the peer's durable log matches the leader's log.
     pub matched: LogIndex,
-    /// When the last heartbeat that it acknowledged was sent; zero: none since this replica leads.
+    /// The send time of the last heartbeat that the peer acknowledged, or zero if it has acknowledged none from this leader.
     pub acked: Instant,
-    /// It lacks entries that the log no longer has, and gets a snapshot.
+    /// Whether the peer needs compacted entries and is being sent a snapshot.
     pub needs_snapshot: bool,
 }
 
 impl Raft {
-    /// How the other members fare, by seat; nobody unless this replica leads.
+    /// Returns the progress of the other members, in member order. It is empty unless this replica is the leader.
     pub fn peers(&self) -> impl Iterator<Item = Peer> + '_ {
         let leadership = match &self.state {
             State::Leader(leadership) => Some(leadership),
@@ -50,19 +50,19 @@ impl Raft {
         })
     }
 
-    /// Which group.
+    /// Returns the group id.
     #[must_use]
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// Which replica of it.
+    /// Returns the replica id.
     #[must_use]
     pub fn replica(&self) -> ReplicaId {
         self.replica
     }
 
-    /// What it is now.
+    /// Returns the current role.
     #[must_use]
     pub fn role(&self) -> Role {
         match self.state {
@@ -73,19 +73,19 @@ impl Raft {
         }
     }
 
-    /// Its term; perhaps not durable yet.
+    /// Returns the current term, which may not be durable yet.
     #[must_use]
     pub fn term(&self) -> Term {
         self.term
     }
 
-    /// Whom it voted for in its term; perhaps not durable yet.
+    /// Returns the vote in the current term, which may not be durable yet.
     #[must_use]
     pub fn vote(&self) -> Option<ReplicaId> {
         self.hard_state().vote
     }
 
-    /// Who leads its term, if it knows.
+    /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<Member> {
         (self.leader != NOBODY).then(|| self.leading())
@@ -110,7 +110,7 @@ impl Raft {
         self.applied
     }
 
-    /// Where its log ends; perhaps not durable yet.
+    /// Returns the log's last position, which may not be durable yet.
     #[must_use]
     pub fn last(&self) -> LogPosition {
         self.log.last()
@@ -122,14 +122,14 @@ impl Raft {
         self.log.durable()
     }
 
-    /// When it wants [`handle_deadline`](Raft::handle_deadline).
+    /// Returns the time at which to call [`handle_deadline`](Raft::handle_deadline).
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         (self.deadline != Instant::NEVER).then_some(self.deadline)
     }
 
-    /// Whether a member has told it that it is none any more: its removal is committed. A leader that speaks to it would end that, and
-    /// none does. Asked for again after a restart.
+    /// Returns whether a member has notified this replica that its removal is committed. Contact from a leader would clear this
+    /// state, but no leader contacts a removed replica. The state is not persisted, so the replica asks again after a restart.
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.flags.has(Flag::Quiet)
@@ -144,25 +144,26 @@ impl Raft {
         is_outside && self.replica <= self.configuration.highest_replica()
     }
 
-    /// Until when it promised, or may have promised before its start, to elect nobody but the leader it heard.
+    /// Returns the time until which this replica has promised not to elect another leader. This includes a promise that it may
+    /// have made before it restarted.
     #[must_use]
     pub fn promise(&self) -> Instant {
         self.promise
     }
 
-    /// The members of the group, by the last entry that says so, committed or not.
+    /// Returns the latest configuration in the log, whether or not it is committed.
     #[must_use]
     pub fn configuration(&self) -> &Arc<Configuration> {
         &self.configuration
     }
 
-    /// Index of that entry; zero for the initial members.
+    /// Returns the index of the latest configuration entry, or zero for the initial configuration.
     #[must_use]
     pub fn configuration_index(&self) -> LogIndex {
         self.configuration_index
     }
 
-    /// Bytes of all entries in memory ([`Entry::cost`](crate::Entry::cost)), those fetched from disk too.
+    /// Returns the size in bytes ([`Entry::cost`](crate::Entry::cost)) of all entries in memory, including fetched entries.
     #[must_use]
     pub fn log_bytes(&self) -> usize {
         self.log.bytes() + self.fetched_bytes()
@@ -181,7 +182,8 @@ impl Raft {
         self.log.slice(first, last)
     }
 
-    /// Bytes of the entries above the commit index, as far as they are in memory. Free for a leader; others count.
+    /// Returns the size in bytes of the uncommitted entries in memory. A leader keeps a running total, which also includes
+    /// entries that it evicted before they committed. Other roles iterate over the entries.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> usize {
         match &self.state {

@@ -1,8 +1,8 @@
-//! Giving the leadership to another voter (Raft thesis, section 3.10): no proposals meanwhile, the other catches up, then
-//! it is asked to campaign at once. Given up when an election time-out has passed.
+//! Leadership transfer (Raft thesis, section 3.10). The leader rejects proposals, waits for the target voter to catch up, and
+//! then asks it to campaign immediately. The transfer is aborted after an election timeout.
 //!
-//! From the moment it is asked, no lease of this term holds: its election ignores the promises that leases rest on. If it comes to
-//! nothing a leader with leases begins another term (`authority`).
+//! Once the target has been asked, no lease is valid for the rest of the term, because the target's election ignores the promises
+//! that leases rely on. If the transfer then fails, a leader that uses leases starts a new term (see `authority`).
 
 use crate::message::{Body, Durability, Outgoing};
 use crate::planted::{Bug, planted};
@@ -11,45 +11,47 @@ use crate::raft::{Raft, State, leader_hint};
 use crate::types::{Instant, Member, ReplicaId};
 use alloc::sync::Arc;
 
-/// A transfer under way.
+/// A leadership transfer in progress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     pub(crate) to: ReplicaId,
-    /// When it is given up.
+    /// The time at which the transfer is aborted.
     pub(crate) deadline: Instant,
-    /// The other was asked.
+    /// Whether the target has been asked to campaign.
     asked: bool,
 }
 
-/// Why the leadership is not given away.
+/// The reason why a leadership transfer cannot start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This replica doesn't lead.
+    /// This replica is not the leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
-        /// Who leads, if known.
+        /// The leader, if known.
         leader: Option<Member>,
     },
-    /// It leads already.
+    /// The target is this replica, which is already the leader.
     #[error("this replica is already the leader")]
     AlreadyLeads,
-    /// That replica has no vote, or is about to lose it.
+    /// The target is not a voter, or is about to lose its vote.
     #[error("replica {0} is not a voter in this group")]
     NotVoter(ReplicaId),
-    /// Another transfer is under way.
+    /// A transfer to another replica is in progress.
     #[error("the leadership is being transferred to replica {to}")]
     InProgress {
-        /// To whom.
+        /// The target of that transfer.
         to: ReplicaId,
     },
 }
 
 impl Raft {
-    /// Begins to give the leadership to `to`. It is done when [`role`](Raft::role) says that this replica leads no
-    /// more, and has failed when [`transferee`](Raft::transferee) is `None` again while it does.
+    /// Starts a leadership transfer to `to`. The transfer has ended when [`role`](Raft::role) reports that this replica is no
+    /// longer the leader. It has failed if [`transferee`](Raft::transferee) returns `None` again while this replica still leads.
     ///
     /// # Errors
-    /// If this replica doesn't lead, or `to` can't; nothing changes then.
+    ///
+    /// Returns an error, and changes nothing, if this replica is not the leader, `to` is not an eligible target, or a transfer to
+    /// another replica is in progress.
     pub fn transfer_leadership(&mut self, now: Instant, to: ReplicaId) -> Result<(), TransferError> {
         if !matches!(self.state, State::Leader(_)) {
             return Err(TransferError::NotLeader { leader: self.leader() });
@@ -72,10 +74,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Stops leading at once, because nothing more can be done here with what is committed: for a group whose state machine
-    /// failed. The message asks the voter that has most of the log to take over. It need not have all: whoever has what may
-    /// be committed can win, and nobody else (Raft paper, section 5.4.1). If it gets lost, the others miss their leader
-    /// after an election time-out. `None`: there was nothing to give.
+    /// Steps down immediately. Use this when the state machine has failed, so that this replica can no longer apply entries.
+    ///
+    /// The returned message asks the voter with the longest log to take over. That voter does not need the whole log, because the
+    /// election rules let only a replica with all committed entries win (Raft paper, section 5.4.1). If the message is lost, the
+    /// followers campaign after an election timeout. Returns `None` if this replica was not the leader or there is no other
+    /// voter.
     pub fn resign(&mut self, now: Instant) -> Option<Outgoing<'static>> {
         self.resign_preferring(now, |_| true)
     }
@@ -98,13 +102,13 @@ impl Raft {
         Some(self.outgoing(to, Durability::Now, term, Body::TimeoutNow { last }))
     }
 
-    /// To whom the leadership is being given.
+    /// Returns the target of the leadership transfer in progress.
     #[must_use]
     pub fn transferee(&self) -> Option<ReplicaId> {
         self.rare.as_ref()?.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    /// Asks the other to campaign, once it has everything.
+    /// Asks the target to campaign once it has the whole log.
     pub(crate) fn push_transfer(&mut self) {
         let Some(Transfer { to, asked: false, .. }) = self.rare.as_ref().and_then(|rare| rare.transfer) else { return };
         let last = self.log.last_index();
@@ -121,7 +125,8 @@ impl Raft {
         }
     }
 
-    /// Gives a transfer up that took too long, or whose receiver is no voter any more, and says so. This leader goes on.
+    /// Aborts a transfer that has timed out or whose target is no longer a voter, and returns whether it did. This replica
+    /// remains the leader.
     pub(crate) fn check_transfer(&mut self, now: Instant) -> bool {
         let Some(transfer) = self.rare.as_ref().and_then(|rare| rare.transfer) else { return false };
         let given_up = now >= transfer.deadline || !self.configuration.keeps_vote(transfer.to);

@@ -1,4 +1,4 @@
-//! Plain types of the protocol: identities, positions, entries. One word, one meaning, as ARCHITECTURE.md fixes them.
+//! The protocol's basic types: ids, positions and entries. The terms are used as ARCHITECTURE.md defines them.
 
 use bytes::Bytes;
 use core::fmt;
@@ -114,13 +114,13 @@ impl Instant {
     }
 }
 
-/// What an entry is for.
+/// The kind of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
 pub enum EntryKind {
     /// A command for the state machine.
     Command = 0,
-    /// The empty entry with which a new leader commits what earlier terms left (Raft paper, section 8).
+    /// The empty entry that a new leader appends in order to commit the entries of earlier terms (Raft paper, section 8).
     Empty = 1,
     /// The group's members from here on ([`ConfigurationEntry`](crate::ConfigurationEntry)).
     Configuration = 2,
@@ -146,7 +146,7 @@ pub struct Entry {
     pub term: Term,
     /// Its position in the log.
     pub index: LogIndex,
-    /// What it is for.
+    /// The kind of the entry.
     pub kind: EntryKind,
     /// The command, or the members; empty for [`EntryKind::Empty`]. Cloning shares the bytes.
     pub data: Bytes,
@@ -166,7 +166,7 @@ impl Entry {
     }
 }
 
-/// What a replica must have durable before it answers anybody (Raft paper, figure 2): its term and whom it voted for.
+/// The term and the vote, which a replica must make durable before it responds to a peer (Raft paper, figure 2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The highest term this replica has seen.
