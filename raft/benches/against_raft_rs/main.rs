@@ -1,15 +1,16 @@
-//! This crate beside raft-rs 0.7: time and allocations of a proposal, and memory of an idle group.
-//! `cargo bench -p raftyard-raft`
+//! Compares this crate with raft-rs 0.7: the time and allocations per proposal, and the memory of an idle group. Run it with
+//! `cargo bench -p raftyard-raft`.
 //!
-//! The work is the same: three replicas in one process, whose messages arrive at once and go over no wire, whose writes
-//! are copied to a vector and durable at once. A proposal is appended, persisted by all three, committed and applied.
-//! Followers learn of a commit with what comes next. The commands are 128 bytes, made beforehand; that they become shared
-//! is one allocation of each proposal, on both sides. Rounds of the two alternate, and of each the median counts.
+//! Both sides do the same work. Three replicas run in one process. Messages are delivered immediately without serialization, and
+//! writes are copied to a vector and are durable immediately. Each proposal is appended, persisted by all three replicas,
+//! committed and applied. Followers learn of a commit with the next message. The commands have 128 bytes and are built
+//! beforehand; sharing them costs one allocation per proposal on both sides. The rounds of the two sides alternate, and the
+//! median of each side is reported.
 //!
-//! A batch is proposed in one turn. raft-rs gets it as one message, which is not what its `propose` does but the least it
-//! can do; what `propose` does stands below it.
+//! A batch is proposed in one turn. raft-rs gets the batch as one message, which is cheaper than calling its `propose` for each
+//! command. The result with `propose` is printed on the next row.
 
-// What counts, and our three replicas, are those of the tests.
+// The counting allocator and our three replicas are shared with the cost tests.
 #[path = "../../tests/cost/counting.rs"]
 mod counting;
 mod ours;
@@ -21,9 +22,9 @@ use bytes::Bytes;
 use replicas::Replicas as Ours;
 use std::time::Instant;
 
-/// raft-rs, as sparingly as can be.
+/// raft-rs with each batch proposed as one message.
 type Theirs = theirs::Theirs<true>;
-/// raft-rs, as its interface offers it.
+/// raft-rs with one call to `propose` per command.
 type OneByOne = theirs::Theirs<false>;
 
 #[global_allocator]
@@ -32,7 +33,7 @@ static ALLOCATOR: counting::Counting = counting::Counting;
 const COMMAND_BYTES: usize = 128;
 const GROUPS: usize = 10_000;
 const ROUNDS: usize = 9;
-/// Proposals of one round.
+/// Number of proposals per round.
 const HOT: usize = 64 * 1_024;
 const SPREAD: usize = 64 * 512;
 
@@ -41,17 +42,17 @@ trait Trio: Sized {
     type Shared: Default;
 
     fn elected(group: u64, shared: &Self::Shared) -> Self;
-    /// Proposes a batch, and runs until all three have nothing more to do.
+    /// Proposes a batch, and runs until all three replicas are idle.
     fn propose(&mut self, commands: &mut Vec<Bytes>);
     fn beat(&mut self);
-    /// Forgets what is applied.
+    /// Discards the applied entries.
     fn compact(&mut self);
     fn applied(&self) -> [u64; 3];
-    /// Bytes of the idle leader and of a follower.
+    /// The size in bytes of the idle leader and of a follower.
     fn sizes(self) -> [usize; 2];
 }
 
-/// Groups of one kind, and the times of their rounds.
+/// The groups of one implementation, and the durations of their rounds.
 struct Side<T> {
     groups: Vec<T>,
     nanos: Vec<f64>,
@@ -63,7 +64,7 @@ impl<T: Trio> Side<T> {
         Side { groups: (0..count).map(|group| T::elected(group as u64, &shared)).collect(), nanos: Vec::new() }
     }
 
-    /// One round: every batch to a group that the seed picks. Groups are compacted afterwards, untimed.
+    /// Runs one round, which sends each batch to a random group. The groups are compacted afterwards, outside the measurement.
     fn round(&mut self, proposals: usize, batch: usize, seed: u64) {
         let picks: Vec<usize> = picks(seed, self.groups.len()).take(proposals / batch).collect();
         let mut batches: Vec<Vec<Bytes>> = picks.iter().map(|_| (0..batch).map(|_| command()).collect()).collect();
@@ -95,7 +96,7 @@ fn picks(seed: u64, groups: usize) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Least, median and most.
+/// Returns the minimum, the median and the maximum.
 fn quantiles(mut values: Vec<f64>) -> [f64; 3] {
     values.sort_by(f64::total_cmp);
     [values[0], values[values.len() / 2], values[values.len() - 1]]
@@ -104,7 +105,7 @@ fn quantiles(mut values: Vec<f64>) -> [f64; 3] {
 fn time<T: Trio>(what: &str, groups: usize, proposals: usize, batch: usize) {
     let (mut ours, mut theirs) = (Side::<Ours>::new(groups), Side::<T>::new(groups));
     for round in 0..=ROUNDS as u64 {
-        // Who begins alternates too.
+        // Alternate which side runs first.
         if round % 2 == 0 {
             ours.round(proposals, batch, round);
             theirs.round(proposals, batch, round);
@@ -113,7 +114,7 @@ fn time<T: Trio>(what: &str, groups: usize, proposals: usize, batch: usize) {
             ours.round(proposals, batch, round);
         }
     }
-    // The first warms up.
+    // Skip the first round, which is the warm-up.
     let [ours, theirs] = [ours.nanos, theirs.nanos].map(|nanos| quantiles(nanos[1..].to_vec()));
     let spread = |[least, _, most]: [f64; 3]| format!("{least:.0}..{most:.0}");
     row(what, ours[1], theirs[1], &format!("{} / {}", spread(ours), spread(theirs)));
@@ -130,7 +131,7 @@ fn allocations<T: Trio>(batch: usize) -> f64 {
 }
 
 fn sizes<T: Trio>() -> [f64; 2] {
-    // What groups share counts for none.
+    // State that groups share is not counted.
     let shared = T::Shared::default();
     let mut trio = T::elected(1, &shared);
     trio.beat();

@@ -1,5 +1,5 @@
-//! Three replicas of raft-rs, used in two ways: as its interface offers it, one proposal after the other; and as sparingly
-//! as its interface allows, where all commands of a batch go in as one message.
+//! Three replicas of raft-rs, used in two ways: with one `propose` call per command, or with all commands of a batch in one
+//! message, which is the cheapest use of its API.
 
 use crate::Trio;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{Config, Error, GetEntriesContext, RaftState, RawNode, StateRole, Storage, StorageError};
 use std::hint::black_box;
 
-/// `BATCHED`: the sparing way.
+/// If `BATCHED` is set, each batch is proposed as one message.
 pub(crate) struct Theirs<const BATCHED: bool> {
     nodes: [RawNode<Store>; 3],
     network: Vec<Message>,
@@ -83,7 +83,7 @@ impl<const BATCHED: bool> Trio for Theirs<BATCHED> {
             RawNode::new(&config, Store::default(), &quiet).expect("a fresh replica opens")
         };
         let mut trio = Theirs { nodes: [1, 2, 3].map(node), network: Vec::new() };
-        trio.nodes[0].campaign().expect("it follows nobody");
+        trio.nodes[0].campaign().expect("the replica has no leader");
         trio.settle();
         trio.beat();
         assert_eq!(trio.nodes[0].raft.state, StateRole::Leader, "nothing is in its way");
@@ -130,7 +130,7 @@ impl<const BATCHED: bool> Trio for Theirs<BATCHED> {
     fn sizes(self) -> [usize; 2] {
         let [leader, follower, _] = self.nodes;
         [leader, follower].map(|mut node| {
-            // The log is the caller's, as ours is on a disk that is the caller's.
+            // Exclude the log storage, which belongs to the caller in both implementations.
             *node.mut_store() = Store::default();
             size_of::<RawNode<Store>>() + crate::counting::freed(|| drop(node))
         })

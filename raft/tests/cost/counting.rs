@@ -1,4 +1,4 @@
-//! An allocator that counts on the thread that asks it to, and while it does, so that what is timed hardly pays for it.
+//! A counting allocator. It counts only on the calling thread and only on request, so that it barely affects timings.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -8,14 +8,14 @@ pub(crate) struct Counting;
 
 type Counter = LocalKey<Cell<usize>>;
 
-// None of these is made by an allocation or dropped, which an allocator could not bear.
+// These thread-locals neither allocate nor have destructors, so an allocator can use them.
 thread_local! {
     static ON: Cell<bool> = const { Cell::new(false) };
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
     static FREED: Cell<usize> = const { Cell::new(0) };
 }
 
-// SAFETY: every call is passed on to the system's allocator unchanged; counting touches no memory of it.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting does not touch the allocated memory.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(&ALLOCATIONS, 1);
@@ -42,12 +42,12 @@ fn count(counter: &'static Counter, by: usize) {
     }
 }
 
-/// How many allocations, growing ones too, `run` makes.
+/// Returns the number of allocations and reallocations that `run` makes.
 pub(crate) fn allocations(run: impl FnOnce()) -> usize {
     during(&ALLOCATIONS, run)
 }
 
-/// How many bytes `run` frees of what was there before.
+/// Returns the number of bytes that `run` frees.
 pub(crate) fn freed(run: impl FnOnce()) -> usize {
     during(&FREED, run)
 }

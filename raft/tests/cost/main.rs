@@ -1,5 +1,5 @@
-//! What this crate costs. Memory decides how many groups a node can host: what an idle one takes is counted here, and how
-//! often a proposal goes to the allocator. The bench beside raft-rs counts with the same.
+//! Checks the memory of an idle replica, which limits how many groups a node can host, and the number of allocations per
+//! proposal. The raft-rs benchmark uses the same measurements.
 
 mod counting;
 mod replicas;
@@ -11,10 +11,10 @@ use replicas::{Replicas, Shared};
 #[global_allocator]
 static ALLOCATOR: counting::Counting = counting::Counting;
 
-/// Most bytes of an idle replica of a group of three, whether it leads or follows.
+/// Maximum size in bytes of an idle leader or follower in a group of three.
 const IDLE_REPLICA_BYTES_MAX: usize = 400;
-/// In all three replicas of a group together. The command's own bytes are the caller's; that they become shared, because
-/// log, disk and state machine hold them, counts.
+/// Maximum number of allocations per proposal, in all three replicas together. The command's buffer belongs to the caller, but
+/// the allocation that shares it between the log, the disk and the state machine counts.
 const ALLOCATIONS_MAX: f64 = 1.5;
 const BATCH: usize = 64;
 const BATCHES: usize = 256;
@@ -36,7 +36,7 @@ fn an_idle_replica_is_small() {
     assert!(follower <= IDLE_REPLICA_BYTES_MAX, "an idle follower takes {follower} bytes");
 }
 
-/// As after a start, or when memory was wanted: its log is on disk alone.
+/// The log is only on disk, as it is after a restart or an eviction.
 #[test]
 fn an_idle_replica_whose_log_is_on_disk_is_small() {
     let shared = Shared::default();

@@ -1,4 +1,4 @@
-//! Three replicas of a group, whose messages arrive at once and whose writes are durable at once.
+//! Three replicas of a group, with instant message delivery and instant durability.
 
 use bytes::Bytes;
 use raftyard_raft::{
@@ -7,7 +7,7 @@ use raftyard_raft::{
 use std::hint::black_box;
 use std::sync::Arc;
 
-/// The first leads.
+/// The first replica is the leader.
 pub(crate) struct Replicas(pub(crate) [Replica; 3]);
 
 pub(crate) struct Replica {
@@ -17,7 +17,7 @@ pub(crate) struct Replica {
     pub(crate) applied: usize,
 }
 
-/// What all groups share, as on a node.
+/// The state that all groups of a node share.
 #[derive(Clone)]
 pub(crate) struct Shared {
     configuration: Arc<Configuration>,
@@ -33,7 +33,7 @@ impl Default for Shared {
 }
 
 impl Replicas {
-    /// Of a fresh group, whose first replica was elected.
+    /// Creates a group and elects its first replica.
     pub(crate) fn elected(group: u64, shared: &Shared) -> Replicas {
         let replica = |id| {
             let Shared { configuration, settings } = shared.clone();
@@ -42,7 +42,7 @@ impl Replicas {
             Replica { raft: raft.expect("a fresh replica opens"), disk: Vec::new(), applied: 0 }
         };
         let mut replicas = Replicas([1, 2, 3].map(replica));
-        replicas.leader().campaign(Instant(0)).expect("it promised nobody anything");
+        replicas.leader().campaign(Instant(0)).expect("the replica has made no promise");
         replicas.settle();
         replicas.beat();
         assert_eq!(replicas.leader().role(), Role::Leader, "nothing is in its way");
@@ -53,7 +53,7 @@ impl Replicas {
         &mut self.0[0].raft
     }
 
-    /// Proposes a batch, and runs until nobody has anything more to do.
+    /// Proposes a batch, and runs until all replicas are idle.
     pub(crate) fn propose(&mut self, commands: impl IntoIterator<Item = Bytes>) {
         for command in commands {
             self.leader().propose(command).expect("the leader takes it");
@@ -61,7 +61,7 @@ impl Replicas {
         self.settle();
     }
 
-    /// Tells the others the last commit, which travels with what comes next.
+    /// Sends heartbeats, so that the followers learn the latest commit index.
     pub(crate) fn beat(&mut self) {
         self.leader().send_heartbeats(Instant(1));
         self.settle();
@@ -71,7 +71,7 @@ impl Replicas {
         while (0..3).filter(|place| self.turn(*place)).count() > 0 {}
     }
 
-    /// Says whether there was anything to do.
+    /// Polls one replica. Returns whether it had any work.
     fn turn(&mut self, place: usize) -> bool {
         let mut busy = false;
         let (before, rest) = self.0.split_at_mut(place);
@@ -97,7 +97,7 @@ impl Replicas {
         busy
     }
 
-    /// Up to where each has applied.
+    /// Returns the applied index of each replica.
     pub(crate) fn applied(&self) -> [u64; 3] {
         self.0.each_ref().map(|replica| {
             let applied = replica.raft.applied().0;
@@ -106,8 +106,8 @@ impl Replicas {
         })
     }
 
-    /// Bytes of the leader and of a follower: of the replica itself, and of what it frees when it is dropped. What
-    /// replicas share counts for nobody.
+    /// Returns the size in bytes of the leader and of a follower: the struct itself plus the memory that dropping it frees.
+    /// Shared state is not counted.
     pub(crate) fn sizes(self) -> [usize; 2] {
         let [leader, follower, _] = self.0.map(|replica| replica.raft);
         [leader, follower].map(|raft| size_of::<Raft>() + crate::counting::freed(|| drop(raft)))

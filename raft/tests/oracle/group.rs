@@ -1,4 +1,5 @@
-//! A group of replicas of both kinds, and the network between them. Everything that happens ends with a check.
+//! A group that mixes replicas of both implementations, and the network between them. The invariants are checked after every
+//! event.
 
 use crate::invariants::Invariants;
 use crate::packet::{Packet, Wire};
@@ -6,17 +7,17 @@ use crate::replica::{Kind, Replica};
 use crate::totals::Totals;
 use raftyard_raft::{Body, Entry, Instant, LogIndex, LogPosition, Term};
 
-/// Replicas named from 1.
+/// A mixed group. Replica ids start at 1.
 pub(crate) struct Group {
     pub(crate) replicas: Vec<Box<dyn Replica>>,
-    /// On their way, in the order they were sent.
+    /// The messages in flight, in the order in which they were sent.
     pub(crate) network: Vec<Packet>,
     pub(crate) now: Instant,
     pub(crate) invariants: Invariants,
     pub(crate) totals: Totals,
-    /// Tells what happens.
+    /// Whether to print every event.
     pub(crate) traced: bool,
-    /// Elections that a leader asked for: the term, and the leader's kind.
+    /// The elections that a leader requested: the new term, and that leader's implementation.
     asked: Vec<(Term, Kind)>,
     sent: u64,
     seed: u64,
@@ -58,7 +59,7 @@ impl Group {
         self.ids().filter(|id| self.replica(*id).view().is_some_and(|view| view.leads)).collect()
     }
 
-    /// Starts a replica; its state machine holds at most what was applied, and at most `applied`.
+    /// Starts a replica. Its state machine has applied at most `applied`, and never more than before the crash.
     pub(crate) fn start(&mut self, id: usize, applied: LogIndex) {
         let before = self.invariants.applied[id - 1];
         let applied = applied.min(before).min(self.replica(id).applicable());
@@ -78,10 +79,10 @@ impl Group {
         self.replicas[id - 1].crash(kept);
     }
 
-    /// Does something to a replica that is up, lets it act, and checks.
+    /// Runs `act` on a running replica, checks the invariants, and polls the replica.
     pub(crate) fn touch<R>(&mut self, id: usize, act: impl FnOnce(&mut dyn Replica) -> R) -> R {
         let result = act(self.replicas[id - 1].as_mut());
-        // What became of it, before its state machine takes what it committed.
+        // Record the newly committed entries before the state machine applies them.
         self.check(id);
         self.turn(id);
         result
@@ -101,7 +102,7 @@ impl Group {
         self.turn(id);
     }
 
-    /// A message arrives; one that is down loses it.
+    /// Delivers a message, or drops it if the receiver is down.
     pub(crate) fn deliver(&mut self, packet: &Packet) {
         let (from, to, now) = (packet.from(), packet.to(), self.now);
         if !self.replica(to).is_up() {

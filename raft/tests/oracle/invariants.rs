@@ -1,24 +1,23 @@
-//! What must hold of a mixed group whatever happens (Raft paper, figure 3, and the order of durability). A breach panics
-//! with the place.
+//! The safety invariants of a mixed group (Raft paper, figure 3, and the durability order). A violation panics.
 
 use crate::packet::Packet;
 use crate::replica::{Disk, Kind, Replica, View};
 use raftyard_raft::{Body, Entry, LogIndex, LogPosition, Term};
 use std::collections::HashMap;
 
-/// Remembers all that was ever seen of one group.
+/// Everything that has been observed of one group.
 #[derive(Debug)]
 pub(crate) struct Invariants {
     leaders: HashMap<Term, usize>,
-    /// Every entry ever seen in a log, with the term before it. One entry a position, and one term before it: that is
-    /// log matching, by induction.
+    /// Every entry seen in any log, with the term of its predecessor. If each position has only one entry and one preceding term,
+    /// Log Matching follows by induction.
     entries: HashMap<LogPosition, (Entry, Term)>,
-    /// What any replica ever knew to be committed.
+    /// The entries that any replica has known to be committed.
     pub(crate) committed: Vec<Entry>,
-    /// The term in which that was first known, of each.
+    /// For each committed entry, the term in which it was first known to be committed.
     committed_in: Vec<Term>,
     pub(crate) applied: Vec<LogIndex>,
-    /// What every replica showed last, since its start.
+    /// The last observed state of each replica since its start.
     seen: Vec<Option<View>>,
 }
 
@@ -34,16 +33,16 @@ impl Invariants {
         }
     }
 
-    /// A replica starts again: what was not on its disk, and its commit index, it may have forgotten.
+    /// Records a restart, which may lose the commit index and any state that was not durable.
     pub(crate) fn restarted(&mut self, id: usize, disk: &Disk, applied: LogIndex) {
         self.applied[id - 1] = applied;
-        // What it restores is looked at as if it was new.
+        // Reset the last position, so that the restored log is checked again.
         let last = LogPosition::default();
         self.seen[id - 1] = Some(View { term: disk.hard.term, leads: false, commit: applied, last });
     }
 
-    /// Looks at a replica after something happened to it. Says whether it has just begun to lead, and how many entries it
-    /// was the first to know as committed.
+    /// Checks a replica after an event. Returns whether it has just become the leader, and how many entries it was the first to
+    /// know as committed.
     pub(crate) fn check(&mut self, replicas: &[Box<dyn Replica>], id: usize) -> (bool, usize) {
         let Some(view) = replicas[id - 1].view() else { return (false, 0) };
         let kind = replicas[id - 1].kind();
@@ -60,7 +59,7 @@ impl Invariants {
         (view.leads && self.check_leader(&log, &view, id, kind), news)
     }
 
-    /// Entries leave for a state machine in order, each once since its start.
+    /// Checks that entries are applied in order, each once since the last start.
     pub(crate) fn apply(&mut self, id: usize, entries: &[Entry], disk: &Disk) {
         for entry in entries {
             assert!(disk.holds(entry), "{id} applies {entry:?}, which is not durable there");
@@ -71,19 +70,19 @@ impl Invariants {
         }
     }
 
-    /// A message leaves: what it promises is on its sender's disk.
+    /// Checks that the state which an outgoing message reports is durable on its sender.
     pub(crate) fn sent(&self, replicas: &[Box<dyn Replica>], packet: &Packet) {
         let Some(owned) = packet.ours() else { return };
         let (message, disk) = (owned.message(), replicas[packet.from() - 1].disk());
         let promises = !matches!(message.body, Body::PreVote { .. } | Body::PreVoteAnswer { .. });
-        assert!(!promises || disk.hard.term >= message.term, "a term is told before it is durable: {message:?}");
+        assert!(!promises || disk.hard.term >= message.term, "a term is sent before it is durable: {message:?}");
         let voted = match message.body {
             Body::Vote { .. } => Some(message.from),
             Body::VoteAnswer { granted: true } => Some(message.to),
             _ => None,
         };
         if voted.is_some() && disk.hard.term == message.term {
-            assert_eq!(disk.hard.vote, voted, "a vote is told before it is durable");
+            assert_eq!(disk.hard.vote, voted, "a vote is sent before it is durable");
         }
         if let Body::AppendAccepted { matched } = message.body {
             assert!(disk.entries.len() as u64 >= matched.0, "an entry is acknowledged before it is durable");
@@ -110,11 +109,11 @@ impl Invariants {
 
     fn check_commit(&mut self, replicas: &[Box<dyn Replica>], log: &[Entry], view: &View) -> usize {
         let known = self.committed.len();
-        assert!(view.commit.0 <= log.len() as u64, "what is not in the log is committed");
+        assert!(view.commit.0 <= log.len() as u64, "the commit index is beyond the log");
         for entry in &log[..view.commit.0 as usize] {
             match self.committed.get(entry.index.0 as usize - 1) {
                 // Equal positions are equal entries: the logs were checked.
-                Some(committed) => assert_eq!(committed.position(), entry.position(), "what is committed changed"),
+                Some(committed) => assert_eq!(committed.position(), entry.position(), "a committed entry changed"),
                 None => {
                     self.committed.push(entry.clone());
                     self.committed_in.push(view.term);
@@ -129,7 +128,7 @@ impl Invariants {
         self.committed.len() - known
     }
 
-    /// One leader a term, and it has all that was committed in earlier terms (Raft paper, sections 5.2 and 5.4).
+    /// Checks that a term has one leader, which has all entries committed in earlier terms (Raft paper, sections 5.2 and 5.4).
     fn check_leader(&mut self, log: &[Entry], view: &View, id: usize, kind: Kind) -> bool {
         let before = self.leaders.insert(view.term, id);
         assert!(before.is_none_or(|before| before == id), "two replicas lead term {}: {before:?}, {id}", view.term);

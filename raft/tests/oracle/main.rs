@@ -1,19 +1,18 @@
-//! The protocol beside another implementation of it: groups in which some replicas are of this crate and some of raft-rs,
-//! with a translator between them. What one of them gets wrong, or takes the paper to mean otherwise, shows as a log that
-//! differs, a second leader, or a committed entry that is gone.
+//! Differential tests against raft-rs. Each group mixes replicas of this crate ("ours") with replicas of raft-rs ("theirs"), and
+//! messages are translated between them. A bug in either, or a different reading of the paper, shows up as diverging logs, a
+//! second leader, or a lost committed entry.
 //!
-//! Left out of the mix: changes of members, snapshots and reads.
+//! The mixed groups do not use membership changes, snapshots or reads:
 //!
-//! - **Members.** Here a configuration is in force from the moment its entry is in the log, and a change is committed by
-//!   the majority of the new members; there it is in force once it is applied, and is committed by the majority of the
-//!   old ones. Each is safe among its own. Mixed they are not: a leader of ours that shrinks {A, B, C, D} to {A, B, C},
-//!   to {A, B}, to {A}, commits the last step alone; B, of theirs, has the first two in its log, hasn't heard that they
-//!   are committed, still goes by {A, B, C, D}, and is elected by B, C and D without the third. No translation of the
-//!   entries mends that.
-//! - **Snapshots** of theirs need a state machine beside; nothing is compacted here.
-//! - **Reads** by read index of theirs can be older than their request; `reads` shows it.
+//! - **Membership changes.** In this crate, a configuration takes effect when its entry is appended, and the new majority commits
+//!   it. In raft-rs, it takes effect when it is applied, and the old majority commits it. Each rule is safe alone, but the mix is
+//!   not. Suppose that our leader A shrinks {A, B, C, D} to {A, B, C}, then to {A, B}, then to {A}, and commits the last step
+//!   alone. B runs raft-rs and has the first two changes in its log, but does not know that they are committed. It still uses {A,
+//!   B, C, D}, so B, C and D can elect it without the third change. No translation of the entries can fix that.
+//! - **Snapshots** in raft-rs need a state machine, so these tests never compact a log.
+//! - **Reads** by read index can be stale in raft-rs, as the `reads` module shows.
 //!
-//! `RAFTYARD_SEED=n` runs one schedule and tells it, `RAFTYARD_ORACLE_SCHEDULES=n` as many.
+//! `RAFTYARD_SEED=n` runs and traces one schedule. `RAFTYARD_ORACLE_SCHEDULES=n` sets the number of schedules.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

@@ -1,4 +1,4 @@
-//! A replica of this crate, on a disk that is slow.
+//! A replica of this crate with a slow disk.
 
 use crate::packet::{Owned, Packet, Wire};
 use crate::replica::{BEAT_NANOS, Disk, ELECTION_TIMEOUT_NANOS, GROUP, Kind, Polled, Replica, View};
@@ -16,7 +16,7 @@ pub(crate) struct Ours {
     id: usize,
     configuration: Arc<Configuration>,
     settings: Arc<Settings>,
-    /// Most bytes of one write.
+    /// Maximum size of one write in bytes.
     persist_bytes_max: usize,
     raft: Option<Raft>,
     disk: Disk,
@@ -32,7 +32,7 @@ struct Write {
     waiting: Vec<Owned>,
 }
 
-/// Limits of the smallest kinds, so that they are met: `inflight` appends on their way, of `bytes` each.
+/// Returns settings with limits that are small enough to be reached: `inflight` appends in flight, of `bytes` each.
 pub(crate) fn settings(inflight: usize, bytes: usize) -> Settings {
     Settings {
         election_timeout_min: Duration::from_nanos(ELECTION_TIMEOUT_NANOS),
@@ -118,7 +118,7 @@ impl Replica for Ours {
     }
 
     fn campaign(&mut self, now: Instant) {
-        // It refuses where it leads, or promised a leader not to.
+        // The call fails if the replica is the leader or has promised a leader not to campaign.
         let _ = self.raft().campaign(now);
     }
 

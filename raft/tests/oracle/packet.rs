@@ -1,4 +1,4 @@
-//! A message on its way, in the form that its sender gave it.
+//! A message in flight, in its sender's format.
 
 use raft::eraftpb;
 use raftyard_raft::{Body, Entry, LogIndex, LogPosition, Message};
@@ -8,7 +8,7 @@ use crate::translate;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
-    /// Counts what is sent in a group; a doubled packet keeps its number.
+    /// The message's sequence number in its group. A duplicate keeps the number.
     pub(crate) serial: u64,
     pub(crate) wire: Wire,
 }
@@ -22,7 +22,7 @@ pub(crate) enum Wire {
 /// A message of this crate that owns its entries.
 #[derive(Clone, Debug)]
 pub(crate) struct Owned {
-    /// Without entries.
+    /// The message without its entries.
     head: Message<'static>,
     append: Option<(LogPosition, LogIndex, Vec<Entry>)>,
 }
@@ -41,7 +41,7 @@ impl Owned {
         Owned { head: Message { group, from, to, term, body }, append }
     }
 
-    /// The message; its entries are cut in two in the middle, as those of a ring buffer may be.
+    /// Returns the message. Its entries are split into two slices, as they can be in a ring buffer.
     pub(crate) fn message(&self) -> Message<'_> {
         let mut message: Message<'_> = self.head;
         if let Some((previous, commit, entries)) = &self.append {
@@ -67,7 +67,7 @@ impl Packet {
         }
     }
 
-    /// In the words of this crate; `None` if it has none for it.
+    /// Returns the message in this crate's format, or `None` if it has no equivalent.
     pub(crate) fn ours(&self) -> Option<Cow<'_, Owned>> {
         match &self.wire {
             Wire::Ours(owned) => Some(Cow::Borrowed(owned)),
@@ -75,7 +75,7 @@ impl Packet {
         }
     }
 
-    /// In the words of raft-rs; `None` if it has none for it.
+    /// Returns the message in the format of raft-rs, or `None` if it has no equivalent.
     pub(crate) fn theirs(&self) -> Option<eraftpb::Message> {
         match &self.wire {
             Wire::Ours(owned) => translate::to_theirs(&owned.message()),

@@ -1,9 +1,9 @@
-//! A read by read index that is older than a write acknowledged before it: raft-rs 0.7 serves it, this crate waits.
+//! A schedule in which raft-rs 0.7 serves a stale read by read index, while this crate keeps the read waiting.
 //!
-//! The defect is that of etcd-io/raft#397. A leader of theirs tells its heartbeats apart by the read that they were sent
-//! for, and knows it by the name that the reader gave it. So an acknowledgement from before, which was late, confirms a
-//! request that the network has doubled, and with it all reads that came before the copy. Here a heartbeat is named by
-//! the moment it was sent, and an acknowledgement confirms what was asked before that.
+//! The defect is etcd-io/raft#397. A raft-rs leader identifies a heartbeat by the context of the read that it was sent for, which
+//! the reader chooses. A delayed acknowledgement can therefore confirm a duplicate of an old request, and with it all reads that
+//! arrived before the duplicate. This crate identifies a heartbeat by its send time, and an acknowledgement confirms only the
+//! reads that were requested before that time.
 
 use crate::ours::{self, Ours};
 use crate::packet::{Packet, Wire};
@@ -12,12 +12,12 @@ use crate::theirs::{self, Theirs};
 use raft::eraftpb::MessageType;
 use raftyard_raft::{Body, Instant, LogIndex, ReadState, ReadTicket};
 
-/// A replica that can be asked what may be read.
+/// A replica that supports reads by read index.
 trait Reader: Replica {
     type Ticket;
-    /// Asks; every read has a `name` of its own.
+    /// Requests a read index. Every read has a unique `name`.
     fn ask(&mut self, now: Instant, name: &str) -> Self::Ticket;
-    /// Who has applied that may serve the read.
+    /// Returns the read index, once it is confirmed.
     fn answer(&self, ticket: &Self::Ticket) -> Option<LogIndex>;
 }
 
@@ -49,13 +49,13 @@ impl Reader for Theirs {
     }
 }
 
-/// Three replicas whose disks are quick. `held` are messages that the network keeps back.
+/// Three replicas with instant disks. `held` contains the messages that the network delays.
 struct Trio<R> {
     replicas: Vec<R>,
     now: Instant,
     network: Vec<Packet>,
     held: Vec<Packet>,
-    /// Nothing passes to or from it.
+    /// The replica that is partitioned from the others.
     cut: Option<usize>,
 }
 
@@ -63,7 +63,8 @@ impl<R: Reader> Trio<R> {
     fn new(mut replicas: Vec<R>) -> Trio<R> {
         let now = Instant(1_000);
         for (seed, replica) in replicas.iter_mut().enumerate() {
-            // With these seeds nobody's time-out is the least that there is: whoever is asked to campaigns first.
+            // With these seeds, no replica has the minimum election timeout, so the replica that the test chooses campaigns
+            // first.
             replica.start(now, LogIndex(0), 11 + seed as u64);
         }
         Trio { replicas, now, network: Vec::new(), held: Vec::new(), cut: None }
@@ -77,7 +78,7 @@ impl<R: Reader> Trio<R> {
         self.at(id).view().unwrap().commit
     }
 
-    /// Everybody acts, and everything that is not kept back arrives.
+    /// Polls all replicas and delivers all messages until the group is idle. Messages that match `keep` are held back.
     fn settle(&mut self, keep: impl Fn(&Packet) -> bool) {
         loop {
             for replica in &mut self.replicas {
@@ -105,7 +106,7 @@ impl<R: Reader> Trio<R> {
         self.at(packet.to()).take(now, packet);
     }
 
-    /// An election time-out of silence passes; then `id` campaigns. The leader, if it is cut off, doesn't know the time.
+    /// Lets an election timeout pass and then elects `id`. Time does not advance for a partitioned leader.
     fn elect(&mut self, id: usize) {
         for _ in 0..10 {
             self.now.0 += ELECTION_TIMEOUT_NANOS / 10;
@@ -137,24 +138,24 @@ fn is_acknowledgement(packet: &Packet, from: usize) -> bool {
         }
 }
 
-/// What the deposed leader answers to a read, and what was committed before that was asked.
+/// Returns the read index that a deposed leader confirms, and the group's commit index before that read was requested.
 fn read_at_a_deposed_leader<R: Reader>(replicas: Vec<R>) -> (Option<LogIndex>, LogIndex) {
     let mut trio = Trio::new(replicas);
     trio.elect(1);
-    assert_eq!(trio.commit(1), LogIndex(1), "the leader knows what is committed");
+    assert_eq!(trio.commit(1), LogIndex(1), "the leader has committed in its term");
 
-    // Replica 2 asks its leader. The request is doubled, and one of the two is late.
+    // Replica 2 sends a read request to its leader. The request is duplicated, and one copy is delayed.
     let now = trio.now;
     let first = trio.at(2).ask(now, "first");
     trio.settle(is_request);
     let request = trio.held.pop().unwrap();
     trio.arrive(&request);
-    // So is the acknowledgement of replica 3; that of replica 2 is enough.
+    // The acknowledgement from replica 3 is delayed too. The acknowledgement from replica 2 is enough.
     trio.settle(|packet| is_acknowledgement(packet, 3));
     let acknowledgement = trio.held.pop().unwrap();
     assert_eq!(trio.at(2).answer(&first), Some(LogIndex(1)));
 
-    // The leader is cut off and doesn't know the time. Replica 3 leads and commits a write with replica 2.
+    // The leader is partitioned and its clock stops. Replica 3 is elected and commits a write with replica 2.
     trio.cut = Some(1);
     trio.elect(3);
     assert!(trio.at(3).propose(b"write"));
@@ -162,29 +163,29 @@ fn read_at_a_deposed_leader<R: Reader>(replicas: Vec<R>) -> (Option<LogIndex>, L
     let committed = trio.commit(3);
     assert_eq!(committed, LogIndex(3), "the write is acknowledged");
 
-    // A reader asks the old leader. Nobody hears its heartbeats; what arrives is from before.
+    // A client reads at the old leader. Its new heartbeats are lost, and only the delayed messages arrive.
     let now = trio.now;
     let second = trio.at(1).ask(now, "second");
     trio.settle(|_| false);
-    assert_eq!(trio.at(1).answer(&second), None, "nobody has confirmed it");
+    assert_eq!(trio.at(1).answer(&second), None, "no follower has confirmed the read");
     trio.arrive(&request);
     trio.settle(|_| false);
     trio.arrive(&acknowledgement);
     trio.settle(|_| false);
-    assert!(trio.at(1).view().unwrap().leads, "it takes itself for the leader");
+    assert!(trio.at(1).view().unwrap().leads, "the old leader still considers itself the leader");
     (trio.at(1).answer(&second), committed)
 }
 
 #[test]
-fn a_late_acknowledgement_confirms_no_read_of_ours() {
+fn delayed_acknowledgement_does_not_confirm_a_stale_read() {
     let replica = |id| Ours::new(id, 3, ours::settings(8, 1 << 20), usize::MAX);
     let (answer, _) = read_at_a_deposed_leader((1..=3).map(replica).collect());
     assert_eq!(answer, None, "it waits");
 }
 
-/// Should this ever fail, raft-rs is mended, and reads can join the mix.
+/// If this test fails, raft-rs has fixed the defect, and the mixed groups can use reads.
 #[test]
-fn a_late_acknowledgement_confirms_a_read_of_theirs() {
+fn delayed_acknowledgement_confirms_a_stale_read_in_raft_rs() {
     let replica = |id| Theirs::new(id, 3, theirs::config(8, u64::MAX, false, false));
     let (answer, committed) = read_at_a_deposed_leader((1..=3).map(replica).collect());
     assert!(answer.is_some_and(|answer| answer < committed), "{answer:?} is older than the write at {committed}");

@@ -1,50 +1,50 @@
-//! What the test does to a replica, of whichever kind it is, and what it sees of it.
+//! The common interface through which the test drives and observes replicas of both implementations.
 
 use crate::packet::{Packet, Wire};
 use raftyard_raft::{Entry, GroupId, HardState, Instant, LogIndex, LogPosition, Term};
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 
-/// An election takes this much silence at least and twice as much at most, for both kinds.
+/// The minimum election timeout of both implementations. The maximum is twice as long.
 pub(crate) const ELECTION_TIMEOUT_NANOS: u64 = 100;
-/// A leader beats so often.
+/// The heartbeat interval.
 pub(crate) const BEAT_NANOS: u64 = 30;
 
-/// Whose replica it is.
+/// The implementation of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// This crate's.
+    /// This crate.
     Ours = 0,
-    /// That of raft-rs.
+    /// raft-rs.
     Theirs = 1,
 }
 
-/// A replica on a disk of its own. Writes complete when the test says so, in order; what waits for one leaves then.
+/// A replica with its disk. The test completes writes in order, which releases the messages that wait for them.
 pub(crate) trait Replica {
     fn kind(&self) -> Kind;
     fn is_up(&self) -> bool;
-    /// How far a state machine may be, of what its replica handed out, when it starts from what is durable.
+    /// The highest applied index that the state machine may report when the replica restarts from its durable state.
     fn applicable(&self) -> LogIndex;
-    /// Starts from what is durable; its state machine holds everything up to `applied`.
+    /// Starts from the durable state, with a state machine that has applied everything up to `applied`.
     fn start(&mut self, now: Instant, applied: LogIndex, seed: u64);
-    /// Goes down. Of its writes under way the first `kept` have reached the disk, unreported.
+    /// Crashes. The first `kept` writes in flight reach the disk, but their completion is never reported.
     fn crash(&mut self, kept: usize);
-    /// It is told the time.
+    /// Advances the replica's clock.
     fn pass(&mut self, now: Instant);
     fn take(&mut self, now: Instant, packet: &Packet);
     fn campaign(&mut self, now: Instant);
-    /// Says whether it took the command.
+    /// Returns whether the command was accepted.
     fn propose(&mut self, command: &[u8]) -> bool;
     fn transfer(&mut self, now: Instant, to: usize);
-    /// How many writes are under way.
+    /// The number of writes in flight.
     fn writes(&self) -> usize;
-    /// The oldest write is durable. What waited for it leaves.
+    /// Completes the oldest write, and returns the messages that waited for it.
     fn persisted(&mut self) -> Vec<Wire>;
-    /// Ends a turn: what leaves now, and what the state machine takes.
+    /// Ends a turn, and returns the messages to send now and the entries to apply.
     fn poll(&mut self) -> Polled;
-    /// What it knows; nothing while it is down.
+    /// The replica's state, or `None` while it is down.
     fn view(&self) -> Option<View>;
-    /// Everything in its log, durable or not; nothing while it is down.
+    /// All entries in its log, durable or not. It is empty while the replica is down.
     fn log(&self) -> Vec<Entry>;
     fn disk(&self) -> &Disk;
 }
@@ -55,7 +55,7 @@ pub(crate) struct Polled {
     pub(crate) applied: Vec<Entry>,
 }
 
-/// What is seen of a replica that is up.
+/// The observable state of a running replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct View {
     pub(crate) term: Term,
@@ -65,7 +65,7 @@ pub(crate) struct View {
     pub(crate) last: LogPosition,
 }
 
-/// What is durable of a replica.
+/// The durable state of a replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) hard: HardState,
@@ -77,7 +77,7 @@ impl Disk {
         self.entries.get(entry.index.0 as usize - 1) == Some(entry)
     }
 
-    /// A write arrives. Its first entry replaces whatever is at its index and after.
+    /// Completes a write. Its entries replace any entries at or after the first entry's index.
     pub(crate) fn take(&mut self, hard: Option<HardState>, entries: Vec<Entry>) {
         self.hard = hard.unwrap_or(self.hard);
         let Some(first) = entries.first() else { return };

@@ -1,5 +1,5 @@
-//! One random schedule of a mixed group: messages lost, doubled, late; writes that complete at any time; crashes that lose
-//! what was not durable; leaders that hand over; cut networks; and peace at the end, in which all must agree again.
+//! One random schedule of a mixed group. Messages are lost, duplicated and delayed, writes complete at any time, crashes lose
+//! unsynced state, leaders hand over, and the network is partitioned. At the end, the faults stop and all replicas must converge.
 
 mod peace;
 
@@ -13,31 +13,31 @@ use crate::totals::Totals;
 use raftyard_raft::LogIndex;
 
 const STEPS: u32 = 1_500;
-/// Size of a group, and how many of it are of raft-rs.
+/// Pairs of a group size and the number of raft-rs replicas in it.
 const MIXES: [(usize, usize); 6] = [(3, 1), (3, 2), (5, 1), (5, 2), (5, 3), (5, 4)];
-/// No more messages than that are on their way.
+/// Maximum number of messages in flight.
 const NETWORK_MAX: usize = 120;
 
 struct Schedule {
     group: Group,
     dice: Dice,
     step: u32,
-    /// From 0, nearly quiet, to 9.
+    /// The fault intensity, from 0 (almost no faults) to 9.
     nastiness: usize,
-    /// Nanoseconds that pass between two steps, about.
+    /// Approximate time between two steps in nanoseconds.
     pace: usize,
-    /// Replicas on one side of a cut network, as bits, and until which step.
+    /// One side of a partition as a bit mask, and the step at which the partition heals.
     side: (usize, u32),
-    /// Until which step a replica is left alone.
+    /// The step until which each replica is paused.
     paused: [u32; 6],
     commands: u32,
-    /// How many of a hundred steps are an upheaval.
+    /// The percentage of steps that are an upheaval.
     upheavals: usize,
     /// Replicas whose disks are slow, as bits.
     slow: usize,
 }
 
-/// Runs one schedule to its end; panics where a promise is broken.
+/// Runs one schedule, and panics if an invariant is violated.
 pub(crate) fn run(seed: u64, traced: bool) -> Totals {
     let mut schedule = Schedule::new(seed);
     schedule.group.traced = traced;
@@ -103,7 +103,7 @@ impl Schedule {
         self.group.now.0 += nanos;
         let now = self.group.now;
         for id in self.group.ids() {
-            // Who is told the time late takes itself for younger.
+            // Sometimes skip the update, so that the replica's clock lags.
             if self.is_awake(id) && self.dice.below(10) >= self.nastiness.min(3) {
                 self.group.touch(id, |replica| replica.pass(now));
             }
@@ -159,7 +159,7 @@ impl Schedule {
                 self.side = (self.dice.next() as usize, self.step + self.dice.below(60) as u32);
             }
             95 if self.dice.below(10) < self.nastiness + 1 => {
-                // A leader alone goes on, and what it appends will have to go.
+                // Isolate the leader, so that the entries it appends must be truncated later.
                 if let Some(id) = self.leader() {
                     self.side = (1 << id, self.step + self.dice.below(100) as u32);
                 }
@@ -172,14 +172,14 @@ impl Schedule {
         }
     }
 
-    /// Some are cut off, time jumps, and one or two of the others campaign at once; who leads then appends, and not all
-    /// of it arrives. A few of these in a row make the logs of figure 8 of the paper.
+    /// Partitions the group, jumps ahead in time, and makes several replicas campaign at once. The winner appends entries, of
+    /// which only some arrive. A few upheavals in a row produce the logs of figure 8 in the Raft paper.
     fn upheaval(&mut self) {
         let Some(id) = self.someone() else { return };
         self.side = (self.dice.next() as usize | 1 << id, self.step + 1 + self.dice.below(30) as u32);
         self.group.now.0 += ELECTION_TIMEOUT_NANOS + self.dice.below(2 * ELECTION_TIMEOUT_NANOS as usize) as u64;
         for leader in self.group.leaders() {
-            // What it still takes hardly anybody will hear of.
+            // These proposals will reach few replicas, if any.
             (0..self.dice.below(4)).for_each(|_| self.propose(leader));
         }
         if self.dice.once_in(2) {
@@ -213,7 +213,7 @@ impl Schedule {
         }
     }
 
-    /// Some writes complete, of a slow disk few.
+    /// Completes some writes. A slow disk completes fewer.
     fn persist(&mut self, id: usize) {
         let count = match self.slow & (1 << id) {
             0 => 1 + self.dice.below(5),
@@ -238,7 +238,7 @@ impl Schedule {
         self.paused[packet.to()] <= self.step && (until <= self.step || on(packet.from()) == on(packet.to()))
     }
 
-    /// A message that gets through, mostly the oldest, arrives, or is lost, or will come again.
+    /// Picks a message that is not blocked, usually the oldest, and delivers, drops or duplicates it.
     fn deliver(&mut self) {
         let network = &self.group.network;
         let passing: Vec<usize> = (0..network.len()).filter(|place| self.passes(&network[*place])).take(40).collect();

@@ -1,8 +1,8 @@
-//! A replica of raft-rs, on a disk that is slow.
+//! A replica of raft-rs with a slow disk.
 //!
-//! Its `Ready` is written asynchronously: the log in memory has its entries at once, the disk when the write completes, and
-//! what raft-rs says may leave only after persisting leaves then. It throws dice of its own for its election time-out,
-//! which no seed decides; so the time-out is set again after every call.
+//! Each `Ready` is written asynchronously. Its entries are in the in-memory log immediately and on the disk when the write
+//! completes, which also releases its persisted messages. raft-rs picks its election timeout with an unseeded generator, so the
+//! test overwrites the timeout after every call.
 
 use crate::dice::Dice;
 use crate::packet::{Packet, Wire};
@@ -13,11 +13,11 @@ use raft::{Config, Error, GetEntriesContext, RaftState, RawNode, ReadState, Read
 use raftyard_raft::{Entry, HardState, Instant, LogIndex, LogPosition, ReplicaId, Term};
 use std::collections::VecDeque;
 
-/// How much time a tick is.
+/// The duration of a tick.
 const TICK_NANOS: u64 = 10;
 const ELECTION_TICKS: usize = (ELECTION_TIMEOUT_NANOS / TICK_NANOS) as usize;
 
-/// What raft-rs reads back: everything written, durable or not.
+/// The storage that raft-rs reads. It contains everything that was written, durable or not.
 #[derive(Debug)]
 pub(crate) struct Store {
     hard: eraftpb::HardState,
@@ -30,12 +30,12 @@ pub(crate) struct Theirs {
     size: usize,
     node: Option<RawNode<Store>>,
     disk: Disk,
-    /// Part of their hard state, durable with it.
+    /// The durable commit index, which is part of the raft-rs hard state.
     commit: u64,
     writes: VecDeque<Write>,
     ticked: Instant,
     dice: Dice,
-    /// What it answered to reads.
+    /// The read indexes that raft-rs has confirmed.
     pub(crate) reads: Vec<ReadState>,
 }
 
@@ -47,7 +47,7 @@ struct Write {
     waiting: Vec<eraftpb::Message>,
 }
 
-/// Limits of the smallest kinds, as for ours, and what else of its behaviour can be chosen.
+/// Returns a raft-rs configuration with small limits, as for our replicas, and the given options.
 pub(crate) fn config(inflight: usize, bytes: u64, skip_bcast_commit: bool, batch_append: bool) -> Config {
     Config {
         election_tick: ELECTION_TICKS,
@@ -77,7 +77,7 @@ impl Theirs {
         }
     }
 
-    /// Calls raft-rs, and throws the dice that it threw again.
+    /// Calls raft-rs, and replaces any election timeout that it picked with a seeded one.
     pub(crate) fn call<R>(&mut self, call: impl FnOnce(&mut RawNode<Store>) -> R) -> R {
         let node = self.node.as_mut().expect("only a replica that is up is asked");
         let before = (node.raft.term, node.raft.state, node.raft.leader_id);
@@ -101,7 +101,7 @@ impl Theirs {
         self.disk.take(hard, write.entries.iter().map(entry_to_ours).collect());
     }
 
-    /// Takes what a `Ready` wants written; what needs no disk, and waits for nothing, is done at once.
+    /// Starts the write for a `Ready`. If it needs no fsync and no write is in flight, it completes immediately.
     fn begin(&mut self, mut ready: Ready, polled: &mut Polled) {
         let (must_sync, idle) = (ready.must_sync(), self.writes.is_empty());
         self.reads.extend(ready.take_read_states());
@@ -128,7 +128,7 @@ impl Theirs {
         }
         polled.applied.extend(applied.iter().map(entry_to_ours));
         match self.writes.back_mut() {
-            // Nothing that needs a write of its own joins the last.
+            // A `Ready` that needs no fsync is merged into the previous write.
             Some(last) if !must_sync => {
                 last.number = write.number;
                 last.hard = write.hard.or(last.hard.take());
@@ -195,7 +195,7 @@ impl Replica for Theirs {
     }
 
     fn propose(&mut self, command: &[u8]) -> bool {
-        // A follower of theirs would send it to its leader.
+        // A raft-rs follower would forward the proposal to its leader.
         self.leads() && self.call(|node| node.propose(Vec::new(), command.to_vec())).is_ok()
     }
 

@@ -1,8 +1,8 @@
-//! What the schedules met: one that elects and commits nothing proves nothing.
+//! Counts the events in the schedules. A schedule without elections and commits would test nothing.
 
 use std::fmt;
 
-/// Counts, by [`Kind`](crate::replica::Kind): of ours, of theirs. Of two kinds the first is from whom.
+/// Counters indexed by [`Kind`](crate::replica::Kind). In a two-dimensional counter, the first index is the sender's kind.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     pub(crate) elections: [u64; 2],
@@ -13,7 +13,7 @@ pub(crate) struct Totals {
     pub(crate) crashes: [u64; 2],
     pub(crate) writes_lost: [u64; 2],
     pub(crate) rejections: [[u64; 2]; 2],
-    /// Elections won that a leader of the first kind asked one of the second for.
+    /// Completed leadership transfers, by the kinds of the old and the new leader.
     pub(crate) transfers: [[u64; 2]; 2],
     pub(crate) lost: u64,
     pub(crate) doubled: u64,

@@ -1,21 +1,22 @@
-//! What replicas of either kind say, in the words of the other.
+//! Translates messages between the two implementations.
 //!
-//! Where the words differ, the translation says less rather than more: a message that claims what its sender did not know
-//! could break what the test is to find unbroken.
+//! Where the formats differ, the translation drops information and never invents it. A message that claimed more than its sender
+//! knew could itself cause a violation.
 //!
-//! - A heartbeat of ours is named by its moment, theirs by the reads that wait for it. Ours travels in their `context`,
-//!   which their answer echoes; one of theirs is named by its number on the network.
-//! - Their rejection does not say where the log ends, only a hint that is in it: that is taken for the end.
-//! - Their request to campaign does not say what the receiver must hold: nothing then. Theirs don't ask.
-//! - Their answer to a message of an earlier term is an empty acceptance; it verifies index zero, which all logs share.
-//! - What their votes say of the commit index has no word here and is left out. Theirs among each other keep it.
+//! - Our heartbeats are identified by their send time, and theirs by the reads that wait for them. Our timestamp travels in their
+//!   `context`, which their response echoes. Their heartbeats get their network sequence number as a timestamp.
+//! - Their rejection has a hint but not the last index of the log, so the hint is used as the last index.
+//! - Their `MsgTimeoutNow` does not specify the index that the receiver must have, so zero is used. Their receivers do not check
+//!   it.
+//! - Their reply to a message of an earlier term is an empty acceptance. It verifies index zero, which all logs share.
+//! - The commit index in their vote messages has no equivalent here and is dropped. It is kept between two raft-rs replicas.
 
 use crate::packet::Owned;
 use crate::replica::GROUP;
 use raft::eraftpb::{self, EntryType, MessageType};
 use raftyard_raft::{Body, Entry, EntryKind, Instant, LogIndex, LogPosition, Message, ReplicaId, Term};
 
-/// What their vote requests carry when a leader asked for the election.
+/// The context of a raft-rs vote request for an election that the leader requested.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
 pub(crate) fn to_ours(message: &eraftpb::Message, serial: u64) -> Option<Owned> {
@@ -36,12 +37,12 @@ pub(crate) fn to_ours(message: &eraftpb::Message, serial: u64) -> Option<Owned> 
         MessageType::MsgAppendResponse => Body::AppendAccepted { matched: LogIndex(message.index) },
         MessageType::MsgHeartbeat => Body::Heartbeat { commit: LogIndex(message.commit), sent: Instant(serial) },
         MessageType::MsgHeartbeatResponse => {
-            // Only a heartbeat of ours has a moment to echo; a late one to a leader of theirs that was here isn't.
+            // Only a response to one of our heartbeats echoes a timestamp. Drop any other response.
             let sent = <[u8; 8]>::try_from(&*message.context).ok()?;
             Body::HeartbeatAnswer { sent: Instant(u64::from_le_bytes(sent)), lost: false }
         }
         MessageType::MsgTimeoutNow => Body::TimeoutNow { last: LogIndex(0) },
-        other => panic!("no replica of theirs says {other:?} here"),
+        other => panic!("unexpected raft-rs message {other:?}"),
     };
     let (from, to) = (ReplicaId(message.from), ReplicaId(message.to));
     Some(Owned::new(Message { group: GROUP, from, to, term: Term(message.term), body }))
@@ -55,7 +56,7 @@ pub(crate) fn to_theirs(message: &Message<'_>) -> Option<eraftpb::Message> {
             (out.index, out.log_term) = (last.index.0, last.term.0);
             MessageType::MsgRequestPreVote
         }
-        // They take a message of term zero for one of their own.
+        // raft-rs treats a message with term zero as a local message.
         Body::PreVoteAnswer { .. } if message.term == Term(0) => return None,
         Body::PreVoteAnswer { granted } => {
             out.reject = !granted;
@@ -97,14 +98,14 @@ pub(crate) fn to_theirs(message: &Message<'_>) -> Option<eraftpb::Message> {
         }
         Body::TimeoutNow { .. } => MessageType::MsgTimeoutNow,
         Body::NotMember { .. } | Body::ReadRequest { .. } | Body::ReadAnswer { .. } | Body::Snapshot { .. } => {
-            panic!("nothing here makes a replica say {:?}", message.body)
+            panic!("unexpected message in a mixed group: {:?}", message.body)
         }
     };
     out.set_msg_type(kind);
     Some(out)
 }
 
-/// Only commands and the empty entries of new leaders: members never change here.
+/// Translates a command or a new leader's empty entry. Mixed groups have no configuration entries.
 pub(crate) fn entry_to_ours(entry: &eraftpb::Entry) -> Entry {
     assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "members never change in a mixed group");
     let kind = if entry.data.is_empty() { EntryKind::Empty } else { EntryKind::Command };

@@ -1,28 +1,28 @@
-//! What a replica takes for the time.
+//! A replica's clock.
 
 use raftyard_raft::Instant;
 
-/// A clock that began at another moment than the true time, and runs a little faster or slower.
+/// A clock that is offset from the true time and runs slightly fast or slow.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
-    /// What it showed at the beginning of time, in nanoseconds.
+    /// Its reading at true time zero, in nanoseconds.
     pub(crate) offset: u64,
-    /// How much faster than the true time it runs, in millionths.
+    /// How much faster than the true time it runs, in parts per million.
     pub(crate) ppm: i64,
 }
 
 const MILLION: u64 = 1_000_000;
 
 impl Clock {
-    /// It shows the true time.
+    /// A clock that shows the true time.
     pub(crate) const TRUE: Clock = Clock { offset: 0, ppm: 0 };
 
-    /// What it shows at a moment of the true time.
+    /// Returns the clock's reading at the true time `now`.
     pub(crate) fn read(self, now: Instant) -> Instant {
         Instant(self.offset + now.0 * self.rate() / MILLION)
     }
 
-    /// The first moment of the true time at which it shows `shown`.
+    /// Returns the earliest true time at which the clock shows `shown`.
     pub(crate) fn moment(self, shown: Instant) -> Instant {
         Instant((shown.0.saturating_sub(self.offset) * MILLION).div_ceil(self.rate()))
     }

@@ -1,4 +1,4 @@
-//! A group whose disks and network do exactly what the test says. Every step ends with a check of the invariants.
+//! A group whose disks and network the test controls. The invariants are checked after every step.
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Saved};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 
-/// A write under way: not durable until it completes, and nothing that waits for it has left.
+/// A write in flight. It is not durable until it completes, and the messages that wait for it have not been sent.
 #[derive(Debug)]
 struct Write {
     saved: Saved,
@@ -24,62 +24,62 @@ struct Write {
     waiting: Vec<Packet>,
 }
 
-/// One replica and what is its own.
+/// One replica with its disk and its clock.
 #[derive(Debug)]
 pub(crate) struct Replica {
     /// `None` while it is down, or not created yet.
     pub(crate) raft: Option<Raft>,
     pub(crate) disk: Disk,
-    /// It was created, and so it can start.
+    /// Whether the replica has been created, so that it can be started.
     pub(crate) exists: bool,
-    /// What it takes for the time.
+    /// The replica's clock.
     pub(crate) clock: Clock,
-    /// Its node keeps the promises of its heartbeat answers over a restart.
+    /// Whether its node keeps the promises in its heartbeat responses across a restart.
     pub(crate) keeps_promises: bool,
     writes: VecDeque<Write>,
-    /// What it wants to read, and what was read of that already.
+    /// Its pending fetches, each with its entries if they have been read already.
     pub(crate) fetches: Vec<(Fetch, Option<Vec<Entry>>)>,
 }
 
-/// What a replica is started with, beside what its disk holds.
+/// The parameters for starting a replica, in addition to the contents of its disk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Start {
-    /// What its state machine still holds; at least what is known to be durable of it.
+    /// The state machine's applied index. It is raised to the state machine's durable index if that is higher.
     pub(crate) applied: LogIndex,
     /// Its entries up to here stay on disk.
     pub(crate) paged: LogIndex,
-    /// It is told where its state machine is, also if it need not be.
+    /// Whether to pass the state machine's position even if it is not required.
     pub(crate) with_machine: bool,
 }
 
-/// A group of replicas, named from 1; replica n is on node n.
+/// A group of replicas. Ids start at 1, and replica n is on node n.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) replicas: Vec<Replica>,
-    /// Messages on their way, in the order they were sent.
+    /// The messages in flight, in the order in which they were sent.
     pub(crate) network: Vec<Packet>,
-    /// Messages that went to a replica that was not created.
+    /// The messages that were sent to a replica that has not been created.
     pub(crate) unheard: Vec<Packet>,
-    /// Nothing passes between these replicas and the others.
+    /// The replicas that are partitioned from the others.
     pub(crate) apart: Vec<usize>,
-    /// The true time; what a replica takes for it, its clock tells.
+    /// The true time. Each replica sees it through its own clock.
     pub(crate) now: Instant,
     pub(crate) invariants: Invariants,
-    /// What happened, in words, if anybody listens.
+    /// The readable trace, if tracing is enabled.
     pub(crate) trace: Option<Vec<String>>,
-    /// Most bytes of one write, and most writes begun in one turn.
+    /// Maximum size of one write in bytes, and maximum number of writes started per turn.
     pub(crate) persist: (usize, usize),
-    /// Most bytes of entries that are applied at a time.
+    /// Maximum number of bytes of entries to apply at a time.
     pub(crate) apply: usize,
-    /// What is fetched is read when it is asked for, and not when it is answered.
+    /// Whether a fetch reads the disk when it is requested, instead of when it is completed.
     pub(crate) reads_early: bool,
-    /// Who belonged to the group when it began.
+    /// The group's initial configuration.
     initial: Arc<Configuration>,
     settings: Arc<Settings>,
     seed: u64,
 }
 
-/// Short times, so that the numbers in scenarios are small.
+/// Short timeouts, so that the numbers in scenarios are small.
 pub(crate) fn settings() -> Settings {
     Settings {
         election_timeout_min: Duration::from_nanos(100),
@@ -99,7 +99,7 @@ pub(crate) fn fresh(count: usize) -> Vec<Option<Disk>> {
 }
 
 impl Replica {
-    /// Its whole log after the base: what it left to the disk, and what it has in memory.
+    /// Returns the whole log after the base, including the entries that are only on disk.
     pub(crate) fn log(&self) -> Vec<&Entry> {
         let Some(raft) = &self.raft else { return Vec::new() };
         let (base, memory) = (raft.base().position.index, raft.first_in_memory());
@@ -110,13 +110,13 @@ impl Replica {
 }
 
 impl Cluster {
-    /// Replicas with these disks; those without are created later, by [`join`](Cluster::join).
+    /// Creates replicas with these disks. A replica without a disk is created later by [`join`](Cluster::join).
     pub(crate) fn new(disks: Vec<Option<Disk>>, settings: Settings, seed: u64) -> Cluster {
         let clocks = vec![Clock::TRUE; disks.len()];
         Cluster::with_clocks(disks, &clocks, settings, seed)
     }
 
-    /// The same, where each replica has a clock of its own.
+    /// Like `new`, with a separate clock for each replica.
     pub(crate) fn with_clocks(disks: Vec<Option<Disk>>, clocks: &[Clock], settings: Settings, seed: u64) -> Cluster {
         let replica = |(disk, clock): (Option<Disk>, &Clock)| Replica {
             raft: None,
@@ -159,7 +159,7 @@ impl Cluster {
         &self.replicas[id - 1]
     }
 
-    /// What a replica takes for the time.
+    /// Returns the time on a replica's clock.
     pub(crate) fn time(&self, id: usize) -> Instant {
         self.replica(id).clock.read(self.now)
     }
@@ -178,7 +178,7 @@ impl Cluster {
         self.replica(id).writes.len()
     }
 
-    /// Creates a replica that knows nobody: whoever leads the group will speak to it once it is a member.
+    /// Creates a replica with no configuration. The leader contacts it once it is a member.
     pub(crate) fn join(&mut self, id: usize) {
         self.replicas[id - 1].exists = true;
         self.restart(id, LogIndex(0));
@@ -219,7 +219,7 @@ impl Cluster {
         self.turn(id);
     }
 
-    /// What a state machine holds that has applied everything up to `index`, which is committed.
+    /// Returns the base of a state machine that has applied everything up to `index`, which must be committed.
     pub(crate) fn base_at(&self, index: LogIndex) -> Base {
         let committed = &self.invariants.committed[..index.0 as usize];
         let Some(last) = committed.last() else { return Base::initial(Arc::clone(&self.initial)) };
@@ -232,8 +232,8 @@ impl Cluster {
         }
     }
 
-    /// Takes a replica down. Of its writes under way the first `kept` have reached the disk, unreported. Says whether a
-    /// snapshot was lost.
+    /// Crashes a replica. The first `kept` writes in flight reach the disk, but their completion is never reported. Returns
+    /// whether a snapshot was lost.
     pub(crate) fn crash(&mut self, id: usize, kept: usize) -> bool {
         let replica = &mut self.replicas[id - 1];
         let base = replica.raft.take().map(|raft| raft.base().position.index);
@@ -244,7 +244,7 @@ impl Cluster {
         base > Some(replica.disk.base.position.index)
     }
 
-    /// The oldest write under way completes: what waited for it leaves, and the replica hears of it.
+    /// Completes the oldest write in flight, sends the messages that waited for it, and notifies the replica.
     pub(crate) fn persisted(&mut self, id: usize) {
         let Some(write) = self.replicas[id - 1].writes.pop_front() else { return };
         self.note(|| format!("{id} holds {}", write.saved.describe()));
@@ -252,13 +252,12 @@ impl Cluster {
         for packet in write.waiting {
             self.send(packet);
         }
-        let raft = self.raft(id).expect("a replica that is down has no writes under way");
+        let raft = self.raft(id).expect("a replica that is down has no writes in flight");
         raft.handle_persisted(write.receipt);
         self.invariants.learn(&self.replicas, id);
     }
 
-    /// One of the fetches of a replica is answered with what its disk holds, or held: with at most `count` entries. Says
-    /// whether it could be read.
+    /// Completes one of a replica's fetches with at most `count` entries from its disk. Returns whether any entry could be read.
     pub(crate) fn fetched(&mut self, id: usize, place: usize, count: usize) -> bool {
         let (fetch, read) = self.replicas[id - 1].fetches.remove(place);
         let mut entries = read.unwrap_or_else(|| self.replica(id).disk.read(&fetch));
@@ -272,7 +271,7 @@ impl Cluster {
         found
     }
 
-    /// Gives a message to its receiver, which is not polled yet. One that is down loses it.
+    /// Delivers a message without polling its receiver. The message is dropped if the receiver is down.
     pub(crate) fn deliver(&mut self, packet: &Packet) -> Result<(), MessageError> {
         let (from, to) = (packet.from(), packet.to());
         let keeps_promises = self.settings.leases && self.replica(from).keeps_promises;
@@ -287,7 +286,7 @@ impl Cluster {
         raft.propose(Bytes::copy_from_slice(data.as_bytes())).map(drop)
     }
 
-    /// Lets time pass until the replica's deadline, if that is to come, and tells it.
+    /// Advances the time to the replica's deadline, if it has one, and lets the replica handle it.
     pub(crate) fn deadline(&mut self, id: usize) {
         if let Some(deadline) = self.raft(id).and_then(|raft| raft.deadline()) {
             self.now = self.now.max(self.replica(id).clock.moment(deadline));
@@ -302,7 +301,7 @@ impl Cluster {
         raft.compact(index)?;
         let base = raft.base();
         let replica = &mut self.replicas[id - 1];
-        // A snapshot that is still on its way to the disk takes the place of all that is there.
+        // A snapshot that is still being written will replace the whole log on disk.
         let there = replica.disk.entry(base.position.index).is_some_and(|entry| entry.position() == base.position);
         if there && replica.writes.iter().all(|write| write.saved.base.is_none()) {
             replica.disk.compact(base);
@@ -310,7 +309,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends a turn of a replica: polls it in the order its contract fixes, and checks.
+    /// Ends a replica's turn: polls it in the order that its contract requires, and checks the invariants.
     pub(crate) fn turn(&mut self, id: usize) {
         if self.replica(id).raft.is_some() {
             self.poll_persist(id);
@@ -385,7 +384,7 @@ impl Cluster {
             return self.note(|| format!("lost: {}", packet.describe()));
         }
         self.note(|| packet.describe());
-        // Nobody listens where nothing was created.
+        // A replica that has not been created receives nothing.
         if self.replicas.get(packet.to() - 1).is_some_and(|replica| replica.exists) {
             self.network.push(packet);
         } else {

@@ -1,4 +1,4 @@
-//! The commands of a scenario, each as words: its name, and what it is about. What they mean is told in `scenario`.
+//! Executes the commands of a scenario. Each command is a name followed by arguments. The `scenario` module describes them.
 
 use crate::cluster::{Cluster, Start, member};
 use crate::packet::Packet;
@@ -96,7 +96,7 @@ fn restart(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// The disk of a replica that is down loses something: `lose 1 after=3 | writes=2 | all`.
+/// Makes the disk of a stopped replica lose data: `lose 1 after=3 | writes=2 | all`.
 fn lose(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let id: usize = number(words, 0)?;
     let initial = cluster.base_at(LogIndex(0)).configuration;
@@ -111,7 +111,7 @@ fn lose(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     Ok(())
 }
 
-/// The leader beats and everything is delivered and persisted, so many times.
+/// Runs `rounds` rounds, in each of which the leader sends heartbeats and everything is delivered and persisted.
 fn rest(cluster: &mut Cluster, rounds: usize) {
     for _ in 0..rounds {
         if let Some(id) = cluster.leader() {
@@ -189,7 +189,7 @@ fn on_replica(cluster: &mut Cluster, name: &str, id: usize, words: &[&str]) -> R
     Ok(said)
 }
 
-/// Changes in words: `add=4 remove=3`, and the context.
+/// Parses membership changes such as `add=4 remove=3`, and their context.
 fn changes(words: &[&str]) -> Result<(Vec<MemberChange>, Bytes), String> {
     let mut changes = Vec::new();
     let mut context = Bytes::new();
@@ -215,12 +215,12 @@ fn changes(words: &[&str]) -> Result<(Vec<MemberChange>, Bytes), String> {
     Ok((changes, context))
 }
 
-/// Makes a replica the leader with the votes of all, or of those named after `by`.
+/// Elects a replica with the votes of all replicas, or of the replicas listed after `by`.
 fn elect(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     let id = number(words, 0)?;
     let voters: Vec<usize> = (2..words.len()).map(|place| number(words, place)).collect::<Result<_, _>>()?;
     for _ in 0..3 {
-        // Whoever heard a leader lately refuses pre-votes; a refusal may also tell of a higher term, so try again.
+        // Let all promises to a leader expire. A rejection may also reveal a higher term, so try several times.
         cluster.now.0 += 1_000;
         let now = cluster.now;
         let _ = cluster.raft(id).ok_or("it is down")?.campaign(now);
@@ -244,7 +244,8 @@ fn elect(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     Err(format!("{id} can't win: {:?}", show::status(cluster)))
 }
 
-/// One exchange of a candidate with some voters. As soon as it leads, what else is on its way from and to it is lost.
+/// Runs one exchange between a candidate and some voters. Once the candidate is elected, its remaining messages in both
+/// directions are dropped, except for its appends.
 fn talk(cluster: &mut Cluster, id: usize, voters: &[usize]) {
     for voter in voters {
         for (from, to) in [(id, *voter), (*voter, id)] {
@@ -287,8 +288,8 @@ fn on_link(cluster: &mut Cluster, name: &str, words: &[&str]) -> Result<Vec<Stri
     Ok(said)
 }
 
-/// Takes the messages that a command on a link names off the network, with their places there: `1->2`, and how many, or
-/// all, or the oldest of a kind.
+/// Removes the messages that a link command selects from the network, and returns them with their positions. The link (`1->2`)
+/// may be followed by a count, by `all`, or by a message kind, which selects the oldest message of that kind.
 pub(crate) fn take(cluster: &mut Cluster, words: &[&str]) -> Result<Vec<(usize, Packet)>, String> {
     let (from, to) = link(words)?;
     let (count, kind) = match words.get(1) {
@@ -314,7 +315,7 @@ fn link(words: &[&str]) -> Result<(usize, usize), String> {
     Ok((end(link.0)?, end(link.1)?))
 }
 
-/// `1,2,3`; nothing for an empty text.
+/// Parses a list such as `1,2,3`, which may be empty.
 pub(crate) fn ids(text: &str) -> Result<Vec<usize>, String> {
     let id = |word: &str| word.parse().map_err(|_| format!("{word} is no replica"));
     text.split(',').filter(|word| !word.is_empty()).map(id).collect()

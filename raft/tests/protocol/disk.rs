@@ -1,4 +1,4 @@
-//! What is durable of one replica, and what it is like when part of that is lost.
+//! The durable state of one replica, and the ways in which it can lose data.
 
 use crate::packet::{list, members, position};
 use raftyard_raft::{
@@ -7,27 +7,27 @@ use raftyard_raft::{
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// So many states of the log before the last are remembered.
+/// Number of earlier states of the log that are remembered.
 const FORMER_MAX: usize = 8;
 
-/// What is durable of one replica.
+/// The durable state of one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk {
     pub(crate) base: Base,
     pub(crate) hard: HardState,
     /// The entries after the base.
     pub(crate) entries: Vec<Entry>,
-    /// What it may not do, because it lost something.
+    /// The restriction that applies because the disk lost data.
     pub(crate) limit: DiskLoss,
-    /// What it lost since it was whole: others may count on it.
+    /// The entries that were lost since the replica was last intact. Other replicas may still rely on them.
     pub(crate) lost: Vec<Entry>,
-    /// What is known to be durable of the state machine, which has a disk of its own.
+    /// The durable position of the state machine, which has separate storage.
     pub(crate) machine: Base,
-    /// What the log was before the last writes, the oldest first.
+    /// The states of the log before the latest writes, oldest first.
     former: VecDeque<(Base, Vec<Entry>)>,
 }
 
-/// What one write makes durable.
+/// The contents of one write.
 #[derive(Clone, Debug)]
 pub(crate) struct Saved {
     pub(crate) base: Option<Base>,
@@ -66,12 +66,12 @@ impl Disk {
         entry.index <= self.base.position.index || self.entry(entry.index) == Some(entry)
     }
 
-    /// Whether others may count on it for that entry: it holds it, or votes as if it did.
+    /// Whether other replicas may rely on this replica for the entry: it has the entry, or votes as if it did.
     pub(crate) fn stands_for(&self, entry: &Entry) -> bool {
         self.holds(entry) || self.lost.contains(entry)
     }
 
-    /// The state machine holds everything up to `base`; the log begins there.
+    /// Compacts the log to `base`, which the state machine has made durable.
     pub(crate) fn compact(&mut self, base: Base) {
         let gone = base.position.index.0 - self.base.position.index.0;
         self.entries.drain(..gone as usize);
@@ -114,7 +114,7 @@ impl Disk {
         self.entries.last().map_or(self.base.position, Entry::position)
     }
 
-    /// What a fetch asks for, as far as it is there.
+    /// Reads the entries of a fetch, as far as they exist.
     pub(crate) fn read(&self, fetch: &Fetch) -> Vec<Entry> {
         let mut bytes = 0;
         let mut entries = Vec::new();
@@ -130,7 +130,7 @@ impl Disk {
         entries
     }
 
-    /// What a replica is told of the entries up to `upto`, and the entries after them.
+    /// Returns the metadata of the entries up to `upto`, and the entries after them.
     pub(crate) fn paged(&self, upto: LogIndex) -> (Paged, Vec<Entry>) {
         let count = upto.0.saturating_sub(self.base.position.index.0).min(self.entries.len() as u64) as usize;
         let (paged, rest) = self.entries.split_at(count);
@@ -147,7 +147,7 @@ impl Disk {
         (Paged { last: last.index, terms, configurations }, rest.to_vec())
     }
 
-    /// How many earlier states of its log it may be thrown back to.
+    /// The number of earlier states that the log can be rolled back to.
     pub(crate) fn former(&self) -> usize {
         self.former.len()
     }
@@ -158,8 +158,8 @@ impl Disk {
         entries.iter().any(|entry| self.entry(entry.index).is_some_and(|now| now.term != entry.term))
     }
 
-    /// The last `back` writes of the log are lost, which may have replaced what is there now: term and vote, and where the
-    /// log ended, are known from elsewhere. So is what the state machine holds.
+    /// Loses the last `back` writes of the log, which may bring back entries that they had overwritten. The term, the vote, the
+    /// log's last position and the state machine are preserved.
     pub(crate) fn lose_writes(&mut self, back: usize) {
         let place = self.former.len() - back;
         let (base, entries) = self.former[place].clone();
@@ -175,7 +175,7 @@ impl Disk {
         self.lose(self.base.clone(), entries);
     }
 
-    /// Everything is lost but that it existed.
+    /// Loses everything except the fact that the replica existed.
     pub(crate) fn lose_all(&mut self, configuration: &Arc<Configuration>) {
         self.lost.extend(std::mem::take(&mut self.entries));
         let base = Base::initial(Arc::clone(configuration));
@@ -189,14 +189,14 @@ impl Disk {
         let before = std::mem::take(&mut self.entries);
         let compacted = std::mem::replace(&mut self.base, base);
         self.entries = entries;
-        // The log may have been compacted since. If it lacks the place, the state machine knows.
+        // The log may have been compacted since. If the older log lacks the compaction point, the state machine still covers it.
         if self.entry(compacted.position.index).is_some_and(|entry| entry.position() == compacted.position) {
             let machine = self.machine.clone();
             self.compact(compacted);
             self.machine = machine;
         }
         let gone: Vec<Entry> = before.into_iter().filter(|entry| !self.holds(entry)).collect();
-        // Where it was limited already there are two bounds. One that is there again binds no more.
+        // A replica that was already restricted has two bounds. A bound that the log contains again no longer applies.
         let there = |bound: LogPosition| self.entry(bound.index).is_some_and(|entry| entry.position() == bound);
         let bound = match self.limit {
             DiskLoss::Bound(old) if !there(old) && (there(newest) || old.at_least_as_new_as(newest)) => old,

@@ -1,5 +1,4 @@
-//! Messages that no correct replica sends: whatever a peer says, a replica never panics, and what it refuses changes
-//! nothing.
+//! Messages that no correct replica sends. A replica must never panic on any message, and a rejected message must change nothing.
 
 use crate::cluster::{Cluster, GROUP, fresh, settings};
 use crate::dice::Dice;
@@ -12,7 +11,7 @@ use raftyard_raft::{
     Sender, Settings, Term,
 };
 
-/// A number that is likely to hurt: near what the replica holds, or at an end of the range.
+/// Returns a number that is likely to expose a bug: near the replica's own values, or at a limit of the range.
 fn number(dice: &mut Dice) -> u64 {
     match dice.below(12) {
         0 => u64::MAX - dice.below(3) as u64,
@@ -26,14 +25,14 @@ fn index(dice: &mut Dice) -> LogIndex {
     LogIndex(number(dice))
 }
 
-/// Often one that the replica holds.
+/// Returns a random position, often one that is in the replica's log.
 fn position(dice: &mut Dice, raft: &Raft) -> LogPosition {
     let index = index(dice);
     let term = raft.entry_term(index).filter(|_| dice.below(4) > 0).unwrap_or_else(|| Term(number(dice)));
     LogPosition { index, term: if index == LogIndex(0) && dice.below(8) > 0 { Term(0) } else { term } }
 }
 
-/// Entries that often follow `previous` as they should.
+/// Returns random entries, which often follow `previous` correctly.
 fn entries(dice: &mut Dice, previous: LogPosition) -> Vec<Entry> {
     let mut at = previous;
     let mut entries = Vec::new();
@@ -53,7 +52,7 @@ fn entries(dice: &mut Dice, previous: LogPosition) -> Vec<Entry> {
     entries
 }
 
-/// With and without the replica, joint and not.
+/// Sample configurations: plain, joint, without the replica, and with the replica as a learner.
 fn configurations() -> &'static [Configuration; 4] {
     static ALL: std::sync::OnceLock<[Configuration; 4]> = std::sync::OnceLock::new();
     ALL.get_or_init(|| {
@@ -90,12 +89,12 @@ fn body<'a>(dice: &mut Dice, raft: &Raft, previous: LogPosition, entries: &'a [E
     }
 }
 
-/// A message from the node that has the number of its replica.
+/// The sender for replica `from`, whose node has the same id.
 fn sender(from: u64) -> Sender {
     Sender { node: NodeId(from), keeps_promises: true }
 }
 
-/// Makes the replica lead, by the answers of an accomplice.
+/// Elects the replica by faking the votes of replica 2.
 fn elect(raft: &mut Raft, now: Instant) {
     let _ = raft.campaign(now.max(raft.promise()));
     for body in [Body::PreVoteAnswer { granted: true }, Body::VoteAnswer { granted: true }] {
@@ -114,7 +113,7 @@ fn fingerprint(raft: &Raft) -> String {
     format!("{raft:?}")
 }
 
-/// What a replica may be when garbage arrives: also one that knows nobody yet.
+/// Creates the replica that receives the garbage. Depending on the seed, it has no configuration or has lost data.
 fn start(seed: u64) -> Cluster {
     let mut disks = fresh(3);
     if seed.is_multiple_of(5) {
@@ -129,7 +128,7 @@ fn start(seed: u64) -> Cluster {
     Cluster::new(disks, Settings { leases, ..settings() }, seed)
 }
 
-/// Names the kind of a message, as a row of a table.
+/// Returns the table row for a kind of message.
 fn kind(body: &Body<'_>) -> usize {
     match body {
         Body::PreVote { .. } => 0,
@@ -150,7 +149,7 @@ fn kind(body: &Body<'_>) -> usize {
 }
 const KINDS: usize = 14;
 
-/// Something that the replica's own node does to it.
+/// Calls a random local command on the replica.
 fn command(dice: &mut Dice, raft: &mut Raft, now: Instant, tickets: &mut Vec<ReadTicket>) {
     let peer = ReplicaId(1 + dice.below(4) as u64);
     match dice.below(20) {
@@ -196,7 +195,7 @@ fn command(dice: &mut Dice, raft: &mut Raft, now: Instant, tickets: &mut Vec<Rea
     tickets.truncate(4);
 }
 
-/// Polls a replica as its contract says. Its disk is quick, or slow up to 3.
+/// Polls a replica as its contract requires. `slow` ranges from 0 (an instant disk) to 3.
 fn turn(dice: &mut Dice, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usize) {
     while let Some(persist) = raft.poll_persist(1 + dice.below(1_000)) {
         receipts.push(persist.receipt);
@@ -213,7 +212,7 @@ fn turn(dice: &mut Dice, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usi
     }
     while raft.poll_committed(100).is_some() {}
     while let Some(fetch) = raft.poll_fetch() {
-        // Its own disk lies too, at times about what nobody asked.
+        // The disk returns garbage too, sometimes for a fetch that was never requested.
         let mut other: Fetch = fetch;
         (other.first, other.last) = (LogIndex(1), index(dice));
         for fetch in [fetch, other] {
@@ -233,12 +232,12 @@ fn turn(dice: &mut Dice, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usi
     }
 }
 
-/// `RAFTYARD_HOSTILE=n` sends garbage to so many replicas.
+/// `RAFTYARD_HOSTILE=n` sets the number of replicas that receive garbage.
 #[test]
-fn garbage_never_panics_and_what_is_refused_changes_nothing() {
+fn garbage_never_panics_and_rejected_messages_change_nothing() {
     let replicas = std::env::var("RAFTYARD_HOSTILE").map_or(500, |n| n.parse().expect("a number"));
     let mut refused = 0;
-    // What was taken, by kind of message and by role.
+    // Counts the accepted messages by kind and by role.
     let mut taken = [[0u32; 4]; KINDS];
     for seed in 1..=replicas {
         let mut dice = Dice(seed);
@@ -249,7 +248,7 @@ fn garbage_never_panics_and_what_is_refused_changes_nothing() {
         for _ in 0..200 {
             let previous = position(&mut dice, raft);
             let entries = entries(&mut dice, previous);
-            // Mostly the term the replica is in or asks about, so that it gets to lead and to follow.
+            // Mostly use the replica's current or next term, so that it reaches every role.
             let term = match dice.below(60) {
                 0 => Term(number(&mut dice)),
                 1..16 => Term(raft.term().0.wrapping_add(1)),
@@ -276,7 +275,7 @@ fn garbage_never_panics_and_what_is_refused_changes_nothing() {
     assert!(taken.iter().flatten().all(|count| *count > 0), "garbage of every kind must reach every role: {taken:?}");
 }
 
-/// A leader whose three replicas hold one command.
+/// Returns a group of three with a leader and one committed command.
 fn settled() -> Cluster {
     let mut cluster = Cluster::new(fresh(3), settings(), 1);
     let now = cluster.now;
@@ -294,7 +293,7 @@ fn settled() -> Cluster {
 }
 
 #[test]
-fn lies_are_told_apart() {
+fn each_invalid_message_gets_its_specific_error() {
     let mut cluster = settled();
     let now = cluster.now;
     let term = Term(1);
@@ -330,7 +329,7 @@ fn lies_are_told_apart() {
     assert_eq!(tell(2, 0, term, answer), MessageError::NoPeer(ReplicaId(0)));
     assert_eq!(tell(2, 1, Term(u64::MAX), answer), MessageError::OutOfRange);
     let future = Body::HeartbeatAnswer { sent: Instant(now.0 + 1), lost: false };
-    assert_eq!(tell(1, 2, term, future), MessageError::OutOfRange, "nobody heard it yet");
+    assert_eq!(tell(1, 2, term, future), MessageError::OutOfRange, "that heartbeat was not sent yet");
     assert_eq!(tell(2, 1, term, Body::Vote { last: at(0, 1), transfer: false }), MessageError::OutOfRange);
     let garbage = [Entry { kind: EntryKind::Configuration, ..entry(3, 1) }];
     assert_eq!(tell(2, 1, term, append(at(2, 1), &garbage)), MessageError::NoConfiguration(LogIndex(3)));
@@ -339,9 +338,10 @@ fn lies_are_told_apart() {
     assert_eq!(tell(2, 1, term, empty), MessageError::OutOfRange);
 }
 
-/// A replica speaks from the node that holds it; one that nobody knows may be new, but can't lead with others' answers.
+/// A member's message must come from its node. An unknown sender is not an error, because it may be new, but its responses are
+/// ignored.
 #[test]
-fn the_node_of_a_message_counts() {
+fn message_must_come_from_the_node_of_its_sender() {
     let mut cluster = settled();
     let now = cluster.now;
     let body = Body::AppendAccepted { matched: LogIndex(2) };
@@ -352,12 +352,12 @@ fn the_node_of_a_message_counts() {
     message.from = ReplicaId(9);
     message.term = Term(8);
     assert_eq!(raft.handle_message(now, sender(9), message), Ok(()));
-    assert_eq!((raft.term(), raft.role()), (Term(1), Role::Leader), "a stranger's answer is nobody's");
+    assert_eq!((raft.term(), raft.role()), (Term(1), Role::Leader), "a response from a non-member is ignored");
 }
 
-/// Who lacks what the leader has can't win, and would only end its term.
+/// A replica that lacks the leader's entries cannot win, so its campaign would only end the leader's term.
 #[test]
-fn who_lacks_entries_takes_no_leadership_over() {
+fn replica_that_lacks_entries_ignores_timeout_now() {
     let mut cluster = settled();
     let now = cluster.now;
     let raft = cluster.raft(2).unwrap();

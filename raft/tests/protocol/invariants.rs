@@ -1,4 +1,4 @@
-//! What must hold whatever happens (Raft paper, figure 3, and the order of durability). A breach panics with the place.
+//! The safety invariants (Raft paper, figure 3, and the durability order). A violation panics.
 
 use crate::cluster::Replica;
 use crate::packet::Packet;
@@ -7,16 +7,16 @@ use raftyard_raft::{
 };
 use std::collections::HashMap;
 
-/// Remembers all that was ever seen of one group.
+/// Everything that has been observed of one group.
 #[derive(Debug)]
 pub(crate) struct Invariants {
     leaders: HashMap<Term, usize>,
-    /// Every entry ever seen in a log, with the term before it. One entry a position, and one term before it: that is
-    /// log matching, by induction.
+    /// Every entry seen in any log, with the term of its predecessor. If each position has only one entry and one preceding term,
+    /// Log Matching follows by induction.
     entries: HashMap<LogPosition, (Entry, Term)>,
-    /// What any replica ever knew to be committed.
+    /// The entries that any replica has known to be committed.
     pub(crate) committed: Vec<Entry>,
-    /// The term in which that was first known, of each.
+    /// For each committed entry, the term in which it was first known to be committed.
     committed_in: Vec<Term>,
     applied: Vec<LogIndex>,
     seen: Vec<(Term, LogIndex)>,
@@ -34,19 +34,19 @@ impl Invariants {
         }
     }
 
-    /// The last members that are known to be committed, unless they are the initial ones.
+    /// Returns the last committed configuration, or `None` if that is the initial configuration.
     pub(crate) fn committed_members(&self) -> Option<Configuration> {
         let last = self.committed.iter().rfind(|entry| entry.kind == EntryKind::Configuration)?;
         Some(ConfigurationEntry::decode(&last.data).expect("an honest entry").configuration)
     }
 
-    /// A replica starts again: what was not on its disk, and its commit index, it may have forgotten.
+    /// Records a restart, which may lose the commit index and any state that was not durable.
     pub(crate) fn restarted(&mut self, id: usize, term: Term, applied: LogIndex) {
         self.applied[id - 1] = applied;
         self.seen[id - 1] = (term, applied);
     }
 
-    /// An operator forces a membership at `id`: what others committed and it lacks is lost, and that is no breach.
+    /// Records a forced membership at `id`. The committed entries that this replica lacks are lost, which is not a violation.
     pub(crate) fn forced(&mut self, replicas: &[Replica], id: usize) {
         let raft = replicas[id - 1].raft.as_ref().expect("only a replica that is up is forced");
         self.committed.truncate(raft.last().index.0 as usize);
@@ -56,8 +56,8 @@ impl Invariants {
         self.committed_in.truncate(same);
     }
 
-    /// A replica took an input, and may know of more that is committed. Looked at before its configuration can change
-    /// again, because what is committed is so by the one in force.
+    /// Records the entries that a replica has committed after an input. This must run before its configuration can change again,
+    /// because the quorum is checked against the configuration in force.
     pub(crate) fn learn(&mut self, replicas: &[Replica], id: usize) {
         if let Some(raft) = &replicas[id - 1].raft
             && raft.commit().0 > self.committed.len() as u64
@@ -74,8 +74,11 @@ impl Invariants {
         self.check_log(raft, &log);
         check_configuration(raft, &log);
         self.check_commit(replicas, id);
-        assert!(raft.applied() <= raft.commit().min(raft.durable()), "{id} applied what is not committed and durable");
-        // What the replica takes for durable is on its disk, entry by entry. A snapshot's base is still on its way there.
+        assert!(
+            raft.applied() <= raft.commit().min(raft.durable()),
+            "{id} applied an entry that is not committed and durable"
+        );
+        // Every entry that the replica considers durable must be on its disk. A snapshot's base may still be in flight.
         for entry in log.into_iter().take_while(|entry| entry.index <= raft.durable()) {
             assert!(disk.holds(entry), "{id} takes {entry:?} for durable, which is not on its disk");
         }
@@ -89,18 +92,18 @@ impl Invariants {
         }
     }
 
-    /// The state machine of a replica took a snapshot.
+    /// Checks and records a snapshot that a replica's state machine has installed.
     pub(crate) fn restored(&mut self, replicas: &[Replica], id: usize) {
         let raft = replicas[id - 1].raft.as_ref().expect("only a replica that is up takes snapshots");
         let base = raft.base().position;
         if base.index > self.applied[id - 1] {
             let committed = self.committed.get(base.index.0 as usize - 1).map(Entry::position);
-            assert_eq!(committed, Some(base), "a snapshot of what is not committed");
+            assert_eq!(committed, Some(base), "a snapshot includes uncommitted entries");
             self.applied[id - 1] = base.index;
         }
     }
 
-    /// Entries leave for a state machine in order, each once since its start.
+    /// Checks that entries are applied in order, each once since the last start.
     pub(crate) fn apply(&mut self, replicas: &[Replica], id: usize, entries: &[Entry]) {
         self.check_commit(replicas, id);
         for entry in entries {
@@ -110,7 +113,7 @@ impl Invariants {
         }
     }
 
-    /// A message leaves: what it promises is on its sender's disk.
+    /// Checks that the state which an outgoing message reports is durable on its sender.
     pub(crate) fn sent(&mut self, replicas: &[Replica], packet: &Packet) {
         let message = packet.message();
         let disk = &replicas[packet.from() - 1].disk;
@@ -118,14 +121,14 @@ impl Invariants {
             message.body,
             Body::PreVote { .. } | Body::PreVoteAnswer { .. } | Body::NotMember { .. } | Body::ReadRequest { .. }
         );
-        assert!(!promises || disk.hard.term >= message.term, "a term is told before it is durable: {message:?}");
+        assert!(!promises || disk.hard.term >= message.term, "a term is sent before it is durable: {message:?}");
         let voted = match message.body {
             Body::Vote { .. } => Some(message.from),
             Body::VoteAnswer { granted: true } => Some(message.to),
             _ => None,
         };
         if voted.is_some() && disk.hard.term == message.term {
-            assert_eq!(disk.hard.vote, voted, "a vote is told before it is durable");
+            assert_eq!(disk.hard.vote, voted, "a vote is sent before it is durable");
         }
         if let Body::AppendAccepted { matched } = message.body {
             assert!(disk.last() >= matched, "an entry is acknowledged before it is durable");
@@ -144,7 +147,7 @@ impl Invariants {
         assert_eq!(raft.last(), log.last().map_or(before, |last| last.position()), "the log is whole");
         for entry in log.iter().copied() {
             assert_eq!(entry.index, before.index.next());
-            assert_eq!(raft.entry_term(entry.index), Some(entry.term), "it knows the terms of what is on disk");
+            assert_eq!(raft.entry_term(entry.index), Some(entry.term), "the terms of paged entries are known");
             assert!(entry.term >= before.term && entry.term <= raft.term());
             let (first, term) = self.entries.entry(entry.position()).or_insert_with(|| (entry.clone(), before.term));
             assert!(first == entry && *term == before.term, "logs that agree at {:?} differ before", entry.position());
@@ -157,7 +160,7 @@ impl Invariants {
         let known = self.committed.len();
         for entry in replicas[id - 1].log().into_iter().take_while(|entry| entry.index <= raft.commit()) {
             match self.committed.get(entry.index.0 as usize - 1) {
-                Some(committed) => assert_eq!(committed, entry, "what is committed changed"),
+                Some(committed) => assert_eq!(committed, entry, "a committed entry changed"),
                 None => {
                     assert_eq!(entry.index.0, self.committed.len() as u64 + 1, "commits skip nothing");
                     self.committed.push(entry.clone());
@@ -173,8 +176,9 @@ impl Invariants {
         }
     }
 
-    /// One leader a term, and it has all that was committed in earlier terms (Raft paper, sections 5.2 and 5.4). Not what a
-    /// later leader committed: an entry may be older than a leader that lacks it (Raft paper, figure 8).
+    /// Checks that a term has one leader, which has all entries committed in earlier terms (Raft paper, sections 5.2 and 5.4).
+    /// The term of the commit matters, not the entry's term: a leader may lack an older entry that a later leader commits (Raft
+    /// paper, figure 8).
     fn check_leader(&mut self, raft: &Raft, id: usize) {
         let first = *self.leaders.entry(raft.term()).or_insert(id);
         assert_eq!(first, id, "two replicas lead term {}", raft.term());
@@ -183,12 +187,12 @@ impl Invariants {
             if *known >= raft.term() || entry.index <= base {
                 continue;
             }
-            assert_eq!(raft.entry_term(entry.index), Some(entry.term), "leader {id} lacks what is committed");
+            assert_eq!(raft.entry_term(entry.index), Some(entry.term), "leader {id} lacks a committed entry");
         }
     }
 }
 
-/// A replica goes by the last configuration in its log, committed or not, and by none that isn't there.
+/// Checks that a replica uses the last configuration in its log, whether or not it is committed.
 fn check_configuration(raft: &Raft, log: &[&Entry]) {
     let last = log.iter().rev().find(|entry| entry.kind == EntryKind::Configuration);
     let index = raft.configuration_index();

@@ -1,4 +1,4 @@
-//! Leases at the edges of time, driven by hand to the nanosecond: chance seldom gets there.
+//! Scripted lease tests with nanosecond timing, for edge cases that random schedules rarely reach.
 
 use bytes::Bytes;
 use raftyard_raft::{
@@ -15,7 +15,7 @@ fn settings() -> Settings {
     Settings { leases: true, ..Settings::default() }
 }
 
-/// Replica 1, which leads a group of so many voters by the answers of 2, and has committed.
+/// Returns replica 1 as the leader of `voters` voters. Replica 2 has elected it and acknowledged its first entry.
 fn leader(voters: u64, now: Instant) -> Raft {
     let configuration = Arc::new(Configuration::new((1..=voters).map(member).collect()).unwrap());
     let restored = Restored::fresh(configuration);
@@ -36,7 +36,7 @@ fn leader(voters: u64, now: Instant) -> Raft {
     raft
 }
 
-/// Replica 2 answers.
+/// Delivers a response from replica 2.
 fn answer(raft: &mut Raft, now: Instant, body: Body<'_>) {
     let asked = matches!(body, Body::PreVoteAnswer { .. });
     let term = if asked { raft.term().next() } else { raft.term() };
@@ -44,7 +44,7 @@ fn answer(raft: &mut Raft, now: Instant, body: Body<'_>) {
     raft.handle_message(now, Sender { node: NodeId(2), keeps_promises: true }, message).unwrap();
 }
 
-/// Polls it; says how its last heartbeat was named.
+/// Polls the replica, and returns the timestamp of the last heartbeat that it sent.
 fn turn(raft: &mut Raft) -> Option<Instant> {
     while let Some(persist) = raft.poll_persist(usize::MAX) {
         let receipt = persist.receipt;
@@ -59,19 +59,19 @@ fn turn(raft: &mut Raft) -> Option<Instant> {
     named
 }
 
-/// A voter that was just added has promised nothing, also where the clock began less than a lease ago.
+/// A new voter has promised nothing, even if the clock started less than one lease duration ago.
 #[test]
-fn nobody_promised_at_the_beginning_of_time() {
+fn new_voter_grants_no_lease_shortly_after_time_zero() {
     let now = Instant(5);
     let mut raft = leader(1, now);
-    assert_eq!(raft.lease_read(now), Ok(LogIndex(1)), "it is a majority by itself");
+    assert_eq!(raft.lease_read(now), Ok(LogIndex(1)), "a single voter is a majority");
     raft.change_membership(&[MemberChange::AddVoter(member(2))], Bytes::new()).unwrap();
     assert_eq!(raft.lease_read(now), Err(ReadError::NoLease));
 }
 
-/// Many reads in one moment name their rounds after the moments that follow; the promise was made in that one moment.
+/// Many reads at one instant get rounds with timestamps in the future, but the promise was made at that instant.
 #[test]
-fn a_lease_counts_from_when_a_heartbeat_left_and_not_from_its_name() {
+fn lease_counts_from_the_real_send_time_of_a_heartbeat() {
     let now = Instant(1_000_000_000);
     let mut raft = leader(2, now);
     let mut named = None;
@@ -89,15 +89,15 @@ fn a_lease_counts_from_when_a_heartbeat_left_and_not_from_its_name() {
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A leader that has begun a round of heartbeats of which nothing could leave is asked again, long after. In between its followers
-/// have answered a beat that spoke for the group: that says who led then.
+/// A leader starts a heartbeat round that stays unsent, and gets another read much later. In between, a follower acknowledges a
+/// coalesced heartbeat. That proves leadership only at the earlier time, so it must not confirm the second read.
 fn read_behind_a_round_that_waits() {
     let mut raft = leader(3, Instant(SECOND));
     let first = raft.read_index(Instant(2 * SECOND)).unwrap();
     raft.handle_heartbeat_acked(ReplicaId(2), Instant(2 * SECOND + 5), false);
     assert_eq!(raft.read_state(&first), ReadState::Ready(LogIndex(1)), "that beat left after it was asked");
     let second = raft.read_index(Instant(3 * SECOND)).unwrap();
-    assert_eq!(raft.read_state(&second), ReadState::Waiting, "nobody was heard since it was asked");
+    assert_eq!(raft.read_state(&second), ReadState::Waiting, "no heartbeat was acknowledged since the read started");
     let third = raft.read_index(Instant(3 * SECOND)).unwrap();
     assert_eq!(second, third, "readers of a turn share a round");
     let sent = turn(&mut raft).unwrap();
@@ -106,11 +106,12 @@ fn read_behind_a_round_that_waits() {
 }
 
 #[test]
-fn a_read_is_not_confirmed_by_a_beat_from_before_it() {
+fn read_is_not_confirmed_by_an_earlier_heartbeat() {
     read_behind_a_round_that_waits();
 }
 
-/// Replica 2 was asked to take over, and the word of it is lost, or only late: then it may still be elected, whatever others promised.
+/// The request that replica 2 take over is lost or delayed. If it is only delayed, replica 2 may still be elected despite all
+/// promises.
 fn transfer_that_comes_to_nothing() {
     let now = Instant(SECOND);
     let mut raft = leader(3, now);
@@ -134,7 +135,7 @@ fn transfer_that_comes_to_nothing() {
     assert_eq!(raft.term().0, 2, "and not in the term in which the other was asked");
 }
 
-/// If it asks for votes it gets one.
+/// Completes the replica's election, if it is a candidate.
 fn beaten_or_elected(raft: &mut Raft, now: Instant) {
     turn(raft);
     if raft.role() == Role::Candidate {
@@ -147,7 +148,7 @@ fn beaten_or_elected(raft: &mut Raft, now: Instant) {
 }
 
 #[test]
-fn leases_come_back_in_another_term_after_a_transfer_that_failed() {
+fn leases_resume_in_a_new_term_after_a_failed_transfer() {
     transfer_that_comes_to_nothing();
 }
 

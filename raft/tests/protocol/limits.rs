@@ -1,5 +1,5 @@
-//! Replicas that are limited, driven by hand: what a log and a bound have to do with each other in the corners that honest
-//! disks seldom get to.
+//! Scripted tests of replicas that are restricted after a data loss. They cover combinations of log and bound that random disk
+//! faults rarely produce.
 
 use bytes::Bytes;
 use raftyard_raft::{
@@ -16,7 +16,7 @@ pub(crate) fn entry((index, term): (u64, u64)) -> Entry {
     Entry { term: Term(term), index: LogIndex(index), kind: EntryKind::Command, data: Bytes::from_static(b"x") }
 }
 
-/// One of three, with these entries in term 5.
+/// Opens one replica of three in term 5, with these entries.
 fn open(entries: &[(u64, u64)], limit: DiskLoss, machine: Option<LogPosition>) -> Raft {
     let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
     let configuration = Arc::new(Configuration::new((1..=3).map(member).collect()).unwrap());
@@ -37,7 +37,7 @@ pub(crate) fn take(raft: &mut Raft, term: u64, body: Body<'_>) {
     raft.handle_message(Instant(0), Sender { node: NodeId(2), keeps_promises: false }, message).unwrap();
 }
 
-/// Makes all durable that is to be made so, and says what was said of the limit.
+/// Completes all pending writes, and returns the restriction updates that they contained.
 pub(crate) fn persist(raft: &mut Raft) -> Vec<DiskLoss> {
     let mut told = Vec::new();
     while let Some(persist) = raft.poll_persist(usize::MAX) {
@@ -48,9 +48,10 @@ pub(crate) fn persist(raft: &mut Raft) -> Vec<DiskLoss> {
     told
 }
 
-/// It asks for both: what it lost may be older by term than what it has, which the lost part had replaced.
+/// Both conditions are needed. The bound may have a lower term than the remaining log, if the lost part had overwritten those
+/// entries.
 #[test]
-fn a_vote_needs_a_log_as_new_as_the_bound_and_as_ones_own() {
+fn vote_requires_a_log_as_new_as_both_the_bound_and_the_local_log() {
     let votes = |bound: LogPosition, candidate: LogPosition| {
         let mut raft = open(&[(1, 1), (2, 3)], DiskLoss::Bound(bound), None);
         take(&mut raft, 6, Body::Vote { last: candidate, transfer: false });
@@ -61,9 +62,9 @@ fn a_vote_needs_a_log_as_new_as_the_bound_and_as_ones_own() {
     assert!(votes(at(2, 2), at(2, 3)) && votes(at(2, 4), at(2, 4)));
 }
 
-/// Its own log ends above the bound, but what a leader has verified of it doesn't reach so far.
+/// The replica's log ends above the bound, but the leader has not verified that far.
 #[test]
-fn a_limit_ends_by_what_a_leader_verified() {
+fn restriction_ends_only_when_a_leader_has_verified_up_to_the_bound() {
     let mut raft = open(&[(1, 1), (2, 3)], DiskLoss::Bound(at(2, 2)), None);
     take(&mut raft, 5, Body::Append { previous: at(1, 1), commit: LogIndex(0), entries: (&[], &[]) });
     assert_eq!(
@@ -78,7 +79,7 @@ fn a_limit_ends_by_what_a_leader_verified() {
 }
 
 #[test]
-fn a_limit_ends_where_the_bound_is_there_again() {
+fn restriction_ends_when_the_log_contains_the_bound() {
     let mut raft = open(&[(1, 1)], DiskLoss::Bound(at(2, 2)), None);
     take(&mut raft, 5, Body::Append { previous: at(1, 1), commit: LogIndex(0), entries: (&[entry((2, 2))], &[]) });
     assert_eq!(raft.limit(), DiskLoss::None);
@@ -86,9 +87,9 @@ fn a_limit_ends_where_the_bound_is_there_again() {
     assert_eq!(persist(&mut raft), [], "once");
 }
 
-/// It is cut off again before it is durable. It was whole, so it is.
+/// The entries that lifted the restriction are truncated before they are durable. The replica stays repaired.
 #[test]
-fn what_ended_a_limit_may_be_replaced() {
+fn restriction_stays_lifted_after_a_truncation() {
     let mut raft = open(&[(1, 1)], DiskLoss::Bound(at(3, 2)), None);
     let entries = [(2, 2), (3, 2)].map(entry);
     take(&mut raft, 5, Body::Append { previous: at(1, 1), commit: LogIndex(0), entries: (&entries, &[]) });
@@ -97,9 +98,9 @@ fn what_ended_a_limit_may_be_replaced() {
     assert_eq!(persist(&mut raft), [DiskLoss::None]);
 }
 
-/// A snapshot whose index is above that of the bound, but whose term is below, proves nothing where two logs were lost.
+/// A snapshot with a higher index but a lower term than the bound proves nothing after two losses.
 #[test]
-fn a_state_machine_ends_a_limit_that_it_is_not_below() {
+fn state_machine_at_or_above_the_bound_ends_the_restriction() {
     let limit = |machine| open(&[(1, 1)], DiskLoss::Bound(at(4, 3)), Some(machine)).limit();
     assert_eq!(limit(at(1, 1)), DiskLoss::Bound(at(4, 3)));
     assert_eq!(limit(at(3, 3)), DiskLoss::Bound(at(4, 3)));
@@ -108,9 +109,9 @@ fn a_state_machine_ends_a_limit_that_it_is_not_below() {
     assert_eq!(limit(at(2, 4)), DiskLoss::None);
 }
 
-/// A snapshot was installed when the node went down, and the term of the leader that sent it was not durable.
+/// The node crashed after it installed a snapshot, but before the term of the snapshot's leader was durable.
 #[test]
-fn a_state_machine_may_be_of_a_later_term() {
+fn replica_adopts_the_later_term_of_its_state_machine() {
     let mut raft = open(&[(1, 1)], DiskLoss::None, Some(at(7, 6)));
     let persist = raft.poll_persist(usize::MAX).unwrap();
     assert_eq!(persist.hard_state, Some(HardState { term: Term(6), vote: None }));
@@ -118,9 +119,9 @@ fn a_state_machine_may_be_of_a_later_term() {
     assert_eq!((raft.term(), raft.last(), raft.applied()), (Term(6), at(7, 6), LogIndex(7)));
 }
 
-/// Whatever it is told, and whatever its state machine holds.
+/// This holds for any message and any position of the state machine.
 #[test]
-fn who_lost_everything_says_nothing_not_even_to_its_disk() {
+fn replica_with_amnesia_produces_no_output() {
     let mut raft = open(&[(1, 1)], DiskLoss::Amnesia, Some(at(7, 6)));
     take(&mut raft, 9, Body::Vote { last: at(9, 8), transfer: true });
     take(&mut raft, 9, Body::Append { previous: at(7, 6), commit: LogIndex(8), entries: (&[entry((8, 8))], &[]) });

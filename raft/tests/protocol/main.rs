@@ -1,5 +1,5 @@
-//! Groups of replicas in one process, on disks and a network that do what the test says, with the promises of Raft
-//! checked after every step.
+//! Tests groups of replicas in one process, with simulated disks and a simulated network. Raft's invariants are checked after
+//! every step.
 
 #![expect(clippy::unwrap_used, reason = "a test that can't go on fails")]
 

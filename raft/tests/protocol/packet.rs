@@ -1,14 +1,14 @@
-//! A message that owns its entries, so that it can wait on a simulated network, and its description in words.
+//! A message that owns its entries, so that it can wait in a simulated network, and its text form.
 
 use raftyard_raft::{
     Body, Configuration, ConfigurationEntry, Entries, Entry, EntryKind, LogIndex, LogPosition, Member, Message, NodeId,
 };
 use std::fmt::Write as _;
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
-    /// Without what it borrows.
+    /// The message without its borrowed data.
     message: Message<'static>,
     borrowed: Borrowed,
     node: NodeId,
@@ -38,7 +38,7 @@ impl Packet {
         Packet { message: Message { group, from, to, term, body }, borrowed, node }
     }
 
-    /// The message; its entries are cut in two in the middle, as those of a ring buffer may be.
+    /// Returns the message. Its entries are split into two slices, as they can be in a ring buffer.
     pub(crate) fn message(&self) -> Message<'_> {
         let mut message: Message<'_> = self.message;
         match &self.borrowed {
@@ -99,7 +99,7 @@ impl Packet {
             }
             Body::TimeoutNow { last } => format!("TimeoutNow last {last}"),
             Body::NotMember { index } => format!("NotMember since {index}"),
-            // Its name is random.
+            // Omit the request id, which is random.
             Body::ReadRequest { .. } => "ReadRequest".to_owned(),
             Body::ReadAnswer { index: Some(index), .. } => format!("ReadAnswer {index}"),
             Body::ReadAnswer { index: None, .. } => "ReadAnswer unknown".to_owned(),
@@ -117,7 +117,7 @@ pub(crate) fn position(position: LogPosition) -> String {
     format!("{}@{}", position.index, position.term)
 }
 
-/// Entries as `index@term` and what they hold.
+/// Formats entries as `index@term`, followed by their contents.
 pub(crate) fn list((left, right): Entries<'_>) -> String {
     let mut text = String::new();
     for entry in left.iter().chain(right) {

@@ -1,4 +1,4 @@
-//! What a replica left to its disk and asks for again, driven by hand: answers that are late, wrong, or none.
+//! Scripted tests of fetching entries from disk, with results that are late, wrong or missing.
 
 use crate::limits::{at, entry, persist, take};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use raftyard_raft::{
 };
 use std::sync::Arc;
 
-/// One of three that has four entries on disk, of terms 1, 1, 2 and 2, and none in memory.
+/// Opens one replica of three. It has four entries on disk, with terms 1, 1, 2 and 2, and none in memory.
 fn open() -> Raft {
     let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
     let configuration = Arc::new(Configuration::new((1..=3).map(member).collect()).unwrap());
@@ -18,7 +18,7 @@ fn open() -> Raft {
     Raft::new(GroupId(1), ReplicaId(1), restored, Arc::new(Settings::default()), Instant(0), 1).unwrap()
 }
 
-/// It follows the leader of term 5, and knows that its first three entries are committed.
+/// Returns a follower in term 5 whose first three entries are committed, and its fetch for them.
 fn follower() -> (Raft, Fetch) {
     let mut raft = open();
     take(&mut raft, 5, Body::Append { previous: at(3, 2), commit: LogIndex(3), entries: (&[], &[]) });
@@ -38,9 +38,9 @@ fn applied(raft: &mut Raft, bytes_max: usize) -> Vec<u64> {
 }
 
 #[test]
-fn what_was_fetched_is_applied_and_given_back() {
+fn fetched_entries_are_applied_and_then_freed() {
     let (mut raft, fetch) = follower();
-    // More than it asked for is cut off.
+    // Entries beyond the requested range are discarded.
     raft.handle_fetched(fetch, entries(&[(1, 1), (2, 1), (3, 2), (4, 2)]));
     let cost = entry((1, 1)).cost();
     assert_eq!(raft.log_bytes(), 3 * cost);
@@ -50,9 +50,9 @@ fn what_was_fetched_is_applied_and_given_back() {
     assert_eq!((raft.poll_fetch(), raft.log_bytes()), (None, 0));
 }
 
-/// Nobody need read what a leader began its term with, unless that names members.
+/// The first entry of a term needs no disk read, unless it is a configuration.
 #[test]
-fn what_a_term_begins_with_is_known() {
+fn first_entry_of_a_term_needs_no_disk_read() {
     let (mut raft, fetch) = follower();
     let known = raft.known_entries(&fetch).unwrap();
     assert_eq!(known, [Entry { kind: EntryKind::Empty, data: Bytes::new(), ..entry((1, 1)) }]);
@@ -64,7 +64,7 @@ fn what_a_term_begins_with_is_known() {
 }
 
 #[test]
-fn members_that_a_term_begins_with_are_read() {
+fn configuration_at_the_start_of_a_term_is_read_from_disk() {
     let configuration = Arc::clone(follower().0.configuration());
     let held = ConfigurationEntry { configuration: (*configuration).clone(), context: Bytes::new(), forced: true };
     let paged =
@@ -79,16 +79,16 @@ fn members_that_a_term_begins_with_are_read() {
 }
 
 #[test]
-fn less_than_what_was_asked_for_is_asked_for_again() {
+fn rest_of_a_partial_fetch_is_requested_again() {
     let (mut raft, fetch) = follower();
     raft.handle_fetched(fetch, entries(&[(1, 1)]));
     assert_eq!(applied(&mut raft, usize::MAX), [1]);
     assert_eq!(raft.poll_fetch().map(|fetch| (fetch.first, fetch.last)), Some((LogIndex(2), LogIndex(3))));
 }
 
-/// The disk holds something else at these places: at the next beat it may be right.
+/// The disk returns the wrong entries. The fetch is retried after the next heartbeat.
 #[test]
-fn what_is_not_of_the_log_counts_as_not_read() {
+fn mismatched_entries_count_as_a_failed_fetch() {
     for wrong in [&[][..], &[(1, 1), (2, 2)], &[(1, 1), (3, 2)], &[(2, 1)], &[(1, 2)]] {
         let (mut raft, fetch) = follower();
         raft.handle_fetched(fetch, entries(wrong));
@@ -98,9 +98,9 @@ fn what_is_not_of_the_log_counts_as_not_read() {
     }
 }
 
-/// Answers to what was not asked, or a second time, are no answers.
+/// A result for a fetch that was never requested, or that is already complete, is ignored.
 #[test]
-fn only_what_was_asked_is_answered() {
+fn unrequested_fetch_results_are_ignored() {
     let (mut raft, fetch) = follower();
     let all = entries(&[(1, 1), (2, 1), (3, 2)]);
     let mut other = fetch;
@@ -113,23 +113,23 @@ fn only_what_was_asked_is_answered() {
     assert_eq!(applied(&mut raft, usize::MAX), [1, 2, 3]);
 }
 
-/// The log was cut while it was read. What came is not kept, though it happens to be right, and asked for anew.
+/// The log is truncated during the read. The result is discarded, even though it happens to be correct, and fetched again.
 #[test]
-fn what_was_read_before_the_log_was_cut_is_of_no_use() {
+fn fetch_from_before_a_truncation_is_discarded() {
     let (mut raft, fetch) = follower();
     let cut = [entry((4, 5))];
     take(&mut raft, 5, Body::Append { previous: at(3, 2), commit: LogIndex(3), entries: (&cut, &[]) });
     assert_eq!(raft.first_in_memory(), LogIndex(4));
-    assert_eq!(raft.poll_fetch(), None, "the first is not answered yet");
+    assert_eq!(raft.poll_fetch(), None, "the first fetch is still in flight");
     raft.handle_fetched(fetch, entries(&[(1, 1), (2, 1), (3, 2)]));
     assert_eq!(raft.log_bytes(), cut[0].cost());
     let again = raft.poll_fetch().unwrap();
     assert_eq!((again.first, again == fetch), (fetch.first, false));
 }
 
-/// Only what is applied and durable leaves memory, whatever is asked for.
+/// Only applied and durable entries are evicted, whatever index is requested.
 #[test]
-fn what_is_not_applied_stays_in_memory() {
+fn unapplied_entries_are_not_evicted() {
     let (mut raft, fetch) = follower();
     raft.handle_fetched(fetch, entries(&[(1, 1), (2, 1), (3, 2)]));
     let more = entries(&[(5, 5), (6, 5)]);

@@ -1,9 +1,9 @@
-//! Random schedules of the whole protocol: messages lost, doubled, late; crashes that lose what was not durable, writes of
-//! any size that complete at any time; members that come and go, leaders that hand over, clocks that run apart, snapshots,
-//! long pauses, cut networks. Whatever happens the invariants hold, reads are no older than their request, and a group
-//! left in peace agrees again.
+//! Random schedules of the whole protocol. They include lost, duplicated and delayed messages, crashes that lose unsynced state,
+//! writes of any size that complete at any time, membership changes, leadership transfers, clock drift, snapshots, long pauses
+//! and partitions. The invariants must always hold, no read may be stale, and the group must converge once the faults stop.
 //!
-//! `RAFTYARD_SEED=n` runs one schedule and tells it, `RAFTYARD_SCHEDULES=n` as many, from `RAFTYARD_FIRST=n` on.
+//! `RAFTYARD_SEED=n` runs and traces one schedule. `RAFTYARD_SCHEDULES=n` sets the number of schedules, and `RAFTYARD_FIRST=n`
+//! sets the first seed.
 
 mod acts;
 mod ambush;
@@ -24,7 +24,7 @@ const SCHEDULES: u64 = 3_000;
 const STEPS: u32 = 600;
 
 #[test]
-fn random_schedules_keep_the_promises() {
+fn random_schedules_preserve_the_invariants() {
     let number = |name| std::env::var(name).ok().map(|s| s.parse::<u64>().expect("a number"));
     let (only, schedules) = (number("RAFTYARD_SEED"), number("RAFTYARD_SCHEDULES").unwrap_or(SCHEDULES));
     let first = number("RAFTYARD_FIRST").unwrap_or(0);
@@ -51,8 +51,8 @@ fn random_schedules_keep_the_promises() {
     }
 }
 
-/// Each bug that this crate alone can show breaks a promise in some schedule. Only in a build with `--cfg raftyard_planted`,
-/// and alone in its process: `scripts/bugs.sh`.
+/// Each bug in `BUGS_OF_GROUPS` must violate an invariant in some schedule. This test needs a build with `--cfg raftyard_planted`
+/// and must run alone in its process; see `scripts/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_groups_are_found() {
@@ -102,5 +102,5 @@ pub(crate) fn settle(cluster: &mut Cluster) {
             return;
         }
     }
-    panic!("a group that nobody disturbs talks for ever");
+    panic!("the group never becomes idle");
 }

@@ -1,5 +1,4 @@
-//! Receipts and what a crash may have left: driven by hand, because correct peers don't get a replica there on
-//! purpose.
+//! Scripted tests of write receipts and recovered states that correct peers rarely produce.
 
 use bytes::Bytes;
 use raftyard_raft::{
@@ -34,8 +33,8 @@ fn append(raft: &mut Raft, term: u64, previous: (u64, u64), entries: &[Entry]) -
     raft.poll_persist(usize::MAX).unwrap().receipt
 }
 
-/// An entry is written, replaced by another, and comes again: the same index and term, but the end of its first write
-/// must not count for its second, because the write in between will have replaced it.
+/// An entry is written, overwritten, and then written again with the same index and term. The completion of its first write must
+/// not count for the second, because the write in between will overwrite it.
 #[test]
 fn the_same_entry_written_twice_is_durable_the_second_time() {
     let mut raft = open(fresh()).unwrap();
@@ -50,7 +49,7 @@ fn the_same_entry_written_twice_is_durable_the_second_time() {
     assert_eq!(raft.durable(), LogIndex(3));
 }
 
-/// A candidate's own vote of an earlier term says nothing about this one's.
+/// A candidate's durable vote from an earlier term does not count in the current term.
 #[test]
 fn a_vote_counts_when_it_is_durable_and_in_its_own_term_only() {
     let mut raft = open(fresh()).unwrap();
@@ -78,9 +77,9 @@ fn at(index: u64, term: u64) -> LogPosition {
     LogPosition { index: LogIndex(index), term: Term(term) }
 }
 
-/// What is known of entries on disk, of a machine and of a loss has to fit a log, too.
+/// The paged entries, the state machine's position and the data loss record must also be consistent with the log.
 #[test]
-fn what_is_known_of_no_log_is_not_opened() {
+fn inconsistent_recovered_metadata_is_rejected() {
     let hard_state = raftyard_raft::HardState { term: Term(5), vote: None };
     let paged = |last: u64, terms: &[(u64, u64)], configurations: &[u64]| {
         let terms = terms.iter().map(|(index, term)| at(*index, *term)).collect();
@@ -125,7 +124,7 @@ fn what_is_known_of_no_log_is_not_opened() {
 }
 
 #[test]
-fn what_is_no_log_is_not_opened() {
+fn invalid_recovered_log_is_rejected() {
     let opened = |terms: &[(u64, u64)], term: u64, applied: u64| {
         let entries = terms.iter().map(|(index, term)| entry(*index, *term)).collect();
         let hard_state = raftyard_raft::HardState { term: Term(term), vote: None };

@@ -1,52 +1,53 @@
-//! Runs the scenarios of `tests/scenarios`: commands with what happens then below each.
+//! Runs the scenarios in `tests/scenarios`. Each scenario is a list of commands with their expected output.
 //!
-//! A command stands on one or more lines, then `----`, then its output up to an empty line; lines with `#` are for the
-//! reader. With `RAFTYARD_REWRITE=1` the outputs are written anew; read the difference before it is kept.
+//! One or more command lines are followed by `----` and then by their output, up to an empty line. Lines that start with `#` are
+//! comments. `RAFTYARD_REWRITE=1` regenerates the outputs; review the diff before you commit it.
 //!
 //! ```text
-//! cluster 5 [voters=1,2,3] [learners=4] [name=value ...]   five replicas, all voters unless it is said who is what; who
-//!                              is neither is created by `join`. Settings in the words of `Settings`, and
-//!                              write_bytes_max, writes_max, apply_bytes_max; `leases=yes`, `drift=` in millionths, `forgetful=2`: nodes that
-//!                              don't keep their promises over a restart
-//! log 2 terms=1,1,4 [term=5] [vote=1]     what replica 2 has on disk, before anything happens
-//! elect 1                      a long silence, then 1 campaigns and wins, and everybody knows what is committed
-//! elect 1 by 2 3               the same, but 1 talks to 2 and 3 alone, and only its first appends are on their way
+//! cluster 5 [voters=1,2,3] [learners=4] [name=value ...]
+//!                              Create five replicas, all voters by default. A replica that is neither a voter nor a
+//!                              learner is created later by `join`. The names are fields of `Settings`, or
+//!                              write_bytes_max, writes_max, apply_bytes_max, `leases=yes`, `drift=` (in parts per
+//!                              million), and `forgetful=2` (nodes that forget their promises when they restart).
+//! log 2 terms=1,1,4 [term=5] [vote=1]      Set the initial contents of the disk of replica 2.
+//! elect 1                      Let all promises expire, elect 1, and let all replicas learn the commit index.
+//! elect 1 by 2 3               Elect 1 with the votes of 2 and 3 only, and leave its first appends in flight.
 //! campaign 1 | deadline 1 | beat 1 | step_down 1 | unreachable 1 2 | reachable 1 2 | priority 1 5
 //! propose 1 data ...
-//! change 1 add=4 learner=5 rise=6 promote=5 demote=2 remove=3 [context=why]     all in one step
-//! force 3 [learners=1,2]       an operator makes 3 the only voter
-//! join 4                       replica 4 is created, and knows nobody
-//! transfer 1 2                 1 gives its leadership to 2
-//! resign 1                     1 stops leading, and asks whoever has most to take over
-//! read 1 name ...              reads by index at 1, in one turn; what becomes of each is told when it is known
-//! lease 1                      a read by lease at 1
+//! change 1 add=4 learner=5 rise=6 promote=5 demote=2 remove=3 [context=why]      Make all these changes in one step.
+//! force 3 [learners=1,2]       Force a configuration in which 3 is the only voter.
+//! join 4                       Create replica 4 with no configuration.
+//! transfer 1 2                 Transfer the leadership from 1 to 2.
+//! resign 1                     Make 1 step down and ask the voter with the longest log to take over.
+//! read 1 name ...              Start reads by index at 1, in one turn. Each result is printed when it is known.
+//! lease 1                      Try a lease read at 1.
 //! compact 1 5 | snapshot_failed 1 2
-//! evict 1 5                    1 leaves its entries up to 5 to its disk
-//! fetched 1 [count] | unread 1 the oldest fetch of 1 is answered with so many entries, or with what it asked for; or fails
-//! deliver 1->2 [count | Kind]  the oldest messages from 1 to 2, in one turn of 2; `all` for all of them, or the oldest
-//!                              of a kind, as in `deliver 1->2 Append`
-//! drop 1->2 [count | Kind] | double 1->2 | postpone 1->2      the same: lost, sent again, or put behind the others
-//! hold 1->2 [count | Kind]     the same: out of the way, and nothing delivers it, until `release 1->2`
-//! cut 1 2                      everything on its way from, and to, these replicas is lost
-//! split 1 2                    from now on nothing passes between these and the others, until `heal`
-//! persist 1 [count]            the oldest writes of 1 complete
-//! settle                       everything is delivered, persisted and read, until nothing happens any more
-//! rest [rounds]                the leader beats and everything settles, three times
-//! crash 1 [kept]               1 loses all writes under way but the first `kept`
-//! restart 1 [applied] [paged=5]    its entries up to 5 stay on disk
-//! lose 1 after=3 | writes=2 | all    while 1 is down its disk loses entries, its last writes of the log, or everything
-//! wait 150                     time passes, and whose time has run out is told
-//! clock 150                    time passes, and nobody is told
-//! status | network | logs | members     what the replicas are, what is on its way, what the logs hold, who is a member
+//! evict 1 5                    Evict the entries of 1 up to index 5 from memory.
+//! fetched 1 [count] | unread 1 Complete the oldest fetch of 1, with at most `count` entries, or fail it.
+//! deliver 1->2 [count | Kind]  Deliver the oldest messages from 1 to 2 in one turn. `all` selects all of them, and a kind
+//!                              selects the oldest message of that kind, as in `deliver 1->2 Append`.
+//! drop 1->2 [count | Kind] | double 1->2 | postpone 1->2      Drop or duplicate the messages, or move them to the back.
+//! hold 1->2 [count | Kind]     Hold the messages back until `release 1->2`.
+//! cut 1 [2]                    Drop all messages in flight from and to 1, or only the messages between 1 and 2.
+//! split 1 2                    Partition these replicas from the others until `heal`.
+//! persist 1 [count]            Complete the oldest writes of 1.
+//! settle                       Complete all messages, writes and fetches until the group is idle.
+//! rest [rounds]                Send heartbeats and settle, three times by default.
+//! crash 1 [kept]               Crash 1. Only its first `kept` writes in flight reach the disk.
+//! restart 1 [applied] [paged=5]            Restart 1, and leave its entries up to index 5 on disk.
+//! lose 1 after=3 | writes=2 | all          While 1 is down, lose its log's tail, its last log writes, or everything.
+//! wait 150                     Advance the time and handle the expired deadlines.
+//! clock 150                    Advance the time without handling deadlines.
+//! status | network | logs | members        Print the replicas' states, the messages in flight, the logs, or the members.
 //! ```
-//! After `quiet` only changes of role are told.
+//! A command that is prefixed with `quiet` prints only role changes.
 
 use crate::stage::Stage;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 #[test]
-fn scenarios_end_as_written() {
+fn scenarios_produce_their_expected_output() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenarios");
     let mut files: Vec<PathBuf> = std::fs::read_dir(&folder).unwrap().map(|f| f.unwrap().path()).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "txt"));
@@ -57,7 +58,7 @@ fn scenarios_end_as_written() {
     for file in files {
         let written = std::fs::read_to_string(&file).unwrap();
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        // A breach of an invariant panics; the scenarios after it are played all the same.
+        // A violated invariant panics. Catch the panic, so that the remaining scenarios still run.
         match std::panic::catch_unwind(|| play(&written)) {
             Err(_) => wrong.push(format!("{name}: a promise was broken, or a replica panicked; see above")),
             Ok(Err(error)) => wrong.push(format!("{name}, {error}")),
@@ -69,7 +70,7 @@ fn scenarios_end_as_written() {
     assert!(wrong.is_empty(), "{} scenarios end otherwise\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Left out, each of these rules makes its scenario end otherwise. Alone in its process: `scripts/bugs.sh`.
+/// Each of these bugs must change the output of its scenario. This test must run alone in its process; see `scripts/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_groups_are_found_by_scenarios() {
@@ -97,7 +98,7 @@ fn difference(name: &str, written: &str, happened: &str) -> String {
     format!("{name}, line {}: expected\n    {}\nbut it was\n    {}", same + 1, at(written), at(happened))
 }
 
-/// The text with what happened in place of what was expected.
+/// Runs a scenario, and returns its text with the actual output in place of the expected output.
 fn play(text: &str) -> Result<String, String> {
     let mut stage = Stage::default();
     let mut happened = String::new();

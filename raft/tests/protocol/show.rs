@@ -1,4 +1,4 @@
-//! What a scenario shows of its replicas, in words.
+//! Formats the state of a scenario's replicas.
 
 use crate::cluster::Cluster;
 use crate::packet::{list, members, position};
@@ -63,7 +63,7 @@ pub(crate) fn membership(cluster: &Cluster) -> Vec<String> {
     cluster.ids().filter_map(of).collect()
 }
 
-/// Tells of a read that waits no more.
+/// Prints the result of a read if it has completed, and returns whether it has.
 pub(crate) fn read_ended(
     cluster: &Cluster,
     id: usize,

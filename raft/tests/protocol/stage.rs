@@ -1,4 +1,4 @@
-//! What a scenario plays on: a group that begins with the first command, and what is remembered of it.
+//! The state of a running scenario. The group is created by the first command after the setup.
 
 use crate::cluster::{Cluster, member, settings};
 use crate::disk::Disk;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raftyard_raft::{Configuration, Entry, EntryKind, HardState, LogIndex, ReadTicket, ReplicaId, Settings, Term};
 use std::time::Duration;
 
-/// What a scenario plays on.
+/// The setup and the state of one scenario.
 #[derive(Default)]
 pub(crate) struct Stage {
     disks: Vec<Option<Disk>>,
@@ -16,16 +16,16 @@ pub(crate) struct Stage {
     persist: Option<(usize, usize)>,
     apply: Option<usize>,
     cluster: Option<Cluster>,
-    /// Reads whose end was not told yet: where, and how they are called.
+    /// The pending reads, each with its replica and its name.
     reads: Vec<(usize, String, ReadTicket)>,
     /// Messages that are held up.
     held: Vec<Packet>,
-    /// Nodes that don't keep their promises over a restart.
+    /// The nodes that do not keep their promises across a restart.
     forgetful: Vec<usize>,
 }
 
 impl Stage {
-    /// Runs one command and says what happened.
+    /// Runs one command and returns its output.
     pub(crate) fn run(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
         match words[0] {

@@ -1,10 +1,10 @@
-//! Throws of dice, all decided by a seed.
+//! A seeded random number generator.
 
 #[derive(Debug)]
 pub(crate) struct Dice(pub(crate) u64);
 
 impl Dice {
-    /// Of a test whose dice fall otherwise than another's of the same seed, by its `salt`.
+    /// Creates a generator. Tests use different values of `salt` to get different sequences from the same seed.
     pub(crate) fn salted(seed: u64, salt: u64) -> Dice {
         Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ salt)
     }

@@ -1,14 +1,14 @@
-//! The end of a schedule: nothing is lost any more, and what is promised for that must come true.
+//! The end of a schedule: the faults stop, and the group must make progress.
 
 use super::Schedule;
 use crate::replica::ELECTION_TIMEOUT_NANOS;
 use raftyard_raft::LogIndex;
 
-/// How often everything is delivered and persisted before all must agree.
+/// Maximum number of fault-free rounds until all replicas must agree.
 const PEACE_ROUNDS_MAX: u32 = 400;
 
 impl Schedule {
-    /// Nothing is lost any more and everybody is up: all must agree, on all that was ever committed and on a command more.
+    /// Starts all replicas and stops dropping messages. All replicas must agree on every committed entry and on one new command.
     pub(super) fn peace(&mut self) {
         self.step = u32::MAX;
         for id in self.group.ids() {
@@ -24,7 +24,7 @@ impl Schedule {
                 self.agree();
                 return self.hand_over();
             }
-            // Tried again where a leader that had it fell in between.
+            // Propose again occasionally, in case the leader that accepted the command was deposed.
             if let Some(id) = settled
                 && (proposed == LogIndex::MAX || self.dice.once_in(20))
             {
@@ -32,7 +32,7 @@ impl Schedule {
                 proposed = LogIndex(self.group.replica(id).view().map_or(0, |view| view.last.index.0));
             }
         }
-        panic!("a group that nobody disturbs does not agree");
+        panic!("the group does not converge without faults");
     }
 
     fn calm_round(&mut self) {
@@ -44,15 +44,15 @@ impl Schedule {
         self.settle();
     }
 
-    /// Among replicas that agree a leader of either kind can hand over to any other, at once.
+    /// Checks that, in a converged group, a leader of either implementation can immediately hand over to any other replica.
     fn hand_over(&mut self) {
-        // What was begun before comes to its end.
+        // Let any earlier transfer finish.
         (0..30).for_each(|_| self.calm_round());
-        let Some(leader) = self.agreed_leader() else { panic!("who agreed had a leader") };
+        let Some(leader) = self.agreed_leader() else { panic!("a converged group has no leader") };
         let others: Vec<usize> = self.group.ids().filter(|id| *id != leader).collect();
         let (to, now) = (others[self.dice.below(others.len())], self.group.now);
         if self.dice.once_in(2) {
-            // What the other still lacks it gets first.
+            // The target must first receive the entries that it lacks.
             self.propose(leader);
         }
         self.group.touch(leader, |replica| replica.transfer(now, to));
@@ -67,7 +67,7 @@ impl Schedule {
         self.group.ids().find(leads)
     }
 
-    /// Delivers and persists everything that is on its way.
+    /// Delivers all messages and completes all writes in flight.
     fn settle(&mut self) {
         for _ in 0..50 {
             let mut busy = false;

@@ -1,4 +1,4 @@
-//! What happens in a random schedule, one thing a step.
+//! The actions of a random schedule, one per step.
 
 use super::ambush::ambush;
 use super::damage;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raftyard_raft::{CompactError, Configuration, LogIndex, Member, MemberChange, Raft, ReplicaId, Role};
 use std::fmt::Write as _;
 
-/// One thing happens; mostly the replica is polled then, sometimes more happens in the same turn.
+/// Performs one random action. The replica is usually polled afterwards, but sometimes its turn continues with further actions.
 pub(crate) fn act(s: &mut Schedule) {
     let touched = match s.dice.below(424) {
         0..176 => deliver(s),
@@ -18,7 +18,7 @@ pub(crate) fn act(s: &mut Schedule) {
         262..292 => propose(s),
         292..312 => beat(s),
         312..319 => with_someone(s, |s, id| {
-            // Its time runs out.
+            // Let its deadline expire.
             if let Some(deadline) = s.raft(id).and_then(Raft::deadline) {
                 s.wait_until(id, deadline);
             }
@@ -123,13 +123,13 @@ fn crash_or_restart(s: &mut Schedule) {
     }
 }
 
-/// Takes a replica down; says what its state machine held.
+/// Crashes a replica, and returns its applied index.
 pub(crate) fn crash(s: &mut Schedule, id: usize) -> LogIndex {
     let applied = s.raft(id).expect("it is up").applied();
     let writes = s.cluster.writes(id);
     let kept = s.dice.below(writes + 1);
     if s.cluster.crash(id, kept) {
-        // Whoever sent it has to hear of that, too.
+        // The sender of the lost snapshot must be notified. It is unknown here, so notify every replica.
         let others: Vec<usize> = s.cluster.ids().filter(|other| s.raft(*other).is_some()).collect();
         s.failed.extend(others.into_iter().map(|other| (other, id)));
     }
@@ -139,7 +139,7 @@ pub(crate) fn crash(s: &mut Schedule, id: usize) -> LogIndex {
     applied
 }
 
-/// Starts a replica again. A state machine with a disk of its own comes back with what it had, or less.
+/// Restarts a replica. Its state machine resumes at a random index between its durable index and `applied`.
 pub(crate) fn restart(s: &mut Schedule, id: usize, applied: LogIndex) {
     let disk = &s.cluster.replica(id).disk;
     let (base, last, most) = (disk.machine.position.index, disk.last(), applied);
@@ -156,7 +156,7 @@ pub(crate) fn restart(s: &mut Schedule, id: usize, applied: LogIndex) {
     s.cluster.start(id, Start { applied: kept, paged, with_machine });
 }
 
-/// The leader is asked for one change of members, or several at once.
+/// Asks the leader for one or more membership changes in one step.
 fn change(s: &mut Schedule) {
     let Some(id) = s.leader() else { return };
     s.turn(id);
@@ -176,7 +176,7 @@ fn change(s: &mut Schedule) {
     if changed.is_err() {
         return;
     }
-    assert!(allowed, "{id} changes the members before the change of {before} is settled, or in ignorance");
+    assert!(allowed, "{id} changes the members before the change of {before} is committed, or too early in its term");
     let joint = s.raft(id).is_some_and(|raft| raft.configuration().is_joint());
     s.totals.add(Event::ChangedJointly, usize::from(joint));
     for change in &changes {
@@ -187,7 +187,7 @@ fn change(s: &mut Schedule) {
     }
 }
 
-/// Some that are possible, and some that are not. New replicas may leave ids out, but none comes twice.
+/// Returns random changes, which may be invalid. New replicas may skip ids, but never reuse one.
 fn changes(s: &mut Schedule, configuration: &Configuration) -> Vec<MemberChange> {
     let mut next = configuration.highest_replica().0 as usize + s.dice.below(4) / 3;
     let count = [1, 1, 1, 2, 2, 3, 4][s.dice.below(7)];
@@ -223,7 +223,7 @@ fn count_change(s: &mut Schedule, change: &MemberChange) {
     s.totals.add(event, 1);
 }
 
-/// A replica is created, before or after the group gets to know it, or never was wanted.
+/// Creates a replica. It may already be a member, become one later, or never become one.
 fn join(s: &mut Schedule) {
     let missing: Vec<usize> = s.cluster.ids().filter(|id| !s.cluster.replica(*id).exists).collect();
     let wanted = |id: &&usize| {
@@ -270,7 +270,7 @@ fn compact(s: &mut Schedule, id: usize) {
     }
 }
 
-/// A leader hears that a snapshot did not arrive; seldom though it did, or will.
+/// Reports a failed snapshot to its sender. Occasionally the report is false.
 fn report_snapshot(s: &mut Schedule) -> Option<usize> {
     let (from, to) = match s.failed.len() {
         0 if s.dice.once_in(4) => (s.leader()?, 1 + s.dice.below(REPLICAS)),
@@ -305,7 +305,7 @@ fn part(s: &mut Schedule) {
     }
 }
 
-/// A good while passes in no time: what gets through is delivered, and what is written is durable.
+/// Delivers all unblocked messages and completes all writes and fetches, `rounds` times, without advancing the time.
 pub(crate) fn flush(s: &mut Schedule, rounds: usize) {
     for _ in 0..rounds {
         for _ in 0..s.cluster.network.len() {
@@ -327,7 +327,7 @@ pub(crate) fn flush(s: &mut Schedule, rounds: usize) {
     }
 }
 
-/// A leader that is heard, but whose entries arrive nowhere, for so long that it gives up.
+/// Drops a leader's appends, but not its heartbeats, for long enough that it steps down.
 fn stall(s: &mut Schedule) {
     let Some(id) = s.leader().filter(|_| s.dice.once_in(3)) else { return };
     s.mute = Some(id);

@@ -1,5 +1,5 @@
-//! What hurts most if a promise is broken, and seldom happens by chance: a leader that is cut off at a bad moment, while the
-//! others elect another as soon as they may, and the new one commits.
+//! A schedule that exposes broken promises and rarely occurs by chance. The leader is cut off at a bad moment, the other replicas
+//! elect a new leader as early as they can, and the new leader commits.
 
 use super::acts::{beat, campaign, crash, flush, restart, transfer};
 use super::schedule::Schedule;
@@ -24,7 +24,7 @@ pub(crate) fn ambush(s: &mut Schedule) {
         s.turn(old);
     }
     s.check();
-    // The old leader stays behind, sometimes with company.
+    // Partition the old leader, sometimes together with other replicas.
     let company = s.dice.next() as u32 & s.dice.next() as u32;
     s.side = (1 << old | company & if s.dice.once_in(3) { u32::MAX } else { 0 }, s.step + 1 + s.dice.below(40) as u32);
     let others: Vec<usize> = s.cluster.ids().filter(|id| s.side.0 & (1 << id) == 0 && s.raft(*id).is_some()).collect();
@@ -42,7 +42,7 @@ pub(crate) fn ambush(s: &mut Schedule) {
         if s.raft(rival).is_none() || !s.is_awake(rival) {
             continue;
         }
-        // Some are early and are refused, or wait until nothing binds them any more.
+        // The rival either campaigns early and is rejected, or waits until its promise has expired.
         if s.dice.below(3) > 0
             && let Some(promise) = s.raft(rival).map(Raft::promise)
         {
@@ -57,7 +57,7 @@ pub(crate) fn ambush(s: &mut Schedule) {
             s.turn(rival);
             flush(s, 2);
             s.check();
-            // Who stayed behind knows nothing of that, and must not answer readers as if nothing was.
+            // The old leader's side does not know about the new commit, and must not serve stale reads.
             let side = s.side.0;
             for id in s.cluster.ids().filter(|id| side & (1 << id) != 0) {
                 s.reads.begin(&mut s.cluster, id);

@@ -1,6 +1,5 @@
-//! Entries that leave memory and are read again, and disks that lose what they held: the end of a log, its last writes
-//! though others had been made on top of them, or everything. Never so many at a time that no majority is able: there a
-//! group would have to wait for an operator.
+//! Evicts and fetches entries, and makes disks lose data: the tail of a log, its latest writes (which may uncover overwritten
+//! entries), or everything. A majority always stays intact, because the group would otherwise need an operator.
 
 use super::acts::{crash, restart};
 use super::events::Event;
@@ -10,7 +9,7 @@ use raftyard_raft::{
     ReplicaId,
 };
 
-/// A replica leaves some of its entries to the disk; perhaps those, too, that are not applied.
+/// Evicts some of a replica's entries from memory, sometimes including unapplied entries.
 pub(crate) fn evict(s: &mut Schedule, id: usize) {
     if s.dice.once_in(4) {
         s.touch(id, |cluster| cluster.raft(id).expect("it is up").evict_unapplied());
@@ -22,7 +21,7 @@ pub(crate) fn evict(s: &mut Schedule, id: usize) {
     s.totals.add(Event::Evicted, usize::from(freed > 0));
 }
 
-/// Something that a replica wanted to read is there, or can't be read.
+/// Completes or fails one pending fetch.
 pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
     let asking: Vec<usize> =
         s.cluster.ids().filter(|id| s.is_awake(*id) && !s.cluster.replica(*id).fetches.is_empty()).collect();
@@ -50,7 +49,7 @@ pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
     Some(id)
 }
 
-/// A disk loses something.
+/// Crashes a replica and makes its disk lose data.
 pub(crate) fn damage(s: &mut Schedule) {
     let Some(id) = s.someone() else { return };
     let nothing_left = s.cluster.replica(id).disk.limit == DiskLoss::Amnesia;
@@ -89,7 +88,7 @@ pub(crate) fn damage(s: &mut Schedule) {
     }
 }
 
-/// Whether in every configuration that may count those are a majority whose disks lost nothing, and whom `among` names.
+/// Whether the replicas that match `among` and have intact disks are a majority in every configuration that may take effect.
 pub(crate) fn is_able(s: &Schedule, among: impl Fn(usize) -> bool) -> bool {
     let intact = |id: ReplicaId| {
         let id = id.0 as usize;
@@ -113,14 +112,14 @@ pub(crate) fn is_able(s: &Schedule, among: impl Fn(usize) -> bool) -> bool {
         })
 }
 
-/// Whether a change may lead to those members.
+/// Whether the replicas with intact disks are a majority in `next`.
 pub(crate) fn is_bearable(s: &Schedule, next: &Configuration) -> bool {
     has_quorum(next, |id| s.cluster.replica(id.0 as usize).disk.limit == DiskLoss::None)
 }
 
 fn has_quorum(configuration: &Configuration, of: impl Fn(ReplicaId) -> bool) -> bool {
     let mut next = configuration.clone();
-    // What becomes of it by itself counts too: it ends to be joint, and learners get their votes, one after the other.
+    // Also check the configurations that follow automatically: leaving a joint configuration, and each pending promotion.
     while !next.is_empty() {
         let rising = next.promoting().next();
         next = match rising {

@@ -1,10 +1,10 @@
-//! What happened in random schedules, counted: a run in which something never happened proves nothing about it.
+//! Counts the events in random schedules. A run proves nothing about an event that never occurred.
 
 use std::fmt;
 
 macro_rules! events {
     ($($name:ident,)*) => {
-        /// Something that a run of schedules must have seen.
+        /// An event that a full run of schedules must include.
         #[derive(Clone, Copy, Debug)]
         pub(crate) enum Event { $($name,)* }
 
@@ -49,7 +49,7 @@ impl Totals {
         }
     }
 
-    /// What never happened.
+    /// Returns the events that never occurred.
     pub(crate) fn missing(&self) -> Vec<Event> {
         Event::ALL.iter().copied().filter(|event| self.of(*event) == 0).collect()
     }

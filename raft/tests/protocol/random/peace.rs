@@ -1,5 +1,5 @@
-//! A group that is left in peace agrees again: one leader, and all members have the same log, learners too. Who was removed
-//! may go on running; it disturbs nobody.
+//! Checks that a group converges once the faults stop: it has one leader, and all members, including learners, have the same log.
+//! Removed replicas may keep running, but must not disrupt the group.
 
 use super::schedule::Schedule;
 use super::settle;
@@ -7,12 +7,12 @@ use crate::cluster::Cluster;
 use crate::packet::members;
 use raftyard_raft::{DiskLoss, LogIndex, Raft, ReplicaId, Role};
 
-/// Most rounds, of a quarter of an election time-out each, until a group agrees.
+/// Maximum number of rounds until a group converges. Each round lasts a quarter of an election timeout.
 const ROUNDS_MAX: u32 = 160;
-/// So many rounds later it has the same leader still.
+/// Number of further rounds during which the leader must not change.
 const ROUNDS_AFTER: u32 = 10;
 
-/// Says how many rounds it took.
+/// Runs the group until it converges, and returns the number of rounds.
 pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
     (s.side, s.mute, s.step) = ((0, 0), None, u32::MAX);
     for id in s.cluster.ids() {
@@ -23,7 +23,7 @@ pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
     let (mut agreed, mut before) = (None, None);
     for round in 0..ROUNDS_MAX {
         calm(s);
-        // A leader that was left alone for long may have to stop now, though everybody agrees with it.
+        // A leader that was paused for a long time may still step down, even though all members agree with it.
         let leader = leader_of_all(&s.cluster);
         if leader.is_some() && leader == before {
             agreed = leader.map(|leader| (round, leader));
@@ -42,16 +42,16 @@ pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
         pass(s);
         calm(s);
     }
-    assert_eq!(leader_of_all(&s.cluster), Some(leader), "schedule {seed}: nobody disturbs the leader");
+    assert_eq!(leader_of_all(&s.cluster), Some(leader), "schedule {seed}: the leader changed without a fault");
     let members = s.raft(leader.0).map(|raft| raft.configuration().clone()).expect("it leads");
     for member in members.members() {
         let id = member.replica.0 as usize;
-        assert!(!s.reads.waits(id), "schedule {seed}: a read at {id} waits for ever: {:?}", s.reads);
+        assert!(!s.reads.waits(id), "schedule {seed}: a read at {id} never completes: {:?}", s.reads);
     }
     rounds
 }
 
-/// Everything arrives. Members that are not there yet are created.
+/// Creates the missing members and delivers all messages.
 fn calm(s: &mut Schedule) {
     let members: Vec<usize> = s
         .cluster
@@ -76,7 +76,7 @@ fn calm(s: &mut Schedule) {
     s.tell();
 }
 
-/// Time passes; who leads beats, and whose time has run out is told.
+/// Advances the time, handles expired deadlines, and sends heartbeats.
 fn pass(s: &mut Schedule) {
     s.cluster.now.0 += s.settings.election_timeout_min.as_nanos() as u64 / 4;
     for id in s.cluster.ids() {
@@ -102,7 +102,7 @@ fn leader_of_all(cluster: &Cluster) -> Option<(usize, raftyard_raft::Term)> {
     let done = settled && leader.transferee().is_none();
     let all = configuration.members().iter().all(|member| {
         let raft = cluster.replica(member.replica.0 as usize).raft.as_ref();
-        // Who lost everything is as good as gone; who lost a part must be whole again.
+        // Ignore a replica with amnesia. A replica with a bounded loss must have been repaired.
         if raft.is_some_and(|raft| raft.limit() == DiskLoss::Amnesia) {
             return true;
         }
@@ -112,13 +112,13 @@ fn leader_of_all(cluster: &Cluster) -> Option<(usize, raftyard_raft::Term)> {
                 && (raft.role() == Role::Leader) == (raft.replica() == leader.replica())
         })
     });
-    // Nor does who lost everything ever catch up.
+    // A learner with amnesia never catches up, so it is never promoted.
     let lost = |id: ReplicaId| cluster.replica(id.0 as usize).disk.limit == DiskLoss::Amnesia;
     let done = done && configuration.promoting().all(|member| lost(member.replica));
     (all && done && !configuration.is_joint() && configuration.is_voter(leader.replica())).then(|| (id, leader.term()))
 }
 
-/// One line a replica.
+/// Describes each replica on one line.
 fn describe(cluster: &Cluster) -> String {
     let line = |raft: &Raft| {
         format!(

@@ -1,5 +1,6 @@
-//! Who promised a leader not to elect another keeps that, by its own clock: no vote, no pre-vote, no campaign. A vote that
-//! the leader itself asked for is excepted. Nor does a replica help one that it ought to lead in the stead of.
+//! Checks that a replica keeps its promise to a leader, as measured by its own clock: it grants no vote or pre-vote and does not
+//! campaign. An election that the leader requested is exempt. Also checks that a replica rejects the pre-vote of a candidate with
+//! an equal log and a lower priority.
 
 use super::schedule::REPLICAS;
 use super::view::View;
@@ -9,18 +10,18 @@ use raftyard_raft::{Body, DiskLoss, Instant, Raft, Role};
 /// The pre-votes that must be refused.
 #[derive(Debug, Default)]
 pub(crate) struct Promises {
-    /// By who is asked, the askers as bits.
+    /// For each replica, a bit mask of the requesters that it must reject.
     refuse: [u32; REPLICAS + 1],
-    /// By who was asked for a pre-vote, the askers that it knew as members.
+    /// For each replica, a bit mask of the pre-vote requesters that it knew as members.
     members: [u32; REPLICAS + 1],
-    /// The priority of each since its start.
+    /// The priority of each replica since its last start.
     priorities: [u8; REPLICAS + 1],
-    /// Who may sit an election out since then, whatever its priority.
+    /// The replicas that may sit out an election despite their priority, as a bit mask.
     sits_out: u32,
 }
 
 impl Promises {
-    /// A message was taken at `now` by a replica that was as in `before`.
+    /// Checks a message that a replica handled at `now`. `before` is the replica's previous state.
     pub(crate) fn delivered(&mut self, packet: &Packet, before: &View, raft: &Raft, now: Instant) {
         let (from, to, message) = (packet.from(), packet.to(), packet.message());
         let bound = now < before.promise;
@@ -55,7 +56,7 @@ impl Promises {
         }
     }
 
-    /// A message leaves.
+    /// Checks an outgoing message.
     pub(crate) fn sent(&self, packet: &Packet) {
         let (from, to) = (packet.from(), packet.to());
         let among = |askers: u32| askers & (1 << to) != 0;
@@ -81,7 +82,7 @@ impl Promises {
         self.sits_out &= !(1 << id);
     }
 
-    /// Something happened to a replica.
+    /// Checks a change of a replica's state.
     pub(crate) fn changed(before: &View, after: &View, now: Instant) {
         let campaigns = after.role == Role::PreCandidate && before.role != Role::PreCandidate;
         assert!(!campaigns || now >= after.promise, "it breaks its promise and campaigns: {after:?}");

@@ -1,28 +1,28 @@
-//! Reads are no older than their request: what was committed anywhere when a read began, it sees.
+//! Checks that reads are linearizable: a read sees every entry that was committed on any replica when the read started.
 
 use super::events::{Event, Totals};
 use crate::cluster::Cluster;
 use raftyard_raft::{LogIndex, ReadError, ReadState, ReadTicket, Role};
 
-/// Most reads that are followed at a time.
+/// Maximum number of reads that are tracked at a time.
 const READS_MAX: usize = 12;
 
-/// A read that waits to know its index.
+/// A read that is waiting for its read index.
 #[derive(Debug)]
 struct Read {
     at: usize,
     ticket: ReadTicket,
-    /// The highest index known to be committed anywhere when it began.
+    /// The highest index that was committed on any replica when the read started.
     committed: LogIndex,
     on_leader: bool,
 }
 
-/// All reads under way.
+/// All pending reads.
 #[derive(Debug, Default)]
 pub(crate) struct Reads(Vec<Read>);
 
 impl Reads {
-    /// Begins a read at a replica, which may refuse it.
+    /// Starts a read at a replica, which may reject it.
     pub(crate) fn begin(&mut self, cluster: &mut Cluster, at: usize) {
         let (now, committed) = (cluster.time(at), committed(cluster));
         let Some(raft) = cluster.raft(at).filter(|_| self.0.len() < READS_MAX) else { return };
@@ -32,12 +32,12 @@ impl Reads {
         }
     }
 
-    /// Who asked a replica that went down waits no more.
+    /// Drops the reads of a replica that has crashed.
     pub(crate) fn forget(&mut self, at: usize) {
         self.0.retain(|read| read.at != at);
     }
 
-    /// Looks what became of the reads at those that are up.
+    /// Checks the reads that have completed.
     pub(crate) fn check(&mut self, cluster: &Cluster, totals: &mut Totals) {
         self.0.retain(|read| {
             let raft = cluster.replica(read.at).raft.as_ref().expect("its reads are forgotten when it goes down");
@@ -59,15 +59,15 @@ impl Reads {
     }
 }
 
-/// Tries to read by lease at every leader, as often as anything happens: whoever may, sees all that is committed. Says
-/// who may.
+/// Tries a lease read at every leader, and checks that each successful read sees all committed entries. This runs after every
+/// step. Returns the leaders that hold a lease.
 pub(crate) fn by_lease(cluster: &Cluster, totals: &mut Totals) -> Vec<usize> {
     let mut holders = Vec::new();
     for id in cluster.ids() {
         let Some(raft) = cluster.replica(id).raft.as_ref().filter(|raft| raft.role() == Role::Leader) else { continue };
         match raft.lease_read(cluster.time(id)) {
             Ok(index) => {
-                assert!(index >= committed(cluster), "{id} reads at {index} by a lease that is no more");
+                assert!(index >= committed(cluster), "{id} reads at {index} with an invalid lease");
                 totals.add(Event::LeaseRead, 1);
                 holders.push(id);
             }

@@ -1,4 +1,4 @@
-//! One schedule: a group, what hinders it, and what is watched while something happens to it.
+//! One schedule: a group, its faults, and the checks that observe it.
 
 use super::acts;
 use super::events::{Event, Totals};
@@ -15,9 +15,9 @@ use raftyard_raft::{Body, Configuration, DiskLoss, Instant, Member, Message, Raf
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// Most replicas a group ever has; replica n lives on node n, and no id comes twice.
+/// Maximum number of replicas in a group's lifetime. Replica n is on node n, and ids are never reused.
 pub(crate) const REPLICAS: usize = 9;
-/// No more messages than that are on their way.
+/// Maximum number of messages in flight.
 const NETWORK_MAX: usize = 250;
 
 pub(crate) struct Schedule {
@@ -29,21 +29,21 @@ pub(crate) struct Schedule {
     pub(crate) watch: Watch,
     pub(crate) promises: Promises,
     pub(crate) step: u32,
-    /// From 0, nearly quiet, to 11.
+    /// The fault intensity, from 0 (almost no faults) to 11.
     pub(crate) nastiness: usize,
-    /// Nanoseconds that pass between two steps, about.
+    /// Approximate time between two steps in nanoseconds.
     pub(crate) pace: usize,
-    /// Until which step a replica is left alone: not told anything, not polled.
+    /// The step until which each replica is paused. A paused replica gets no input and is not polled.
     pub(crate) paused: [u32; REPLICAS + 1],
-    /// Replicas on one side of a cut network, as bits, and until which step.
+    /// One side of a partition as a bit mask, and the step at which the partition heals.
     pub(crate) side: (u32, u32),
-    /// Whose appends get lost, while its heartbeats arrive.
+    /// The leader whose appends are dropped while its heartbeats arrive.
     pub(crate) mute: Option<usize>,
-    /// Snapshots that did not get there, from whom and to whom; not told yet.
+    /// The sender and receiver of each failed snapshot that has not been reported yet.
     pub(crate) failed: Vec<(usize, usize)>,
-    /// Told that they are no members, by whoever no leader has spoken to since.
+    /// The replicas that were notified of their removal and have had no contact with a leader since, as a bit mask.
     pub(crate) told: u32,
-    /// Disks lose what they held.
+    /// Whether disks lose data in this schedule.
     pub(crate) damages: bool,
     /// Terms in which the leader asked for the election.
     transfers: HashSet<Term>,
@@ -64,7 +64,7 @@ impl Schedule {
             leases: dice.once_in(2),
             clock_drift_max_ppm: [1_000, 50_000, 200_000][dice.below(3)],
         };
-        // A thousandth within the bound, for what is lost in whole nanoseconds.
+        // Stay a thousandth inside the bound, to allow for rounding to whole nanoseconds.
         let drift = i64::from(settings.clock_drift_max_ppm) - 999;
         let clocks: Vec<Clock> = (0..REPLICAS).map(|_| clock(&mut dice, drift)).collect();
         let with_learners: Vec<_> = (1..=size).map(member).collect();
@@ -81,7 +81,7 @@ impl Schedule {
             replica.keeps_promises = dice.below(5) > 0;
         }
         Schedule {
-            // Some schedules are nasty, some are nearly quiet, so that both short and long logs are seen.
+            // Vary the fault intensity, so that both short and long logs occur.
             nastiness: dice.below(12).min(dice.below(12)),
             pace: [10, 50, 100, 300][dice.below(4)],
             cluster,
@@ -102,7 +102,7 @@ impl Schedule {
         }
     }
 
-    /// Something happens, somewhere.
+    /// Performs one random action and checks the result.
     pub(crate) fn run_step(&mut self, step: u32) {
         self.step = step;
         if self.dice.once_in(2) {
@@ -113,14 +113,14 @@ impl Schedule {
         self.check();
     }
 
-    /// Prints what happened, if that is wanted.
+    /// Prints the trace, if tracing is enabled.
     pub(crate) fn tell(&mut self) {
         for line in self.cluster.trace.iter_mut().flat_map(std::mem::take) {
             println!("{} {} {line}", self.step, self.cluster.now.0);
         }
     }
 
-    /// Up to twice as much time passes, and most of those whose deadline passed are told.
+    /// Advances the time by up to twice `nanos`, and lets most replicas with an expired deadline handle it.
     pub(crate) fn pass(&mut self, nanos: usize) {
         self.cluster.now.0 += self.dice.below(2 * nanos) as u64;
         for id in self.cluster.ids() {
@@ -131,7 +131,7 @@ impl Schedule {
         }
     }
 
-    /// What must hold whatever happened.
+    /// Checks the reads and the leases.
     pub(crate) fn check(&mut self) {
         self.check_reads();
         if self.settings.leases {
@@ -153,13 +153,13 @@ impl Schedule {
         self.paused[id] <= self.step
     }
 
-    /// A replica that is up and not left alone.
+    /// Picks a replica that is running and not paused.
     pub(crate) fn someone(&mut self) -> Option<usize> {
         let up: Vec<usize> = self.cluster.ids().filter(|id| self.is_awake(*id) && self.raft(*id).is_some()).collect();
         (!up.is_empty()).then(|| up[self.dice.below(up.len())])
     }
 
-    /// A leader, seldom one that only takes itself for it.
+    /// Picks a leader, occasionally a stale one.
     pub(crate) fn leader(&mut self) -> Option<usize> {
         let leads = |id: &usize| self.is_awake(*id) && self.raft(*id).is_some_and(|r| r.role() == Role::Leader);
         let mut leaders: Vec<usize> = self.cluster.ids().filter(leads).collect();
@@ -175,7 +175,7 @@ impl Schedule {
         self.is_awake(packet.to()) && (until <= self.step || on(packet.from()) == on(packet.to()))
     }
 
-    /// Takes a message that gets through off the network: mostly the oldest.
+    /// Removes an unblocked message from the network, usually the oldest.
     pub(crate) fn take(&mut self) -> Option<Packet> {
         let passing: Vec<usize> = (0..self.cluster.network.len())
             .filter(|place| self.passes(&self.cluster.network[*place]))
@@ -191,7 +191,7 @@ impl Schedule {
         Some(self.cluster.network.remove(passing[place]))
     }
 
-    /// A message arrives, or is lost, or will come again. Says who took it.
+    /// Delivers, drops or duplicates a message. Returns the replica that handled it.
     pub(crate) fn deliver(&mut self, packet: Packet) -> Option<usize> {
         let body = packet.message().body;
         let muted = matches!(body, Body::Append { .. }) && self.mute == Some(packet.from());
@@ -217,14 +217,14 @@ impl Schedule {
         Some(packet.to())
     }
 
-    /// Whoever sent a snapshot that is lost will hear of it.
+    /// Records a lost message. If it is a snapshot, its sender is notified later.
     pub(crate) fn lost(&mut self, packet: &Packet) {
         if matches!(packet.message().body, Body::Snapshot { .. }) {
             self.failed.push((packet.from(), packet.to()));
         }
     }
 
-    /// A replica that is up takes a message.
+    /// Delivers a message to a running replica.
     pub(crate) fn give(&mut self, packet: &Packet) {
         let (from, to, message) = (packet.from(), packet.to(), packet.message());
         let before = self.view(to).expect("the receiver is up");
@@ -275,10 +275,10 @@ impl Schedule {
                     self.totals.add(Event::ToldNotMember, 1);
                     let trusted = before.leader.is_none_or(|leader| leader == message.from);
                     let later = index >= before.configuration_index && trusted;
-                    assert!(later, "{to} believes that it is no member since {index}: {before:?}");
+                    assert!(later, "{to} accepted an outdated removal notice for index {index}: {before:?}");
                     let members = self.cluster.invariants.committed_members();
                     let seat = members.is_some_and(|members| members.member_index(raft.replica()).is_some());
-                    assert!(!seat, "{to} is quiet, as if it was no member");
+                    assert!(!seat, "{to} is quiet although it is a member");
                 }
             }
             Body::PreVote { .. } => {
@@ -299,14 +299,17 @@ impl Schedule {
         }
     }
 
-    /// A leader that stops in its own term, by an answer or a write, has committed its own removal.
+    /// Checks that a leader which steps down within its term, after a message or a write, has committed its own removal.
     fn check_stop(&self, id: usize, before: &View) {
         let raft = self.raft(id).expect("something happened to it");
         let stops = before.role == Role::Leader && raft.role() != Role::Leader && raft.term() == before.term;
-        assert!(!stops || raft.configuration_index() <= raft.commit(), "{id} leads no more, before it is removed");
+        assert!(
+            !stops || raft.configuration_index() <= raft.commit(),
+            "{id} stepped down before its removal was committed"
+        );
     }
 
-    /// A replica is told the time, as it takes it.
+    /// Lets a replica handle its deadline at the time on its own clock.
     pub(crate) fn deadline(&mut self, id: usize) {
         let now = self.cluster.time(id);
         let Some(before) = self.view(id) else { return };
@@ -333,7 +336,7 @@ impl Schedule {
         }
     }
 
-    /// Polls a replica, and follows what leaves it.
+    /// Polls a replica and checks its outgoing messages.
     pub(crate) fn turn(&mut self, id: usize) {
         let sent = self.cluster.network.len();
         self.touch(id, |cluster| cluster.turn(id));
@@ -344,7 +347,7 @@ impl Schedule {
             self.totals.add(Event::LostTold, usize::from(lost));
             self.totals.add(Event::SnapshotSent, usize::from(matches!(packet.message().body, Body::Snapshot { .. })));
             if let Body::TimeoutNow { last } = packet.message().body {
-                // In a later term it may have lost them again.
+                // The target may have lost the entries again, in a later term or through a disk fault.
                 let disk = &self.cluster.replica(packet.to()).disk;
                 let holds =
                     disk.last() >= last || disk.hard.term > packet.message().term || disk.limit != DiskLoss::None;
@@ -360,18 +363,18 @@ impl Schedule {
         if let Some(raft) = self.raft(id) {
             let votes = raft.configuration().is_voter(raft.replica()) && raft.limit() == DiskLoss::None;
             let told = self.told & (1 << id) != 0;
-            assert!(!votes || told || raft.deadline().is_some(), "{id} has a vote and will never campaign");
+            assert!(!votes || told || raft.deadline().is_some(), "{id} is a voter without an election deadline");
         }
     }
 
-    /// Nobody takes a snapshot where nothing was created.
+    /// Treats the messages to replicas that have not been created as lost.
     pub(crate) fn hear_failures(&mut self) {
         for packet in std::mem::take(&mut self.cluster.unheard) {
             self.lost(&packet);
         }
     }
 
-    /// Does something to a replica, and looks what became of it.
+    /// Runs `act` on a replica, and checks and counts the resulting state change.
     pub(crate) fn touch<R>(&mut self, id: usize, act: impl FnOnce(&mut Cluster) -> R) -> R {
         let before = self.view(id);
         let result = act(&mut self.cluster);
@@ -394,8 +397,8 @@ impl Schedule {
         result
     }
 
-    /// Whether a leader gave a learner its vote; no change begins before the one before it is committed, nor in ignorance of
-    /// what is.
+    /// Counts a leader's promotion of a learner. Checks that the previous change was committed, and that the leader had committed
+    /// an entry in its term.
     fn look_at_raised(&mut self, before: &View, after: &View) {
         let votes = |member: Member| after.configuration.keeps_vote(member.replica);
         let new = after.configuration_index > before.configuration_index && after.role == Role::Leader;
@@ -405,7 +408,7 @@ impl Schedule {
         self.totals.add(Event::Raised, usize::from(raised));
     }
 
-    /// Whether the last configuration that is known anywhere has no seat for this replica any more.
+    /// Whether the latest configuration on any replica shows that this replica was removed.
     pub(crate) fn was_removed(&self, id: usize) -> bool {
         let known =
             self.cluster.ids().filter_map(|other| self.raft(other)).max_by_key(|raft| raft.configuration_index());
@@ -419,7 +422,7 @@ impl Schedule {
         self.raft(id).map(View::of)
     }
 
-    /// Lets true time pass until a replica shows `shown`.
+    /// Advances the true time until a replica's clock shows `shown`.
     pub(crate) fn wait_until(&mut self, id: usize, shown: Instant) {
         self.cluster.now = self.cluster.now.max(self.cluster.replica(id).clock.moment(shown));
     }

@@ -1,9 +1,9 @@
-//! What can be seen of a replica, to be compared with what it is a moment later.
+//! A copy of a replica's observable state, for comparing it before and after an event.
 
 use raftyard_raft::{Configuration, DiskLoss, Instant, LogIndex, LogPosition, Raft, ReplicaId, Role, Term};
 use std::sync::Arc;
 
-/// What can be seen of a replica.
+/// The observable state of a replica.
 #[derive(Clone, Debug)]
 pub(crate) struct View {
     pub(crate) role: Role,
@@ -18,7 +18,7 @@ pub(crate) struct View {
     pub(crate) configuration_index: LogIndex,
     pub(crate) transferee: Option<ReplicaId>,
     pub(crate) limit: DiskLoss,
-    /// It follows, and will campaign when its time runs out.
+    /// The replica is a follower with an election deadline.
     pub(crate) may_campaign: bool,
 }
 

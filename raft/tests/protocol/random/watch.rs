@@ -1,5 +1,5 @@
-//! What a leader may rest on, counted by a bystander: who acknowledged which heartbeat. A leader that nobody hears stops,
-//! one that is heard is not deposed by who was removed, and a lease rests on promises that were really given.
+//! Independently tracks which replicas acknowledged which heartbeats. It checks that a leader without a majority steps down, that
+//! a removed replica cannot depose a healthy leader, and that every lease is backed by real promises.
 
 use crate::cluster::Cluster;
 use crate::packet::Packet;
@@ -7,22 +7,22 @@ use raftyard_raft::{Body, Configuration, Instant, LogIndex, Raft, ReplicaId, Rol
 use std::collections::HashSet;
 use std::time::Duration;
 
-/// What one leader was told in its term.
+/// The acknowledgements that one leader received in its term.
 #[derive(Clone, Debug)]
 struct Heard {
     term: Term,
-    /// Of each replica the latest heartbeat that it acknowledged, and whether it keeps the promise in that.
+    /// For each replica, the latest heartbeat that it acknowledged, and whether it keeps that promise across a restart.
     acked: Vec<(Instant, bool)>,
-    /// When the leader first looked whether it is heard, by members of that index.
+    /// The time of the leader's first quorum check with the configuration at this index.
     looked: Option<(Instant, LogIndex)>,
 }
 
-/// All leaders.
+/// The observations of all leaders.
 #[derive(Debug)]
 pub(crate) struct Watch {
     /// By replica.
     heard: Vec<Heard>,
-    /// Every heartbeat that ever left: whose, in which term, by which name.
+    /// The sender, term and timestamp of every heartbeat that was sent.
     sent: HashSet<(ReplicaId, Term, Instant)>,
 }
 
@@ -32,7 +32,7 @@ impl Watch {
         Watch { heard: vec![heard; replicas], sent: HashSet::new() }
     }
 
-    /// A message leaves.
+    /// Records an outgoing message.
     pub(crate) fn sent(&mut self, packet: &Packet) {
         let message = packet.message();
         if let Body::Heartbeat { sent, .. } = message.body {
@@ -40,7 +40,7 @@ impl Watch {
         }
     }
 
-    /// A message was taken by a replica.
+    /// Records a message that a replica has handled.
     pub(crate) fn delivered(&mut self, packet: &Packet, raft: &Raft, keeps_promises: bool) {
         let message = packet.message();
         if let Body::HeartbeatAnswer { sent, .. } = message.body
@@ -62,8 +62,8 @@ impl Watch {
         configuration.has_quorum(|member| member == own || lately(self.heard[id - 1].acked[member.0 as usize - 1].0))
     }
 
-    /// The leader holds a lease: a majority promised it, in answers to its own heartbeats, to elect nobody else, and
-    /// can't do so at this very moment, whatever their clocks show.
+    /// Checks a leader's lease. A majority must have promised, in responses to this leader's heartbeats, not to elect another
+    /// leader. A majority must also still be bound by a promise now, according to their own clocks.
     pub(crate) fn check_lease(&self, cluster: &Cluster, id: usize, settings: &Settings) {
         let raft = cluster.replica(id).raft.as_ref().expect("it was asked");
         let (now, own, heard) = (cluster.time(id), raft.replica(), &self.heard[id - 1]);
@@ -73,7 +73,7 @@ impl Watch {
         };
         let bound = |member: ReplicaId| {
             let replica = cluster.replica(member.0 as usize);
-            // Who is down keeps its promise when it starts again.
+            // A replica that is down keeps its promise when it restarts.
             let down = replica.exists && replica.keeps_promises;
             replica.raft.as_ref().map_or(down, |raft| cluster.time(member.0 as usize) < raft.promise())
         };
@@ -83,8 +83,8 @@ impl Watch {
         assert!(quorum(&bound), "{id} holds a lease at {now:?}, but a majority is free to elect another: {heard:?}");
     }
 
-    /// A replica was told that its deadline passed. A leader has looked twice now at the same members, a long time apart,
-    /// and heard no majority in between: it must have stopped.
+    /// Checks a replica after it has handled its deadline. A leader must have stepped down if it has had no contact with a
+    /// majority between two widely spaced quorum checks with the same configuration.
     pub(crate) fn looked(&mut self, raft: &Raft, now: Instant, settings: &Settings) {
         if raft.role() != Role::Leader {
             return;
@@ -96,7 +96,7 @@ impl Watch {
         let (first, _) = *looked.get_or_insert((now, members));
         let long = settings.election_timeout_max * 2;
         let heard = self.is_heard(id, now, long, raft.configuration());
-        assert!(heard || now < first.after(long), "{id} leads on though nobody hears it");
+        assert!(heard || now < first.after(long), "{id} keeps leading without contact with a majority");
     }
 
     fn of(&mut self, raft: &Raft) -> &mut Heard {
