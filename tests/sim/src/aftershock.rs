@@ -1,11 +1,11 @@
-//! A node that ends when it has said that it has a snapshot, and its disk has not: in a storm, and once after it. Then nobody changes
-//! leaders any more, and the one that believes it has to find out by itself.
+//! Crashes a node after it has acknowledged a snapshot but before the snapshot is durable. This happens during the storm, and
+//! once after it. After the storm there are no more leader changes to hide the loss, so the leader must detect it.
 
 use crate::world::{Event, World};
 use std::time::Duration;
 
 impl World {
-    /// A node has taken a snapshot in the place of a log.
+    /// Called when a node has replaced a log with a snapshot. May crash the node before that is durable.
     pub(crate) fn lose_snapshot(&mut self, node: usize) {
         let last = !self.stormy && std::mem::take(&mut self.aftershock);
         let lost = last || self.stormy && self.rng.chance(10);
@@ -13,7 +13,7 @@ impl World {
             return;
         }
         self.hits.hit(if last { "snapshot lost after the storm" } else { "snapshot lost" });
-        // Its leader hears of it, while the disk hangs.
+        // Stall the disk long enough for the acknowledgement to reach the leader.
         let pause = self.rng.micros(1_500, 4_000);
         self.nodes[node].stalled_until = self.now.after(pause + Duration::from_millis(1));
         self.tell(|_| format!("node {} ends before its disk has the snapshot", node + 1));

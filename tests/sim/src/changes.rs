@@ -1,5 +1,5 @@
-//! A change of members that a disk loses when it was applied. A state machine with a disk of its own may hold what came behind it, and
-//! not know the members.
+//! Corrupts the log entry of a membership change after it was applied. A state machine with its own disk may then hold later
+//! entries without knowing the new members.
 
 use crate::faults::{Ambush, Trap};
 use crate::machine::Kind;
@@ -7,7 +7,7 @@ use crate::world::{Event, World};
 use raftyard_raft::{LogIndex, Raft, Role};
 
 impl World {
-    /// The members of a group that a node leads have changed with this entry. Another node may lose it soon.
+    /// Called when a membership change at `index` has completed on `leader`. May schedule the loss of that entry on another node.
     pub(crate) fn lose_change_soon(&mut self, leader: usize, index: LogIndex) {
         let Kind { durable, knows_members, .. } = self.shape.machines;
         if !durable || knows_members || !self.stormy || !self.rng.chance(60) {
@@ -23,7 +23,7 @@ impl World {
         }
     }
 
-    /// Later batches prove by now that it was there.
+    /// Corrupts the change on the rival. By now, later batches prove that its batch was durable.
     pub(crate) fn lose_change(&mut self, Ambush { group, rival, .. }: Ambush) {
         if self.rot_change_of(rival, group) {
             self.hits.hit("change of members rotten");

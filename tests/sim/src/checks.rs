@@ -1,4 +1,4 @@
-//! What must hold after every step, and at the end.
+//! The invariants that must hold after every step and at the end of a run.
 
 use crate::machine::operation;
 use crate::memory::Memory;
@@ -6,43 +6,44 @@ use raftyard_raft::{DiskLoss, EntryKind, GroupId, LogIndex, Raft, ReplicaId, Rol
 use raftyard_runtime::group::{EntryContent, LogEntry};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is known for sure of all groups.
+/// The facts that have been observed about all groups.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
-    /// By group: all committed entries, as term and operation (0: none), if somebody had it in memory when it was committed.
+    /// The committed entries of each group, as term and operation (0 if the entry is not a command). The operation is `None` if
+    /// no replica had the entry in memory when it was committed.
     committed: BTreeMap<GroupId, Vec<(Term, Option<u64>)>>,
-    /// By node and group: what is known of its replica in this life.
+    /// What has been observed of each replica in its node's current incarnation, by node and group.
     compared: BTreeMap<(usize, GroupId), Compared>,
-    /// Replicas that a node's disk forgot: no id has two memories.
+    /// Replicas that a node's disk lost. Their ids must never be reused, because one id must not have two histories.
     forgotten: BTreeSet<(usize, GroupId, ReplicaId)>,
-    /// Replicas that were removed from their nodes for good.
+    /// Replicas that were permanently removed from their nodes.
     removed: BTreeSet<(usize, GroupId, ReplicaId)>,
-    /// Replicas that a node was told to remove, and has not said whether it did.
+    /// Replicas whose removal was requested but has not been confirmed.
     leaving: BTreeSet<(usize, GroupId)>,
-    /// Operations answered as applied, and where.
+    /// Operations that were acknowledged as applied, with their group and index.
     acknowledged: BTreeMap<u64, (GroupId, LogIndex)>,
-    /// Operations answered as never to be applied.
+    /// Operations that were rejected and must never be applied.
     refused: BTreeSet<u64>,
     memory: Memory,
     /// Groups that a drill gives more than one history on purpose.
     forked: BTreeSet<GroupId>,
 }
 
-/// A committed entry that nobody has seen: terms begin at one.
+/// The placeholder for a committed entry that was never observed. Real terms start at one.
 const UNKNOWN: (Term, Option<u64>) = (Term(0), None);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Compared {
     replica: ReplicaId,
-    /// Up to where its commits were compared.
+    /// The index up to which the replica's committed entries have been compared.
     upto: LogIndex,
-    /// Up to here its log is committed and durable: nothing may ever take this from it.
+    /// The index up to which the replica's log is committed and durable. It must never lose these entries.
     kept: LogIndex,
 }
 
 impl Checks {
-    /// Looks at a replica after a step.
+    /// Checks a replica after a step.
     pub(crate) fn observe(&mut self, node: usize, raft: &Raft) -> Result<(), String> {
         let group = raft.group();
         if self.forked.contains(&group) {
@@ -68,16 +69,17 @@ impl Checks {
         }
         let known = self.compared.entry((node, group)).or_default();
         if known.replica != raft.replica() {
-            // Another one than before: it knows nothing yet.
+            // This is a new replica, so the earlier observations do not apply.
             *known = Compared { replica: raft.replica(), ..Compared::default() };
         }
-        // A snapshot from its leader is in its place before it is recorded; what was recorded behind it proves that, too.
+        // A snapshot from the leader replaces the log before it is durable. A durable entry after the base proves that the base
+        // is durable too.
         if raft.durable() > raft.base().position.index {
             known.kept = raft.commit().min(raft.durable());
         }
         let compared = &mut known.upto;
         if raft.limit() != DiskLoss::None {
-            // Its disk lost what it knew, and it was opened again with what is left.
+            // The replica's disk lost data, and it was reopened with the rest, so its commit index may be lower.
             *compared = raft.commit().min(*compared);
         }
         if raft.commit() < *compared {
@@ -90,7 +92,7 @@ impl Checks {
             let entry = held.next_if(|entry| entry.index == index);
             let next = committed.len() as u64 + 1;
             let Some(term) = raft.entry_term(index) else {
-                // What was compacted is known by nothing but what was made of it, if that happened in the turn of the commit.
+                // An entry that was compacted in the same turn as it was committed cannot be observed.
                 if next == index.0 {
                     committed.push(UNKNOWN);
                 }
@@ -115,8 +117,9 @@ impl Checks {
         Ok(())
     }
 
-    /// A node starts again and knows less. `found` are the replicas on its disk, unless that is a new one; where nothing of it
-    /// went bad, each is there, with all that it kept.
+    /// Checks a restarted node, which has lost its volatile state. `found` contains the replicas on its disk, or is `None` if the
+    /// disk was replaced. If the disk is `honest` (not corrupt), it must still have every replica with all its committed, durable
+    /// entries.
     pub(crate) fn restarted(
         &mut self,
         node: usize,
@@ -145,33 +148,33 @@ impl Checks {
         }
         self.leaving.retain(|(of, _)| *of != node);
         if found.is_none() {
-            // A new disk has nothing of what the old one forgot.
+            // The replicas that the old disk lost do not apply to a new disk.
             self.forgotten.retain(|(of, ..)| *of != node);
         }
         if found.is_none() || !honest {
-            // That it was removed may be what went bad.
+            // The record of a removal may be among the lost data.
             self.removed.retain(|(of, ..)| *of != node);
         }
         Ok(())
     }
 
-    /// A node gets an older copy of its disk, on which replicas are that it was rid of.
+    /// Records that a node is restored from an older disk copy, which may contain replicas that the node has lost since.
     pub(crate) fn put_back(&mut self, node: usize) {
         self.forgotten.retain(|(of, ..)| *of != node);
     }
 
-    /// A node is told to remove its replica of a group.
+    /// Records that a node is asked to remove its replica of a group.
     pub(crate) fn leaves(&mut self, node: usize, group: GroupId) {
         self.leaving.insert((node, group));
     }
 
-    /// A node has no replica of a group any more; another that it may get knows nothing.
+    /// Records that a node has removed its replica of a group. A later replica on that node starts from scratch.
     pub(crate) fn removed(&mut self, node: usize, group: GroupId, replica: ReplicaId) {
         self.compared.remove(&(node, group));
         self.removed.insert((node, group, replica));
     }
 
-    /// A group was removed for good on all its nodes, and is created again.
+    /// Forgets a group that was permanently removed from all its nodes and is created again.
     pub(crate) fn begin_anew(&mut self, group: GroupId) {
         self.leaders.retain(|(of, _), _| *of != group);
         self.committed.remove(&group);
@@ -185,12 +188,12 @@ impl Checks {
         self.compared.retain(|(_, of), _| *of != group);
     }
 
-    /// A replica failed; it comes back knowing less.
+    /// Records that a replica failed. It may restart with a lower commit index.
     pub(crate) fn failed(&mut self, node: usize, group: GroupId) {
         self.compared.remove(&(node, group));
     }
 
-    /// A client was told that its operation is applied.
+    /// Checks and records an operation that was acknowledged to its client.
     pub(crate) fn acknowledged(&mut self, group: GroupId, operation: u64, index: LogIndex) -> Result<(), String> {
         let entry = self.committed.get(&group).and_then(|entries| entries.get(index.0 as usize - 1));
         if entry.is_none_or(|(_, committed)| committed.is_some_and(|committed| committed != operation)) {
@@ -207,12 +210,12 @@ impl Checks {
         self.acknowledged.insert(operation, (group, index));
     }
 
-    /// Somebody read these entries from a node's log, from `first` on.
+    /// Checks the entries that a caller read from a node's log, starting at `first`.
     pub(crate) fn read(&self, group: GroupId, first: LogIndex, entries: &[LogEntry]) -> Result<(), String> {
         for (index, entry) in (first.0..).zip(entries) {
             let operation = if let EntryContent::Command(data) = &entry.content { operation(data) } else { 0 };
             let known = self.committed.get(&group).and_then(|committed| committed.get(index as usize - 1));
-            // What nobody had in memory when it was committed is known by its term, or not at all.
+            // If no replica had an entry in memory when it was committed, at most its term is known.
             let same = known.is_some_and(|known| {
                 *known == UNKNOWN || known.0 == entry.term && known.1.is_none_or(|committed| committed == operation)
             });
@@ -223,12 +226,12 @@ impl Checks {
         Ok(())
     }
 
-    /// A client was told that its operation will never be applied.
+    /// Records that an operation was rejected, so it must never be applied.
     pub(crate) fn refused(&mut self, operation: u64) {
         self.refused.insert(operation);
     }
 
-    /// All replicas of a group hold the same, with every acknowledged operation in it once.
+    /// Checks that all replicas of a group applied the same operations, including every acknowledged operation exactly once.
     pub(crate) fn converged(&self, group: GroupId, replicas: &[Vec<u64>]) -> Result<(), String> {
         if let Some(other) = replicas.iter().find(|other| **other != replicas[0]) {
             let same = other.iter().zip(&replicas[0]).take_while(|(a, b)| a == b).count();

@@ -1,4 +1,4 @@
-//! Clients: each asks one thing after the other, of whoever it takes for the leader, and remembers what it was told.
+//! Simulated clients. Each client sends one request at a time to the node that it assumes is the leader, and records the results.
 
 use crate::linear::{History, Op, OpId};
 use crate::machine::{command, fingerprint, operation, query};
@@ -10,27 +10,27 @@ use raftyard_runtime::mail::{Applied, Mail, NotProposed, ProposeError, ReadAnswe
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Keys of a group. Few, so that clients meet.
+/// Number of keys per group. It is small, so that clients contend.
 const KEYS: u64 = 3;
 
-/// An answer that is owed must come in this many proposal time-outs, however the clocks run.
+/// Every request must get a response within this many proposal timeouts, regardless of clock drift.
 const ANSWER_TIMEOUTS: u32 = 3;
 
-/// What a client waits for.
+/// A client's pending request.
 #[derive(Debug)]
 enum Waits {
     Write { operation: u64, receiver: oneshot::Receiver<Result<Applied, ProposeError>> },
     Read { mode: ReadMode, receiver: oneshot::Receiver<Result<ReadAnswer, ReadError>> },
 }
 
-/// What kind of client it is.
+/// The behaviour of a client.
 #[derive(Clone, Copy, Debug)]
 struct Habit {
-    /// How often it writes, of a hundred times.
+    /// The percentage of its requests that are writes.
     writes: u64,
-    /// Whether it stays with whoever it believes to lead, as long as that one doesn't refuse.
+    /// Whether it stays with its assumed leader until that node rejects a request.
     loyal: bool,
-    /// After so long it asks something else, of somebody else, and never learns what became of this.
+    /// How long it waits before it abandons a request, without learning the result, and tries another node.
     patience: Duration,
 }
 
@@ -48,16 +48,16 @@ struct Asked {
 pub(crate) struct Clients {
     habits: Vec<Habit>,
     asked: Vec<Option<Asked>>,
-    /// Where a client believes a group's leader to be.
+    /// The node that each client assumes to be a group's leader.
     believed: BTreeMap<(usize, GroupId), usize>,
     pub(crate) history: History,
-    /// Until then most ask for one key of this group.
+    /// Until this time, most requests go to one key of this group.
     crowd: (GroupId, Instant),
-    /// Until then nobody writes to this group.
+    /// Until this time, no client writes to this group.
     hushed: (GroupId, Instant),
-    /// Until then nobody asks anything of this group.
+    /// Until this time, no client sends any request to this group.
     resting: (GroupId, Instant),
-    /// Counts what each client has asked and done with.
+    /// The number of requests that each client has completed or abandoned.
     turns: Vec<u64>,
     next_operation: u64,
 }
@@ -86,22 +86,22 @@ impl Clients {
         self.asked.len()
     }
 
-    /// Lets most clients ask for one key of a group for a while: something is about to happen there.
+    /// Directs most clients to one key of a group for a while, because a fault is about to hit that group.
     pub(crate) fn gather(&mut self, group: GroupId, until: Instant) {
         self.crowd = (group, until);
     }
 
-    /// Lets nobody write to a group for a while, so that whoever is cut off from its leader has all that the others have.
+    /// Suspends writes to a group for a while, so that a follower that is cut off from its leader stays up to date.
     pub(crate) fn hush(&mut self, group: GroupId, until: Instant) {
         self.hushed = (group, until);
     }
 
-    /// Lets a group rest for a while.
+    /// Suspends all requests to a group for a while.
     pub(crate) fn rest(&mut self, group: GroupId, until: Instant) {
         self.resting = (group, until);
     }
 
-    /// Somebody who still waits, in words.
+    /// Describes a pending request, if there is one.
     pub(crate) fn waiting(&self) -> Option<String> {
         self.asked.iter().flatten().next().map(Asked::describe)
     }
@@ -119,7 +119,7 @@ impl Asked {
 }
 
 impl World {
-    /// A client has nothing to wait for, and asks for something.
+    /// Sends a client's next request, unless it has one pending.
     pub(crate) fn client(&mut self, client: usize) -> Result<(), String> {
         if !self.stormy || self.clients.asked[client].is_some() {
             return Ok(());
@@ -141,7 +141,7 @@ impl World {
         let asked = if self.rng.chance(habit.writes) && !hushed {
             let operation = self.clients.next_operation;
             self.clients.next_operation += 1;
-            // More than other nodes may take from their own clients.
+            // This may exceed the size that other nodes accept from their own clients.
             let large = self.nodes[node].options.entry_bytes_max as u64 - 1_096;
             let padding = if self.rng.chance(3) { large } else { self.rng.below(100) };
             let (reply, receiver) = oneshot::channel();
@@ -151,7 +151,8 @@ impl World {
             self.mail(node, Mail::Propose { group, data, reply });
             Asked { id, group, node, at: self.now, waits: Waits::Write { operation, receiver } }
         } else {
-            // Nothing else is answered by a leader that is cut off, and who waits for it asks nothing more.
+            // Prefer lease reads during an ambush. A partitioned leader serves nothing else, and any other request would block
+            // the client.
             let by_lease = if crowded { 75 } else { 33 };
             let mode = match self.rng.below(3) {
                 _ if self.shape.leases && self.rng.chance(by_lease) => ReadMode::Lease,
@@ -173,11 +174,11 @@ impl World {
             let turn = self.clients.turns[client];
             self.after(habit.patience, Event::Impatience { client, turn });
         }
-        // What was refused at once is answered at once.
+        // Collect immediate rejections.
         self.collect_answers()
     }
 
-    /// The client waits no longer. What it asked may still happen.
+    /// Makes the client abandon its request, which may still take effect.
     pub(crate) fn grow_impatient(&mut self, client: usize, turn: u64) {
         if self.clients.turns[client] != turn {
             return;
@@ -194,7 +195,8 @@ impl World {
         }
     }
 
-    /// Mostly whoever the client believes to lead; sometimes whoever does, or says so; sometimes anybody.
+    /// Picks the node for a request. This is usually the client's assumed leader, sometimes a node that currently claims to lead,
+    /// and occasionally a random node.
     fn guess(&mut self, client: usize, group: GroupId) -> usize {
         let anybody = self.rng.below(self.nodes.len() as u64) as usize;
         if self.rng.chance(5) {
@@ -212,7 +214,7 @@ impl World {
         leader
     }
 
-    /// Takes what clients and the operator were told.
+    /// Collects the responses to the clients and the operator.
     pub(crate) fn collect_answers(&mut self) -> Result<(), String> {
         for client in 0..self.clients.count() {
             let Some(asked) = self.clients.asked[client].take() else { continue };
@@ -229,7 +231,7 @@ impl World {
         self.collect_operator()
     }
 
-    /// Whether there is an answer; what it says is recorded.
+    /// Records the response to a request. Returns whether there was one.
     fn answered(&mut self, client: usize, asked: &Asked) -> Result<bool, String> {
         let now = self.now.0;
         let &Asked { id, group, node, at, .. } = asked;
@@ -258,7 +260,7 @@ impl World {
                         _ => drop(self.clients.believed.remove(&(client, group))),
                     }
                 }
-                // A mailbox that is full, or of a node that is down, never took it: the mail was dropped with its reply.
+                // If the mailbox was full or the node was down, the request was dropped together with its reply channel.
                 Err(oneshot::TryRecvError::Disconnected) | Ok(Err(ProposeError::Unknown(_))) => {
                     self.hits.hit("write unknown");
                     self.tell(|_| format!("client {client} does not know about {operation}"));
@@ -288,13 +290,13 @@ impl World {
         Ok(true)
     }
 
-    /// Whether a node should have answered by now what it was asked at `at`.
+    /// Whether a node should have responded by now to a request that was sent at `at`.
     pub(crate) fn is_overdue(&self, node: usize, at: Instant) -> bool {
         let rested = self.nodes[node].paused_until.max(at);
         self.now.since(rested) > PROPOSAL_TIMEOUT * ANSWER_TIMEOUTS + Duration::from_secs(1)
     }
 
-    /// Every future is answered in time, by a node that is up and not paused.
+    /// Checks that a pending request is not overdue. A node that is running and not paused must resolve every request in time.
     fn still_waits(&mut self, client: usize, node: usize, at: Instant) -> Result<bool, String> {
         if self.is_overdue(node, at) {
             return Err(format!("client {client} waits at node {} since {} s", node + 1, at.0 as f64 / 1e9));

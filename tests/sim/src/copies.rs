@@ -1,4 +1,4 @@
-//! Nodes that get an older copy of their disk, as a virtual machine does that is put back to what it was.
+//! Restores nodes from an older copy of their disk, as when a virtual machine is rolled back.
 
 use crate::machine::Machines;
 use crate::node::SimNode;
@@ -10,24 +10,24 @@ use raftyard_storage::starts::Starts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What was copied of a node.
+/// A copy of a node's persistent state.
 pub(crate) struct Copy {
     disk: SimDisk,
     machines: Machines,
     options: Options,
     settled: Option<u16>,
     unfinished: bool,
-    /// The life that it was made after.
+    /// The node's incarnation when the copy was made.
     life: u64,
 }
 
-/// How long after they met a start the others know it for good.
+/// How long after a handshake a peer has durably recorded the node's incarnation.
 const SETTLED: Duration = Duration::from_millis(100);
 /// Enough for more batches than a crash can leave in doubt.
 const WRITES_AFTER_COPY: usize = 12;
 
 impl World {
-    /// A node is down. Somebody may make a copy of its disk now.
+    /// Sometimes copies the disk of a node that is down.
     pub(crate) fn copy_disk(&mut self, node: usize) {
         let SimNode { copy, lost, rotten, full, .. } = &self.nodes[node];
         if copy.is_none() && !lost && !rotten && !full && self.rng.chance(10) {
@@ -36,7 +36,7 @@ impl World {
         }
     }
 
-    /// Some node of which there is a copy gets it.
+    /// Tries to restore a random node from its disk copy.
     pub(crate) fn put_any_copy_back(&mut self) {
         let copied: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].copy.is_some()).collect();
         if let Some(node) = self.rng.pick(&copied) {
@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// A node gets the copy that there is, if its groups survive without all that it learned since.
+    /// Restores a node from its disk copy, if its groups can survive the loss of everything that it wrote since.
     fn put_copy_back(&mut self, node: usize) {
         let whole = self.nodes.iter().all(|node| !node.lost && !node.rotten);
         let older = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.life < self.nodes[node].life);
@@ -53,8 +53,8 @@ impl World {
         }
     }
 
-    /// A node is copied while it runs, takes more writes, and gets the copy. Its peers know how far it had come, as long as
-    /// none of them is restarted: so this is for the calm.
+    /// Copies a running node, writes more entries, restores the copy, and checks that the rollback is detected. The peers
+    /// remember the node's progress only until they restart, so this runs after the storm.
     pub(crate) fn judge_live_copy(&mut self, node: usize) -> Result<(), String> {
         self.nodes[node].copy = Some(self.nodes[node].copied());
         (0..WRITES_AFTER_COPY).try_for_each(|_| self.write_to_all(self.nodes.len()))?;
@@ -70,12 +70,12 @@ impl World {
         self.hits.hit("old copy put back");
         self.nodes[node].put_back();
         self.checks.put_back(node);
-        // Nobody else has anything of these.
+        // No other node has a replica of these groups, so their history is rolled back too.
         self.lone_groups_of(node).into_iter().for_each(|group| self.checks.begin_anew(group));
         self.tell(|_| format!("node {} gets the old copy of its disk", node + 1));
     }
 
-    /// Whether all others have met this start of a node, so that each of them would know an older one.
+    /// Whether all other nodes have seen this incarnation of the node, so that each of them would detect an older one.
     fn is_met(&self, node: usize) -> bool {
         if self.nodes[node].uncounted {
             return false;
@@ -85,10 +85,10 @@ impl World {
         (0..self.nodes.len()).all(|other| other == node || knows(other))
     }
 
-    /// A node has heard that its disk is an older copy: it writes that down, and ends.
+    /// Handles a node that has learned that its disk is an older copy. The node records that and exits.
     pub(crate) fn found_out(&mut self, node: usize, met: u64) {
         self.hits.hit("old copy found out");
-        // If the disk refuses, the next start hears it again.
+        // If this write fails, the peers notify the node again after its restart.
         let _ = Starts::outdate(&mut self.nodes[node].disk, met);
         self.crash(node, false);
     }
@@ -110,10 +110,10 @@ impl SimNode {
         let Copy { disk, machines, options, settled, unfinished, .. } = self.copy.take().expect("there is one");
         (self.disk, self.machines, self.options) = (disk, machines, options);
         (self.settled, self.unfinished) = (settled, unfinished);
-        // What it lacks is as good as gone bad.
+        // The missing data is equivalent to corruption.
         (self.rotten, self.put_back) = (true, true);
     }
 }
 
-/// By whom a start was met, and when.
+/// The peers that have seen an incarnation, and when each first saw it.
 pub(crate) type MetBy = BTreeMap<usize, Instant>;

@@ -1,5 +1,5 @@
-//! The cores of a simulated node, which share its disk and its machines. Most of the simulator sees one node, wherever in it a
-//! group is.
+//! The cores of a simulated node, which share its disk and its state machines. Most of the simulator treats them as one node,
+//! regardless of which core hosts a group.
 
 use raftyard_raft::{GroupId, Instant, Raft};
 use raftyard_runtime::Core;
@@ -11,10 +11,10 @@ use raftyard_runtime::mailbox::{Mailbox, SendError};
 use raftyard_storage::io::IoId;
 use std::sync::Arc;
 
-/// Bits of an operation's number that tell whose it is.
+/// Number of bits of an I/O id that identify the core.
 const CORE_BITS: u32 = 4;
 
-/// A node's cores in one of its lives.
+/// The cores of one incarnation of a node.
 pub(crate) struct NodeCores {
     pub(crate) cores: Vec<Core>,
     mailboxes: Cores,
@@ -36,14 +36,14 @@ impl NodeCores {
         self.cores.iter().find_map(|core| core.replica(group))
     }
 
-    /// A group that two cores have.
+    /// Returns a group that both the first core and another core host, which is a bug.
     pub(crate) fn twice(&self) -> Option<GroupId> {
         let (first, others) = self.cores.split_first()?;
         let twice = first.replicas().find(|raft| others.iter().any(|core| core.replica(raft.group()).is_some()));
         twice.map(Raft::group)
     }
 
-    /// What all cores together have counted.
+    /// The sum of the counters of all cores.
     pub(crate) fn counters(&self) -> Counters {
         self.cores.iter().map(Core::counters).fold(Counters::default(), |sum, of| sum + of)
     }
@@ -52,7 +52,7 @@ impl NodeCores {
         self.cores.iter().filter_map(Core::next_deadline).min()
     }
 
-    /// Mail from a client or the operator.
+    /// Queues a request from a client or the operator.
     pub(crate) fn send(&self, mail: Mail) -> Result<(), SendError> {
         match mail.group() {
             Some(group) => self.mailboxes.mailbox_of(group).send(mail),
@@ -60,7 +60,7 @@ impl NodeCores {
         }
     }
 
-    /// Hands a core what waits for it.
+    /// Delivers the contents of a core's mailbox to the core.
     pub(crate) fn receive(&mut self, core: usize, now: Instant) {
         while let Some(aggregate) = self.mailboxes.mailbox(id(core)).aggregate() {
             self.cores[core].handle(now, Input::Aggregate(aggregate));
@@ -70,17 +70,17 @@ impl NodeCores {
         }
     }
 
-    /// What one core says for all its groups, to another.
+    /// Queues one core's aggregate for all its groups at another core.
     pub(crate) fn leave(&self, to: CoreId, aggregate: Aggregate) {
         self.mailboxes.mailbox(to).leave(aggregate);
     }
 
-    /// What came of a core's job.
+    /// Posts a message, such as the result of a job, to a specific core.
     pub(crate) fn post(&self, core: usize, mail: Mail) {
         drop(self.mailboxes.mailbox(id(core)).post(mail));
     }
 
-    /// Mail from one core to another.
+    /// Delivers a message from one core to another.
     pub(crate) fn deliver(&mut self, now: Instant, from: usize, to: CoreId, mail: Mail) {
         if let Err((mail, why)) = self.mailboxes.deliver(to, mail) {
             self.cores[from].handle(now, Input::Undelivered { core: to, mail, why });
@@ -91,7 +91,7 @@ impl NodeCores {
         self.mailboxes.place(group, id(core));
     }
 
-    /// The core that a group is on, or would be.
+    /// The core that hosts a group, or would host it.
     pub(crate) fn core_of(&self, group: GroupId) -> CoreId {
         self.mailboxes.core_of(group)
     }
@@ -100,7 +100,7 @@ impl NodeCores {
         self.mailboxes.mailbox(id(core)).close();
     }
 
-    /// Whoever waits in a mailbox is told that the node is gone.
+    /// Closes all mailboxes, which fails the requests that wait in them.
     pub(crate) fn close(&self) {
         (0..self.cores.len()).for_each(|core| self.mailboxes.mailbox(id(core)).close());
     }
@@ -110,12 +110,12 @@ fn id(core: usize) -> CoreId {
     CoreId(u16::try_from(core).expect("few cores"))
 }
 
-/// The number of a core's operation on the disk that all share.
+/// Maps a core's I/O id to an id on the shared disk.
 pub(crate) fn on_disk(core: usize, id: IoId) -> IoId {
     IoId(id.0 << CORE_BITS | core as u64)
 }
 
-/// Whose operation it is, and its number there.
+/// Maps an id on the shared disk back to the core and its I/O id.
 pub(crate) fn of_core(id: IoId) -> (usize, IoId) {
     ((id.0 & ((1 << CORE_BITS) - 1)) as usize, IoId(id.0 >> CORE_BITS))
 }

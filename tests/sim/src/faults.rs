@@ -1,4 +1,4 @@
-//! What goes wrong in a storm.
+//! The faults that are injected during a storm.
 
 use crate::threads::Standing;
 use crate::world::{Event, World};
@@ -9,43 +9,43 @@ use std::time::Duration;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
-/// What makes a moment bad for a leader.
+/// The kinds and stages of an ambush, which is a fault that is timed to hit a leader at its most vulnerable moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trap {
-    /// Those who promised it something start again.
+    /// The followers that made a promise to the leader restart.
     Restart,
-    /// Their promises are about to end.
+    /// The followers' promises are about to expire.
     Wait,
-    /// It has just asked another to take over.
+    /// The leader has just asked another replica to take over.
     Transfer,
-    /// Everybody wants to lead at once, over a wild network, and some start again in the midst of it.
+    /// All replicas campaign at once over an unreliable network, and some restart during the election.
     Race,
-    /// Who acknowledged what the rival lacks is about to lose it.
+    /// A follower is about to lose acknowledged entries that the rival lacks.
     Rot,
-    /// It loses it, and starts again.
+    /// That follower loses the entries and restarts.
     Rotten,
-    /// Nobody hears it until promises are about to end.
+    /// The leader is cut off until the promises are about to expire.
     Leave,
-    /// It is back, and agrees with its followers anew.
+    /// The leader reconnects and agrees with its followers to coalesce heartbeats again.
     Return,
-    /// A follower has agreed, and hears it no more.
+    /// A follower has agreed to coalesce and is then cut off from the leader.
     Apart,
-    /// Another has applied a change of members, and loses it.
+    /// A follower has applied a membership change and then loses its entry.
     Change,
 }
 
-/// A leader's bad moment to come.
+/// A scheduled ambush of a leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ambush {
     pub(crate) group: GroupId,
     pub(crate) leader: usize,
-    /// Who wants to lead in its place.
+    /// The node that tries to replace the leader.
     pub(crate) rival: usize,
     pub(crate) trap: Trap,
 }
 
 impl World {
-    /// Something goes wrong, and later something else.
+    /// Injects a random fault and schedules the next one.
     pub(crate) fn fault(&mut self) {
         if !self.stormy {
             return;
@@ -85,7 +85,7 @@ impl World {
             760..790 => self.slow_down(node),
             790..815 => self.panic_soon(node),
             815..835 if !self.shape.leases => {
-                // A lease is only as good as the bound on the clocks, and no bound allows a jump.
+                // Leases rely on a bound on clock drift, and a jump violates any such bound.
                 self.hits.hit("clock jumped");
                 let by = self.rng.micros(1_000, 2_000_000);
                 let now = self.now;
@@ -104,7 +104,7 @@ impl World {
         self.after(pause, Event::Fault);
     }
 
-    /// A node's process ends, and starts again after a while.
+    /// Crashes a node's process and schedules its restart.
     pub(crate) fn crash(&mut self, node: usize, power: bool) {
         if self.nodes[node].core.is_none() {
             return;
@@ -112,7 +112,7 @@ impl World {
         self.hits.hit(if power { "power lost" } else { "process killed" });
         self.tell(|_| format!("node {} {}", node + 1, if power { "loses power" } else { "is killed" }));
         let connections = self.net.of_node(node);
-        // A peer may hear late of the end of each.
+        // The peers may notice the loss of each connection late, and at different times.
         let one_by_one = self.rng.chance(10);
         if one_by_one && connections.len() > 1 {
             self.hits.hit("connections broken one by one");
@@ -130,8 +130,8 @@ impl World {
         self.after(pause, Event::Restart { node, life });
     }
 
-    /// A leader's link to one of its followers is cut. That one will have waited long enough when [`ambush`](World::ambush)
-    /// comes.
+    /// Picks a leader, a rival and a trap. Some traps cut the link between the two now, so that the rival's promise has expired
+    /// when [`ambush`](World::ambush) runs.
     fn prepare_ambush(&mut self, returns: bool) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
         let Some((leader, _)) = self.leader(group) else { return };
@@ -154,7 +154,7 @@ impl World {
             self.tell(|_| format!("group {group}: node {} loses its leader, node {}", rival + 1, leader + 1));
         }
         if trap == Trap::Transfer {
-            // Who lags is not asked to take over.
+            // A lagging follower would not be asked to take over.
             self.mend();
         }
         let wait = self.rng.micros(350_000, 550_000);
@@ -164,8 +164,8 @@ impl World {
         self.after(wait, Event::Ambush { ambush: Ambush { group, leader, rival, trap } });
     }
 
-    /// A leader is cut off from everybody but clients, all at once, at a moment when another could be elected if anything
-    /// that binds the voters were forgotten: a promise, the drift of their clocks, the end of a lease.
+    /// Cuts a leader off from all its peers, but not from the clients. The moment is chosen so that a rival could be elected too
+    /// early if the implementation ignored a promise, the clock drift, or the end of a lease.
     pub(crate) fn ambush(&mut self, ambush: Ambush) {
         let Ambush { group, leader, rival, trap } = ambush;
         if trap == Trap::Apart && self.stormy {
@@ -175,7 +175,7 @@ impl World {
             return;
         }
         if trap == Trap::Rot {
-            // The last that was acknowledged is proved by later batches before it goes bad.
+            // Wait until later batches prove that the last acknowledged batch was durable, and only then corrupt it.
             self.clients.hush(group, self.now.after(Duration::from_millis(40)));
             let ambush = Ambush { trap: Trap::Rotten, ..ambush };
             return self.after(Duration::from_millis(30), Event::Ambush { ambush });
@@ -233,8 +233,8 @@ impl World {
         }
     }
 
-    /// Campaigns of everybody at once, again and again, over a network that keeps most of what they say for later; some start
-    /// again in the midst of it.
+    /// Makes all nodes campaign at once, repeatedly, while the network delays or duplicates most messages. Some nodes restart
+    /// during the race.
     pub(crate) fn race(&mut self, group: GroupId, wait: Duration) {
         self.hits.hit("race for a leadership");
         self.net.wild_until = self.now.after(wait + Duration::from_millis(500));
@@ -251,13 +251,13 @@ impl World {
         }
     }
 
-    /// The network is whole again, while the storm goes on.
+    /// Heals all partitions and slow links. The storm continues.
     pub(crate) fn mend(&mut self) {
         self.tell(|_| "the network is whole".to_owned());
         self.unblock();
     }
 
-    /// Nothing gets through between a node and the others.
+    /// Blocks all traffic between a node and the other nodes.
     pub(crate) fn cut_off(&mut self, node: usize) {
         if self.stormy {
             self.tell(|_| format!("node {} is cut off", node + 1));
@@ -267,13 +267,13 @@ impl World {
         }
     }
 
-    /// What a node says gets through, and nothing comes back: it never hears that another leads.
+    /// Blocks only the traffic to a node, so that it never learns of a new leader.
     fn deafen(&mut self, node: usize) {
         self.tell(|_| format!("node {} hears nobody", node + 1));
         self.net.blocked.extend((0..self.nodes.len()).filter(|&other| other != node).map(|other| (other, node)));
     }
 
-    /// A process ends and starts again within milliseconds.
+    /// Crashes a process and restarts it within milliseconds.
     pub(crate) fn restart_at_once(&mut self, node: usize) {
         if !self.stormy {
             return;
@@ -309,7 +309,7 @@ impl World {
         self.tell(|_| format!("partition: {blocked:?}"));
     }
 
-    /// Its process stands still; whatever comes for it waits, and its clock goes on.
+    /// Pauses a node's process. Its inputs queue up and its clock keeps running.
     fn pause(&mut self, node: usize) {
         self.hits.hit("node paused");
         let length = self.rng.micros(20_000, 1_500_000);
@@ -338,7 +338,8 @@ impl World {
         self.net.slow.insert((node, other), by);
     }
 
-    /// A machine is about to panic, at its next command or at its end, or has no picture of itself for a while.
+    /// Makes a state machine panic at its next command (and possibly again when it is dropped), or return no snapshot for a
+    /// while.
     fn panic_soon(&mut self, node: usize) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
         let mut inside = self.nodes[node].machines.look();
@@ -349,17 +350,17 @@ impl World {
         }
     }
 
-    /// What its machines did, and what was done to them.
+    /// Collects the fault classes and violations that a node's state machines recorded.
     pub(crate) fn look_at_machines(&mut self, node: usize) -> Result<(), String> {
         let mut inside = self.nodes[node].machines.look();
         inside.done.drain(..).for_each(|class| self.hits.hit(class));
         inside.broken.take().map_or(Ok(()), |what| Err(format!("node {}: {what}", node + 1)))
     }
 
-    /// A group of the node has stopped there; somebody restarts it after a while, or the whole node.
+    /// Handles the groups whose state machine panicked on a node. After a delay, either the group or the whole node is restarted.
     pub(crate) fn look_after_panics(&mut self, node: usize) {
         let mut panicked = std::mem::take(&mut self.nodes[node].machines.look().panicked);
-        // Its core hears of an engine's end later.
+        // A core learns of an engine's panic only later.
         let cores = self.nodes[node].core.as_ref();
         let runs = |group: &GroupId| cores.is_some_and(|cores| cores.replica(*group).is_some());
         let unheard: Vec<GroupId> = panicked.extract_if(.., runs).collect();
@@ -368,7 +369,7 @@ impl World {
             self.hits.hit("machine panicked");
             self.nodes[node].ailing.insert(group);
             self.tell(|_| format!("node {}: the machine of group {group} panicked", node + 1));
-            // It comes back knowing less.
+            // The replica may restart with a lower commit index.
             self.checks.failed(node, group);
             if self.shape.scripted {
                 continue;
@@ -381,8 +382,8 @@ impl World {
         }
     }
 
-    /// A node's disk is gone for good. The operator will replace its replicas; but first somebody starts it with an empty
-    /// one, under its old name, and creates its groups anew. Nobody may listen to it.
+    /// Destroys a node's disk. The operator will replace its replicas. First, however, the node is started with an empty disk
+    /// under its old id, and its groups are created again. Its peers must reject it.
     fn lose_disk(&mut self, node: usize) {
         let known = (0..self.nodes.len()).all(|other| other == node || self.nodes[node].known_by.contains(&other));
         if self.nodes.iter().any(|node| node.lost || node.rotten) || !known || !self.can_lose(node) {
@@ -394,7 +395,7 @@ impl World {
         self.tell(|_| format!("the disk of node {} is lost", node + 1));
     }
 
-    /// Nothing goes wrong any more.
+    /// Stops injecting faults, clears the active faults, and starts the nodes that are down.
     pub(crate) fn end_storm(&mut self) -> Result<(), String> {
         self.tell(|_| "the storm is over".to_owned());
         self.stop_callers();
@@ -419,9 +420,9 @@ impl World {
 
 /// How long the storm lasts.
 pub(crate) const STORM: Duration = Duration::from_secs(6);
-/// How long the storm is felt after its end.
+/// How long the effects of the storm may last after it ends.
 pub(crate) const AFTERMATH: Duration = Duration::from_millis(2_500);
-/// How long everything may take to come right after it.
+/// The time limit for the cluster to recover after the storm.
 pub(crate) const CALM: Duration = Duration::from_secs(30);
-/// For how long nobody's leader changes once everything came right.
+/// How long all leaders must stay stable after the recovery.
 pub(crate) const PEACE: Duration = Duration::from_secs(2);

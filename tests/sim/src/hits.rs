@@ -1,4 +1,4 @@
-//! How often what happened: a fault that is never hit proves nothing.
+//! Counts how often each fault and outcome occurred. A fault that never occurs tests nothing.
 
 use raftyard_runtime::core::Counters;
 use std::collections::BTreeMap;
@@ -39,7 +39,7 @@ pub const CLASSES: &[&str] = &[
     "node drained",
     "node retired",
     "retired node kept out",
-    // The lives of a directory.
+    // Restarts and changes to a data directory.
     "start cut short",
     "another number of cores",
     "change of cores cut short",
@@ -213,7 +213,7 @@ impl Hits {
         self.0.get(class).copied().unwrap_or_default()
     }
 
-    /// Adds those of another run.
+    /// Adds the counters of another run.
     pub fn add(&mut self, other: &Hits) {
         for (class, count) in &other.0 {
             *self.0.entry(class).or_default() += count;
@@ -227,7 +227,7 @@ impl Hits {
     }
 }
 
-/// What the cores of a node count themselves, by class: before a turn, and after it.
+/// Maps the cores' own counters to classes, each with its value before and after a turn.
 pub(crate) fn counted_by_cores(before: &Counters, now: &Counters) -> [(&'static str, u64, u64); 20] {
     [
         ("proposal deferred", before.proposals_deferred, now.proposals_deferred),

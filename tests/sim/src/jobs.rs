@@ -6,7 +6,7 @@ use raftyard_runtime::core::jobs::{Job, Lane};
 use raftyard_runtime::mail::Mail;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The jobs of a node's cores, by lane, each with the core that gave it.
+/// The jobs of a node's cores, by lane, each with the core that submitted it.
 #[derive(Default)]
 pub(crate) struct Jobs {
     lanes: BTreeMap<Lane, VecDeque<(usize, Job)>>,
@@ -15,7 +15,7 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    /// The process ends. What was being done may have come to its end, and nobody hears of it.
+    /// Handles the exit of the process. A running job may still complete, but its result is dropped.
     pub(crate) fn end(&mut self, rng: &mut Rng) {
         for (_, mut lane) in std::mem::take(self).lanes {
             if rng.chance(50)
@@ -28,7 +28,7 @@ impl Jobs {
 }
 
 impl World {
-    /// A core gives a job to somebody.
+    /// Queues a job that a core has submitted.
     pub(crate) fn take_job(&mut self, node: usize, core: usize, job: Job) {
         let lane = job.lane();
         let waiting = self.nodes[node].jobs.lanes.entry(lane).or_default();

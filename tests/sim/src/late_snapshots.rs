@@ -1,11 +1,11 @@
-//! Snapshots that are complete when another leads their group: the replica has heard of a later term by then, and has no use for them.
+//! Delays a snapshot until its group has a new leader. The receiver has seen a later term by then, so the snapshot is stale.
 
 use crate::net::snapshot_begin;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 
 impl World {
-    /// A snapshot was announced. The rest of it may come late, and its leader hands over meanwhile.
+    /// If the frame announces a snapshot, sometimes delays the rest of it and makes the leader hand over in the meantime.
     pub(crate) fn hold_snapshot_back(&mut self, connection: usize, side: usize, frame: &[u8]) {
         let Some(begin) = snapshot_begin(frame).filter(|_| self.stormy) else { return };
         if !self.rng.chance(25) {
@@ -20,7 +20,7 @@ impl World {
         self.after(wait, Event::HandOver { leader, group: begin.group, not_to: replica });
     }
 
-    /// A leader is asked to hand over to any replica but one.
+    /// Asks a leader to hand over to a random replica other than the one on `not_to`.
     pub(crate) fn hand_over(&mut self, leader: usize, group: GroupId, not_to: usize) {
         let others = self.replicas(group).map(|(node, _)| node).filter(|&node| node != leader && node != not_to);
         let others: Vec<usize> = others.collect();

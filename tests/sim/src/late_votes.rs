@@ -1,12 +1,12 @@
-//! Votes that come when their candidate already asks for those of a later term. In a race each candidate begins a new term every few
-//! milliseconds, and another may have got the voter's next vote by then.
+//! Delays votes until their candidate is already campaigning in a later term. In a race, each candidate starts a new term every
+//! few milliseconds, and the voter may have given its next vote to another candidate by then.
 
 use crate::net::find_message;
 use crate::world::{Event, World};
 use raftyard_raft::Body;
 
 impl World {
-    /// Keeps a vote that is on its way for later, if there is a race and it is one. Says whether it did.
+    /// During a race, sometimes delays a frame that grants a vote. Returns whether it did.
     pub(crate) fn hold_vote_back(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
         if self.now >= self.net.raving_until || !grants_vote(frame) || !self.rng.chance(60) {
             return false;

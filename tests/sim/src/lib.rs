@@ -1,9 +1,9 @@
-//! The simulator: whole nodes - the shipped core, log, wire and mailbox - in one thread, on simulated disks, clocks and a
-//! simulated network, driven by one seed.
+//! The deterministic simulator. It runs whole nodes (the production core, log, wire format and mailbox) in one thread, with
+//! simulated disks, clocks and network, driven by one seed.
 //!
-//! [`run`] lives through one schedule: a storm of faults and load, then calm, in which everything must come right. After
-//! every step the promises are checked, at the end what all clients saw. The same seed gives the same schedule: its trace
-//! has the same hash. `raftyard-sim sim --seeds A..B` runs many.
+//! [`run`] executes one schedule: a "storm" of faults and load, followed by a calm period in which the cluster must recover. The
+//! invariants are checked after every step, and the clients' history is checked at the end. The same seed always produces the
+//! same schedule and the same trace hash. `raftyard-sim sim --seeds A..B` runs many seeds.
 
 mod aftershock;
 mod callers;

@@ -1,37 +1,40 @@
-//! Judges what clients saw of a replicated key-value store: is there, for every key, one order of its reads and writes
-//! that explains it (Herlihy and Wing, 1990)?
+//! A linearizability checker for a key-value store. For every key, it checks that some sequential order of the reads and writes
+//! explains what the clients saw (Herlihy and Wing, 1990).
 //!
-//! No two writes of a history write the same value, so a read names the write it saw, and a key can be judged without a
-//! search (Gibbons and Korach, 1997): a write and the reads that saw it stand together in any order that explains the
-//! history. Together they need the register at least from the first moment one of them has ended to the last moment one
-//! of them began: if that is some time, nobody else can have it then (a firm zone). Otherwise there is a moment at
-//! which all of them are under way, and any moment from the last beginning to the first end will do (a loose one). An
-//! order exists if no two firm zones overlap and no loose one lies within a firm one.
+//! Every write has a unique value, so each read identifies the write that it saw, and no search is needed (Gibbons and Korach,
+//! 1997). A write and the reads that saw it form a cluster, which is contiguous in any valid order. Each cluster has a zone:
+//!
+//! - If one of its operations ends before another starts, the register must hold the cluster's value from the earliest end to the
+//!   latest start. This is a *firm* zone.
+//! - Otherwise, all its operations overlap, and they can take effect at any moment between the latest start and the earliest end.
+//!   This is a *loose* zone.
+//!
+//! A valid order exists if no two firm zones overlap and no loose zone lies within a firm zone.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Names an operation until its client knows how it ended.
+/// Identifies an operation, so that its result can be recorded later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpId(usize);
 
 /// What a client did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Op {
-    /// Set the key to a value that no other write has.
+    /// Sets the key to a value that no other write uses.
     Write(u64),
-    /// What it found; nothing yet while it is under way.
+    /// Reads the key. The value is `None` if the key was unset or the read is still pending.
     Read(Option<u64>),
 }
 
 /// How an operation ended, as far as its client knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// It may have happened, may still happen, or never.
+    /// The operation may have taken effect, may still take effect, or may never do so.
     Unknown,
-    /// It happened before this moment.
+    /// The operation took effect before this logical time.
     Done(u64),
-    /// It will never happen.
+    /// The operation will never take effect.
     Refused,
 }
 
@@ -40,42 +43,42 @@ struct Recorded {
     client: u64,
     key: u64,
     op: Op,
-    /// When it began. Moments are counted, not measured: what comes first has the lower number.
+    /// The logical start time. Logical times come from a counter, so an earlier event always has a lower number.
     began: u64,
     outcome: Outcome,
-    /// The simulation's time of its beginning and its end, for the reader of a violation.
+    /// The simulated start and end times, which are only used in violation reports.
     times: (u64, u64),
 }
 
-/// All that clients did and saw.
+/// The operations of all clients and their results.
 #[derive(Debug, Default)]
 pub struct History {
     recorded: Vec<Recorded>,
     moment: u64,
 }
 
-/// No order explains what was seen of a key.
+/// A key whose history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The key.
     pub key: u64,
-    /// What can't be.
+    /// A description of the contradiction.
     pub why: String,
-    /// The operations that contradict each other, one a line, in the order they began.
+    /// The conflicting operations, one per line, ordered by start time.
     pub operations: Vec<String>,
 }
 
-/// The time that a write and the reads that saw it need.
+/// The interval in which a write and the reads that saw it must take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Zone {
-    /// From its first end to its last beginning the register held this value, and no other.
+    /// The register held only this value from the cluster's earliest end to its latest start.
     Firm { from: u64, to: u64 },
-    /// At one moment between its last beginning and its first end.
+    /// The register held this value at some moment between the cluster's latest start and its earliest end.
     Loose { from: u64, to: u64 },
 }
 
 impl History {
-    /// A client begins an operation. `now` is for people only.
+    /// Records the start of an operation. `now` is only used in violation reports.
     pub fn begin(&mut self, now: u64, client: u64, key: u64, op: Op) -> OpId {
         self.moment += 1;
         let began = self.moment;
@@ -83,18 +86,18 @@ impl History {
         OpId(self.recorded.len() - 1)
     }
 
-    /// A write is acknowledged.
+    /// Records that a write was acknowledged.
     pub fn written(&mut self, now: u64, id: OpId) {
         self.end(now, id);
     }
 
-    /// A read has found something.
+    /// Records the result of a read.
     pub fn read(&mut self, now: u64, id: OpId, found: Option<u64>) {
         self.recorded[id.0].op = Op::Read(found);
         self.end(now, id);
     }
 
-    /// A write will never happen, or a read found nothing out.
+    /// Records that a write was rejected, or that a read failed.
     pub fn refused(&mut self, now: u64, id: OpId) {
         self.end(now, id);
         self.recorded[id.0].outcome = Outcome::Refused;
@@ -113,10 +116,11 @@ impl History {
         self.recorded.iter().filter(|r| matches!(r.outcome, Outcome::Done(_))).count()
     }
 
-    /// Looks for an order of every key's operations.
+    /// Checks that the history of every key is linearizable.
     ///
     /// # Errors
-    /// The first key without one.
+    ///
+    /// Returns the violation for the first key that is not.
     pub fn check(&self) -> Result<(), Violation> {
         let mut keys: BTreeMap<u64, Vec<&Recorded>> = BTreeMap::new();
         for recorded in &self.recorded {
@@ -175,7 +179,7 @@ fn compare(key: u64, zones: &[(Zone, &Cluster<'_>)]) -> Result<(), Violation> {
     }
     for (zone, cluster) in zones {
         let Zone::Loose { from, to } = *zone else { continue };
-        // Firm ones don't overlap, so only the last that begins before can hold this one.
+        // Firm zones do not overlap, so only the last firm zone that starts earlier can contain this zone.
         let place = firm.partition_point(|(begin, _, _)| *begin < from);
         if let Some((_, end, around)) = place.checked_sub(1).map(|place| firm[place])
             && to < end
@@ -188,7 +192,7 @@ fn compare(key: u64, zones: &[(Zone, &Cluster<'_>)]) -> Result<(), Violation> {
 }
 
 impl Cluster<'_> {
-    /// `None` if nobody would notice its absence.
+    /// Returns the cluster's zone, or `None` for a write that was neither acknowledged nor read.
     fn zone(&self, key: u64) -> Result<Option<Zone>, Violation> {
         let (began, ended) = match self.write {
             None => (0, 0),
@@ -257,8 +261,8 @@ mod tests {
     use super::*;
     use crate::rng::Rng;
 
-    /// A history in words: `w1+` begins a write of 1, `w1.` ends it, `w1!` refuses it; `ra+` begins a read called a,
-    /// `ra=1` and `ra=-` end it.
+    /// Parses a history. `w1+` starts a write of 1, `w1.` acknowledges it, and `w1!` rejects it. `ra+` starts a read called a,
+    /// and `ra=1` or `ra=-` completes it.
     fn history(text: &str) -> History {
         let mut history = History::default();
         let mut open: BTreeMap<String, OpId> = BTreeMap::new();
@@ -285,16 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn good_histories_are_good() {
+    fn linearizable_histories_are_accepted() {
         for text in [
             "ra+ ra=-",
             "w1+ w1. ra+ ra=1",
             "w1+ ra+ ra=- w1. rb+ rb=1",
             "w1+ ra+ ra=1 w1. rb+ rb=1",
-            // Two writes at once may come in either order.
+            // Concurrent writes may take effect in either order.
             "w1+ w2+ w1. w2. ra+ ra=1",
             "w1+ w2+ w1. w2. ra+ ra=2",
-            // Reads at once may see different sides of a write.
+            // Concurrent reads may see the state before or after a write.
             "w1+ ra+ rb+ ra=1 rb=- w1.",
             // An unknown write may take effect late, or never.
             "w1+ w2+ w2. ra+ ra=2 rb+ rb=1",
@@ -302,7 +306,7 @@ mod tests {
             "w1+ w2+ w2. ra+ ra=1 rb+ rb=1",
             "w1+ w1! ra+ ra=-",
             "w1+ w1. w2+ w2! ra+ ra=1",
-            // A long read sees anything that was there meanwhile.
+            // A long read may see any value that was current while it ran.
             "w1+ w1. ra+ w2+ w2. w3+ w3. ra=2",
             "w1+ w1. ra+ w2+ w2. w3+ w3. ra=1",
             "w1+ w2+ w3+ ra+ ra=2 rb+ rb=3 w1. w2. w3. rc+ rc=1",
@@ -312,9 +316,9 @@ mod tests {
     }
 
     #[test]
-    fn bad_histories_are_bad() {
+    fn non_linearizable_histories_are_rejected() {
         for text in [
-            // Nobody wrote it, or not yet, or never.
+            // The value was never written, was written only later, or was rejected.
             "ra+ ra=1",
             "ra+ ra=1 w1+ w1.",
             "w1+ w1! ra+ ra=1",
@@ -327,7 +331,7 @@ mod tests {
             "w1+ w1. w2+ ra+ ra=2 rb+ rb=1 w2.",
             "w1+ w2+ w1. w2. ra+ ra=1 rb+ rb=2",
             "w1+ w2+ w1. w2. ra+ ra=2 rb+ rb=1 rc+ rc=2",
-            // An unknown write that was seen, and then not seen any more.
+            // A write with an unknown outcome is read, overwritten, and then read again.
             "w1+ w1. w2+ ra+ ra=2 w3+ w3. rb+ rb=3 rc+ rc=2",
             "w1+ ra+ ra=1 w2+ w2. rb+ rb=1",
         ] {
@@ -336,7 +340,7 @@ mod tests {
         }
     }
 
-    /// Any order at all that explains a small history, by trying them all.
+    /// Returns whether any order explains a small history, by brute force.
     fn exists(operations: &[Recorded], state: Option<u64>) -> bool {
         let must = |r: &Recorded| matches!(r.outcome, Outcome::Done(_));
         if !operations.iter().any(must) {
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn the_verdict_is_that_of_trying_every_order() {
+    fn checker_agrees_with_a_brute_force_search() {
         let mut rng = Rng::new(7);
         let (mut good, mut bad) = (0, 0);
         for _ in 0..20_000 {

@@ -1,5 +1,5 @@
-//! Groups with a single replica, a few on each node: what a start loses of them no peer gives back. They travel from core to
-//! core, are removed for good, and created again with the next replica id.
+//! Single-replica groups, a few per node. No peer can repair them, so they expose any data that a restart loses. They move
+//! between cores, are removed, and are created again with the next replica id.
 
 use crate::machine::command;
 use crate::world::{Event, World};
@@ -8,9 +8,9 @@ use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::mail::{Applied, CreateGroupError, Mail, ProposeError, RemoveError};
 use std::time::Duration;
 
-/// Of each node.
+/// Number of single-replica groups per node.
 const LONE_MAX: u64 = 3;
-/// Their ids, and the numbers of their operations, are beyond those of all others.
+/// The ids of these groups, and their operation numbers, are above those of the replicated groups.
 pub(crate) const FIRST_GROUP: u64 = 1_000;
 const FIRST_OPERATION: u64 = 1 << 40;
 
@@ -18,28 +18,28 @@ const FIRST_OPERATION: u64 = 1 << 40;
 enum Waits {
     Create(oneshot::Receiver<Result<(), CreateGroupError>>),
     Remove(oneshot::Receiver<Result<(), RemoveError>>),
-    /// It was removed, and is created again under the id that it had, which must be refused.
+    /// An attempt to create a removed replica again with its old id, which must be rejected.
     Revive(oneshot::Receiver<Result<(), CreateGroupError>>),
 }
 
-/// One of them.
+/// One single-replica group.
 #[derive(Debug)]
 struct Lone {
     node: usize,
     group: GroupId,
-    /// The last id that was asked for.
+    /// The last replica id that was requested.
     replica: ReplicaId,
-    /// The last that it had: a creation that failed may be there after a start.
+    /// The last replica id that is known to have existed. A creation that seemed to fail may still be found after a restart.
     had: ReplicaId,
-    /// As its node said last.
+    /// Whether the group exists, according to its node's last report.
     there: bool,
-    /// Its node said that this replica is removed for good.
+    /// The node has confirmed that this replica is permanently removed.
     removed: bool,
     asked: Option<(Instant, Waits)>,
     writes: Vec<(u64, oneshot::Receiver<Result<Applied, ProposeError>>)>,
 }
 
-/// All of them.
+/// All single-replica groups.
 #[derive(Debug, Default)]
 pub(crate) struct LoneGroups {
     groups: Vec<Lone>,
@@ -47,7 +47,7 @@ pub(crate) struct LoneGroups {
 }
 
 impl World {
-    /// The groups that the nodes will have for themselves.
+    /// Defines each node's single-replica groups, which are created later.
     pub(crate) fn plan_lone_groups(&mut self) {
         for node in 0..self.nodes.len() {
             for place in 0..LONE_MAX {
@@ -67,7 +67,7 @@ impl World {
         self.after(Duration::from_millis(20), Event::Lone);
     }
 
-    /// Something is done with one of them, and later with another.
+    /// Performs a random action on a random single-replica group, and schedules the next action.
     pub(crate) fn tend_lone_group(&mut self) -> Result<(), String> {
         if !self.stormy {
             return Ok(());
@@ -94,7 +94,7 @@ impl World {
         let replica = if revives { had } else { *replica };
         if !revives {
             self.hits.hit(if replica.0 > 1 { "removed group created again" } else { "group of one replica created" });
-            // It begins anew, whatever the one before knew.
+            // The new replica starts a new history.
             self.checks.begin_anew(group);
             self.lone.groups[place].removed = false;
         }
@@ -129,13 +129,14 @@ impl World {
         self.lone.groups[place].asked = Some((self.now, Waits::Remove(receiver)));
     }
 
-    /// Takes what was said of them.
+    /// Collects the responses for the single-replica groups.
     pub(crate) fn collect_lone(&mut self) -> Result<(), String> {
         for place in 0..self.lone.groups.len() {
             self.collect_writes(place)?;
             let Some((at, waits)) = self.lone.groups[place].asked.take() else { continue };
             let Lone { node, group, replica, had, there, .. } = self.lone.groups[place];
-            // Whether it is there; if its node ended, or did not take the mail, that is as it was, or the next start tells.
+            // Determine whether the group exists. If the node crashed or dropped the request, assume no change. The next restart
+            // corrects that if necessary.
             let now = match &waits {
                 Waits::Create(receiver) => match receiver.try_recv() {
                     Err(oneshot::TryRecvError::Empty) => None,
@@ -197,7 +198,7 @@ impl World {
         self.lone.groups.iter().filter(|lone| lone.node == node).map(|lone| lone.group).collect()
     }
 
-    /// A node has started, and says which of them it has.
+    /// Records which single-replica groups a node has after it has started.
     pub(crate) fn find_lone(&mut self, node: usize) {
         let cores = self.nodes[node].core.as_ref().expect("it runs");
         for lone in self.lone.groups.iter_mut().filter(|lone| lone.node == node) {
@@ -208,7 +209,7 @@ impl World {
         }
     }
 
-    /// Of each that is there everything is there that was acknowledged.
+    /// Checks that every existing single-replica group has all its acknowledged writes.
     pub(crate) fn judge_lone(&self) -> Result<(), String> {
         for Lone { node, group, .. } in self.lone.groups.iter().filter(|lone| lone.there) {
             let node = &self.nodes[*node];

@@ -1,8 +1,8 @@
 //! The state machine of the simulated groups: a key-value store that remembers every operation that it applied.
 //!
-//! Depending on the seed, state machines have their own disk, sync it late, estimate their cost, return snapshots in tiny
-//! pieces, have no snapshot for a while, or panic. A command consists of an operation number, a key and padding; the number is
-//! also the value. A query is a key, and its response is the value and the fingerprint of the whole state.
+//! Depending on the seed, state machines have their own disk, sync it late, estimate their cost, return snapshots in tiny chunks,
+//! have no snapshot for a while, or panic. A command consists of an operation number, a key and padding; the number is also the
+//! value. A query is a key, and its response is the value and the fingerprint of the whole state.
 
 use crate::ledger::{Fingerprint, Ledger};
 use crate::lone::FIRST_GROUP;
@@ -18,7 +18,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The panic message of a state machine that the simulator told to panic.
+/// The message of an injected state machine panic.
 pub(crate) const TOLD_TO_PANIC: &str = "the machine was told to panic";
 /// The estimated cost of each command and each query of a costly state machine.
 const COST: Duration = Duration::from_millis(6);
@@ -26,7 +26,7 @@ const COST: Duration = Duration::from_millis(6);
 const TURN_COST_MAX: Duration = Duration::from_millis(10);
 /// A key that no command writes.
 const DIVERGENT_KEY: u64 = 97;
-/// Begins the context of a conditional change of members. The expected configuration index follows.
+/// The prefix of the context of a conditional membership change. The expected configuration index follows.
 const CONDITIONAL: &[u8] = b"expects ";
 
 /// The behaviour of all state machines in a world.
@@ -42,7 +42,7 @@ pub(crate) struct Kind {
     pub(crate) deletes: bool,
     /// They have a cost estimator.
     pub(crate) costly: bool,
-    /// Size of each piece of a snapshot.
+    /// Size of each chunk of a snapshot.
     pub(crate) piece_bytes: usize,
     /// Padding at the end of each snapshot.
     pub(crate) ballast_bytes: usize,
@@ -390,7 +390,7 @@ struct Picture {
 
 impl SnapshotSource for Picture {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        // The pieces are small, so that the sender's window fills up.
+        // The chunks are small, so that the sender's window fills up.
         let len = self.bytes.len().min(bytes_max).min(self.piece_bytes);
         Ok((len > 0).then(|| self.bytes.split_to(len)))
     }

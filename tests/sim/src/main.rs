@@ -109,7 +109,7 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Lets every planted bug be found, and tells by how many seeds, and how: as a page of the documentation.
+/// Plants each bug in turn, and prints a documentation page that lists how it was found and after how many seeds.
 #[cfg(raftyard_planted)]
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{BUGS, Bug, FOUND_BY_TESTS, plant};
@@ -148,7 +148,7 @@ fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// What many schedules came to.
+/// The combined result of many schedules.
 struct Campaign {
     done: u64,
     hits: Hits,
@@ -156,8 +156,7 @@ struct Campaign {
     found: Vec<Violation>,
 }
 
-/// Runs the schedules of `seeds` in order, on several threads, until the time is over, or, unless `all` are wanted, one breaks
-/// a promise.
+/// Runs the schedules of `seeds` in order on several threads. Stops at `end` or, unless `all` is set, at the first violation.
 fn campaign(
     run: Runner,
     seeds: &Range<u64>,
@@ -202,7 +201,7 @@ fn campaign(
     all
 }
 
-/// With `lines` it stops at the first violation, and tells so many lines of what came before it.
+/// Runs a campaign. If `lines` is set, stops at the first violation and prints that many preceding trace lines.
 fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
     let began = Instant::now();
     let end = minutes.map(|minutes| began + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
@@ -228,7 +227,7 @@ fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usi
     let missing = hits.missing();
     if !missing.is_empty() && !drills {
         println!("never hit: {}", missing.join(", "));
-        // Few schedules can't hit everything.
+        // A small number of schedules cannot hit every class.
         return if done >= 1_000 { ExitCode::from(3) } else { ExitCode::SUCCESS };
     }
     println!("0 violations");

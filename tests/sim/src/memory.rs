@@ -1,36 +1,37 @@
-//! What no replica may forget and go on: the entries that it acknowledged, and who the members of its group are.
+//! Checks that no replica keeps participating after it has forgotten its acknowledged entries or its group's members.
 
 use raftyard_raft::{Configuration, DiskLoss, GroupId, LogIndex, Raft, ReplicaId, Role};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What replicas knew.
+/// What the replicas are known to have had.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
-    /// Replicas whose node got an empty disk or an older copy of its own, and up to where each held what was committed.
+    /// The replicas whose node got an empty disk or an older disk copy, each with the index up to which it had committed entries.
     bereft: BTreeMap<(usize, GroupId), (ReplicaId, LogIndex)>,
-    /// By group: all configurations that were committed, by the indexes of their entries.
+    /// The committed configurations of each group, by entry index.
     members: BTreeMap<GroupId, BTreeMap<LogIndex, Arc<Configuration>>>,
 }
 
 impl Memory {
-    /// A node comes back without what its replica had.
+    /// Records that a node restarted without its replica's data.
     pub(crate) fn bereave(&mut self, node: usize, group: GroupId, replica: ReplicaId, kept: LogIndex) {
         self.bereft.insert((node, group), (replica, kept));
     }
 
-    /// A group was removed for good on all its nodes, and is created again.
+    /// Forgets a group that was permanently removed from all its nodes and is created again.
     pub(crate) fn begin_anew(&mut self, group: GroupId) {
         self.members.remove(&group);
     }
 
-    /// Looks at a replica after a step.
+    /// Checks a replica after a step.
     pub(crate) fn observe(&mut self, node: usize, raft: &Raft) -> Result<(), String> {
         self.nobody_counts_on_the_bereft(node, raft)?;
         self.members_are_known(node, raft)
     }
 
-    /// Entries may be committed because such a replica had them, and it would vote for logs without them.
+    /// Checks that a replica which lost its data does not follow a leader without it. Entries may have been committed with its
+    /// acknowledgement, and it would now vote for logs that lack them.
     fn nobody_counts_on_the_bereft(&self, node: usize, raft: &Raft) -> Result<(), String> {
         let (group, has) = (raft.group(), raft.durable());
         let Some(&(replica, kept)) = self.bereft.get(&(node, group)) else { return Ok(()) };
@@ -44,7 +45,8 @@ impl Memory {
         ))
     }
 
-    /// A replica goes by the last configuration that is committed in its log. By another it would count other votes.
+    /// Checks that a replica's configuration is at least as new as the last one committed in its log. With an older
+    /// configuration, it would count the wrong votes.
     fn members_are_known(&mut self, node: usize, raft: &Raft) -> Result<(), String> {
         let (group, at, commit) = (raft.group(), raft.configuration_index(), raft.commit());
         if raft.limit() == DiskLoss::Amnesia || raft.configuration().is_empty() {

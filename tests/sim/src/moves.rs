@@ -1,4 +1,4 @@
-//! Groups that move between the cores of a node, and nodes that end in the midst of it.
+//! Moves groups between the cores of a node, and crashes nodes during moves.
 
 use crate::net::snapshot_begin;
 use crate::world::{Event, World};
@@ -7,7 +7,7 @@ use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::mail::{Mail, MoveError};
 use std::time::Duration;
 
-/// A move under way: on which node, and who waits for it.
+/// A move in progress.
 #[derive(Debug)]
 struct Move {
     node: usize,
@@ -15,12 +15,12 @@ struct Move {
     receiver: oneshot::Receiver<Result<(), MoveError>>,
 }
 
-/// All of them.
+/// All moves in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Moves(Vec<Move>);
 
 impl World {
-    /// Some group of a node moves to another core. Often the node ends before it is there.
+    /// Moves a random group of a node to another core. Often crashes the node before the move completes.
     pub(crate) fn move_some_group(&mut self, node: usize) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
         if self.shape.restless && self.rng.chance(30) {
@@ -32,13 +32,13 @@ impl World {
         }
     }
 
-    /// A group moves from core to core, again and again, and many of these moves are cut short.
+    /// Moves a group between cores repeatedly. Many of these moves are interrupted by a crash.
     pub(crate) fn travel(&mut self, node: usize, group: GroupId) {
         let legs = 2 + self.rng.below(8) as u32;
         self.after(Duration::ZERO, Event::Leg { node, group, legs });
     }
 
-    /// The next move of a group that travels.
+    /// Starts the next move of a group that is moved repeatedly.
     pub(crate) fn set_out(&mut self, node: usize, group: GroupId, legs: u32) {
         if !self.stormy || legs == 0 {
             return;
@@ -54,7 +54,7 @@ impl World {
         self.after(pause, Event::Leg { node, group, legs: legs - 1 });
     }
 
-    /// A follower is offered a snapshot, and is told to move to another core while it comes.
+    /// If the frame offers a snapshot to a follower, sometimes moves that follower to another core during the transfer.
     pub(crate) fn move_with_snapshot(&mut self, node: usize, frame: &[u8]) {
         let Some(begin) = snapshot_begin(frame).filter(|_| self.stormy) else { return };
         if !self.rng.chance(50) {
@@ -62,7 +62,7 @@ impl World {
         }
         if self.move_group(node, begin.group) {
             self.hits.hit("group moved as its snapshot came");
-            // What is in the new log the next start tells.
+            // A restart reveals whether the new log is complete.
             if self.rng.chance(40) {
                 let wait = self.rng.micros(5_000, 60_000);
                 self.after(wait, Event::Blink { node });
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// Whether it is asked to.
+    /// Asks a node to move a group to a random other core. Returns false if the node is down or has only one core.
     pub(crate) fn move_group(&mut self, node: usize, group: GroupId) -> bool {
         let Some(cores) = &self.nodes[node].core else { return false };
         let count = cores.cores.len() as u64;
@@ -85,7 +85,7 @@ impl World {
         true
     }
 
-    /// Takes what became of moves.
+    /// Collects the results of moves.
     pub(crate) fn collect_moves(&mut self) {
         let mut moves = std::mem::take(&mut self.moves.0);
         moves.retain(|Move { node, group, receiver }| {

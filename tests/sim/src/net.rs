@@ -1,5 +1,5 @@
-//! A simulated network of byte streams: delayed, cut anywhere, reset in the middle of a frame, blocked one way; and, as no
-//! honest stream does, with whole frames lost, doubled, late, or damaged.
+//! A simulated network of byte streams. Streams are delayed, split at any byte, reset in the middle of a frame, or blocked in one
+//! direction. Unlike TCP, the network can also drop, duplicate, reorder or corrupt whole frames.
 
 use crate::rng::Rng;
 use raftyard_raft::{Instant, Message};
@@ -8,7 +8,7 @@ use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, Snapsh
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One end of a connection: a node in one of its lives, and its name for the connection.
+/// One end of a connection: a core in one incarnation of a node, and its id for the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct End {
     pub(crate) node: usize,
@@ -21,9 +21,9 @@ pub(crate) struct End {
 pub(crate) struct Connection {
     /// The end that dialled, and the end that accepted.
     pub(crate) ends: [End; 2],
-    /// When the last bytes to each end arrive: a stream doesn't reorder.
+    /// When the latest bytes for each end arrive. Later bytes arrive after that, because a stream does not reorder.
     arrives: [Instant; 2],
-    /// Bytes that can't get through to each end now.
+    /// The bytes for each end that a partition is holding back.
     pub(crate) blocked: [Vec<u8>; 2],
     pub(crate) open: bool,
 }
@@ -34,16 +34,16 @@ pub(crate) struct Net {
     by_end: BTreeMap<(usize, usize, u64, LinkId), (usize, usize)>,
     /// Pairs (from, to) between which nothing gets through.
     pub(crate) blocked: BTreeSet<(usize, usize)>,
-    /// Pairs between which everything takes longer, and how much.
+    /// The pairs (from, to) with a slow link, and the additional delay.
     pub(crate) slow: BTreeMap<(usize, usize), Duration>,
-    /// Until then frames get lost, doubled, late and damaged.
+    /// Until this time, some frames are dropped, duplicated, delayed or corrupted.
     pub(crate) wild_until: Instant,
-    /// Until then most of them.
+    /// Until this time, most frames are affected.
     pub(crate) raving_until: Instant,
     accepted: u64,
 }
 
-/// What happens to a frame on its way.
+/// What happens to a frame in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Arrives,
@@ -72,7 +72,7 @@ impl Net {
         self.connections[found.0].open.then_some(found)
     }
 
-    /// When something sent now gets to `side`.
+    /// Picks the arrival time of bytes that are sent to `side` now.
     pub(crate) fn arrival(&mut self, now: Instant, place: usize, side: usize, rng: &mut Rng) -> Instant {
         let ends = self.connections[place].ends;
         let delay = if rng.chance(2) { rng.micros(5_000, 150_000) } else { rng.micros(30, 2_000) };
@@ -83,13 +83,13 @@ impl Net {
         at
     }
 
-    /// What is sent to `side` from now on arrives so much later.
+    /// Holds back everything that is sent to `side` from now on, until `delay` has passed.
     pub(crate) fn hold(&mut self, now: Instant, place: usize, side: usize, delay: Duration) {
         let arrives = &mut self.connections[place].arrives[side];
         *arrives = now.max(*arrives).after(delay);
     }
 
-    /// What becomes of a frame that is sent now.
+    /// Picks the fate of a frame that is sent now.
     pub(crate) fn fate(&self, now: Instant, rng: &mut Rng) -> Fate {
         if now >= self.wild_until {
             return Fate::Arrives;
@@ -121,7 +121,7 @@ impl Net {
     }
 }
 
-/// The frames that a send buffer is made of. A core hands out whole ones only.
+/// Splits a send buffer into frames. A core only sends complete frames.
 pub(crate) fn frames(mut buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let header = buffer.first_chunk::<HEADER_BYTES>()?;
@@ -133,7 +133,7 @@ pub(crate) fn frames(mut buffer: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// The first message of a frame in which something is found.
+/// Applies `find` to the messages of a frame, and returns the first result.
 pub(crate) fn find_message<T>(frame: &[u8], mut find: impl FnMut(&Message<'_>) -> Option<T>) -> Option<T> {
     if kind(frame) != FrameKind::Messages as u8 {
         return None;
@@ -163,7 +163,7 @@ pub(crate) fn payload_bytes(frame: &[u8]) -> usize {
     Frame::parse(frame, usize::MAX).ok().flatten().map_or(0, |(frame, _)| frame.payload.len())
 }
 
-/// The byte of a frame that tells its kind.
+/// The kind byte of a frame.
 pub(crate) fn kind(frame: &[u8]) -> u8 {
     frame[5]
 }

@@ -1,4 +1,4 @@
-//! A simulated node: the shipped core, log, wire and mailbox on a simulated disk, in one of its lives.
+//! A simulated node: the production core, log, wire format and mailbox on a simulated disk. Each incarnation is called a "life".
 
 use crate::copies::{Copy, MetBy};
 use crate::cores::NodeCores;
@@ -25,7 +25,7 @@ use std::time::Duration;
 pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const CLUSTER: u64 = 7;
 
-/// What a simulated cluster is made of.
+/// The parameters of a simulated cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Shape {
     /// Nodes that hold the first groups.
@@ -35,7 +35,7 @@ pub(crate) struct Shape {
     pub(crate) groups: u64,
     pub(crate) clients: usize,
     pub(crate) wal_depth: usize,
-    /// How soon old segments are emptied, and checkpoints made.
+    /// Determines how soon old segments are cleaned and checkpoints are written.
     pub(crate) spare_segments: usize,
     pub(crate) mailbox_max: usize,
     pub(crate) mailbox_bytes_max: usize,
@@ -43,25 +43,26 @@ pub(crate) struct Shape {
     pub(crate) turn_share: u16,
     pub(crate) leases: bool,
     pub(crate) uncommitted_bytes_max: usize,
-    /// Bytes and entries that are kept for peers that lag; the usual limits are never reached here.
+    /// The bytes and entries that are retained for lagging peers. `None` selects the defaults, which a simulation never reaches.
     pub(crate) retained: Option<(u64, u64)>,
-    /// What each node is started with first.
+    /// The options of each node's first start.
     pub(crate) options: Options,
-    /// Nodes are started with other options each time, killed on the way, and have groups of their own that rarely stay where
-    /// they are.
+    /// Whether nodes restart with different options, crash during startup, and host single-replica groups that move between cores
+    /// often.
     pub(crate) restless: bool,
-    /// What a killed process was writing may land while the next one runs.
+    /// Whether a killed process's writes may reach the disk while the next process runs.
     pub(crate) late_writes: bool,
-    /// Disks need room for what is written again.
+    /// Whether disks are copy-on-write, so that an overwrite needs free space.
     pub(crate) copies_on_write: bool,
-    /// Leaders go back to where they should be. That would mend much that a leader does wrong before anybody sees it.
+    /// Whether leadership returns to the preferred leader. Some seeds disable this, because it can hide a leader's bugs.
     pub(crate) hands_back: bool,
     pub(crate) machines: Kind,
     /// Bytes of entries that a core keeps in memory.
     pub(crate) log_bytes_max: Option<usize>,
-    /// Nodes are told of no others when they start. They find those that groups name, as long as these run: a bit for each.
+    /// If set, nodes start without a peer list and look up the nodes that their groups name. The mask has one bit for each node
+    /// that is running and can be found.
     pub(crate) names: Option<Arc<AtomicU64>>,
-    /// This node is a witness of every other group.
+    /// The node that is a witness in every second group.
     pub(crate) witness: Option<NodeId>,
     /// The election priority of each node's replicas. Nodes beyond the end have none.
     pub(crate) priorities: Vec<u8>,
@@ -75,16 +76,16 @@ pub(crate) struct Shape {
     pub(crate) ledger: Ledger,
 }
 
-/// Most cores of a node.
+/// Maximum number of cores per node.
 pub(crate) const CORES_MAX: u64 = 4;
-/// How far a clock may run from true time, in millionths.
+/// Maximum clock drift in parts per million.
 pub(crate) const DRIFT_MAX_PPM: u32 = 50_000;
 
 impl Shape {
-    /// What a seed decides about a cluster before it starts.
+    /// Picks random parameters for a cluster.
     pub(crate) fn of(rng: &mut Rng) -> Shape {
         let restless = rng.chance(25);
-        // What a node of a single-node cluster loses no peer gives back.
+        // In a single-node cluster, no peer can repair lost data and thereby hide a bug.
         let alone = restless && rng.chance(60);
         let options = Options {
             cores: if restless { 1 + rng.below(CORES_MAX) as u16 } else { 1 + rng.below(2) as u16 },
@@ -138,7 +139,7 @@ impl Shape {
         self.nodes + self.spares
     }
 
-    /// Whether a node has none of a group's data.
+    /// Whether a node is a witness of a group, and so has none of its data.
     pub(crate) fn is_witness(&self, node: NodeId, group: GroupId) -> bool {
         self.witness == Some(node) && group.0 < FIRST_GROUP && group.0 % 2 == 1
     }
@@ -180,7 +181,7 @@ impl Shape {
             snapshots_max: 1 + usize::from(self.groups > 2),
             snapshot_timeout: Duration::from_secs(1),
             leader_handovers_per_second: if self.hands_back { 100 } else { 0 },
-            // A storm brings each node more trouble than it has in years.
+            // A storm causes more faults per node than years of production would, so the pause must be short.
             handover_pause: Duration::from_secs(1),
             cluster: CLUSTER,
             node,
@@ -218,10 +219,10 @@ impl Shape {
     }
 }
 
-/// A node's clock: it began some time ago, and runs a little fast or slow.
+/// A node's clock. It has a random offset and runs slightly fast or slow.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
-    /// True time at which `at_origin` was right.
+    /// The true time at which the clock showed `at_origin`.
     origin: Instant,
     at_origin: u64,
     drift_ppm: i64,
@@ -242,57 +243,57 @@ impl Clock {
 pub(crate) struct SimNode {
     pub(crate) id: NodeId,
     pub(crate) disk: SimDisk,
-    /// Something else takes its room.
+    /// Whether other data has used up the disk's free space.
     pub(crate) full: bool,
     pub(crate) store: StoreId,
     /// `None` while it is down.
     pub(crate) core: Option<NodeCores>,
-    /// Counts its starts; events of an earlier life are void.
+    /// The incarnation number, which counts the starts. Events of an earlier incarnation are ignored.
     pub(crate) life: u64,
-    /// What it was started with last.
+    /// The options of the latest start.
     pub(crate) options: Options,
     /// How many cores it had when it last ran.
     pub(crate) settled: Option<u16>,
-    /// A start with another number of cores was cut short since.
+    /// Whether a start with a different number of cores has been interrupted since.
     pub(crate) unfinished: bool,
-    /// Operations of its last start.
+    /// The number of disk operations in the last successful start.
     pub(crate) operations: u64,
-    /// It ends when its disk has executed so many more.
+    /// The node crashes after this many more disk operations.
     pub(crate) ends_after: Option<u64>,
     pub(crate) machines: Machines,
-    /// What its cores gave to their engines and has not been done.
+    /// The unfinished jobs that its cores submitted to their engines.
     pub(crate) jobs: Jobs,
-    /// What its core had counted when that was last looked at.
+    /// The cores' counters at the last check.
     pub(crate) counted: Counters,
-    /// Groups that stopped here in this life.
+    /// The groups that have failed in this incarnation.
     pub(crate) ailing: BTreeSet<GroupId>,
-    /// A turn is due; inputs until then share it.
+    /// Whether a turn is scheduled. All inputs until then share that turn.
     pub(crate) turn_due: bool,
-    /// Its disk answers nothing until then.
+    /// The disk completes no operation until this time.
     pub(crate) stalled_until: Instant,
-    /// It does nothing until then, and its clock goes on.
+    /// The process is paused until this time, while its clock keeps running.
     pub(crate) paused_until: Instant,
-    /// One of its cores may do nothing for a while.
+    /// The pause of a single core, if any.
     pub(crate) standing: Standing,
-    /// Its disk was lost: it will never hold a group again.
+    /// The disk was lost or the node was retired, so it will never host a group again.
     pub(crate) lost: bool,
-    /// Something on its disk went bad.
+    /// Data on the disk was corrupted or rolled back.
     pub(crate) rotten: bool,
-    /// Something that its machines had was deleted.
+    /// Some state machine data was deleted.
     pub(crate) deleted: bool,
-    /// A replica of it is limited.
+    /// One of its replicas is restricted after a bounded data loss.
     pub(crate) limited: bool,
-    /// A replica of it knows nothing of what it held.
+    /// One of its replicas has amnesia.
     pub(crate) forgetful: bool,
-    /// Nodes that know it, durably, by the disk it has, or had when it was lost.
+    /// The nodes that have durably recorded this node's store id (the old id, if its disk was lost).
     pub(crate) known_by: BTreeSet<usize>,
-    /// Nodes that have met this start of it.
+    /// The nodes that have seen this incarnation.
     pub(crate) met_by: MetBy,
     /// An older copy of its disk.
     pub(crate) copy: Option<Copy>,
-    /// It got that, and has not run since.
+    /// The node was restored from that copy and has not run since.
     pub(crate) put_back: bool,
-    /// The disk may have had no room for the number of this start, so that nobody has met it by that.
+    /// The disk may have been too full to record this incarnation, so the peers may not know its number.
     pub(crate) uncounted: bool,
     /// It runs the previous release.
     pub(crate) old: bool,
@@ -346,7 +347,7 @@ impl SimNode {
         }
     }
 
-    /// Whether others find it.
+    /// Sets whether other nodes can look this node up.
     pub(crate) fn can_be_found(&self, found: bool) {
         if let Some(names) = &self.names {
             let bit = 1 << self.id.0;
@@ -355,20 +356,20 @@ impl SimNode {
         }
     }
 
-    /// What its clock shows.
+    /// The time on the node's clock.
     pub(crate) fn local(&self, now: Instant) -> Instant {
         self.clock.read(now)
     }
 
-    /// Its machine slept for so long, and nobody but its clock noticed.
+    /// Moves the node's clock forward, as if its host had been suspended for that long.
     pub(crate) fn jump(&mut self, now: Instant, by: Duration) {
         let shown = self.local(now).after(by);
         self.clock.set(now, shown.0);
     }
 
-    /// The process dies, with the power or without: of what it didn't sync, the disk keeps what chance decides.
+    /// Kills the process, with or without a power loss. A random part of the unsynced writes survives.
     pub(crate) fn crash(&mut self, now: Instant, power: bool, rng: &mut Rng) {
-        // Whoever waits in a mailbox is told that its core is gone.
+        // Fail the requests that wait in the mailboxes.
         if let Some(cores) = self.core.take() {
             cores.close();
         }
@@ -378,14 +379,14 @@ impl SimNode {
         self.standing = Standing::default();
         if power {
             self.disk.crash(&mut || rng.next());
-            // The machine boots, and its clock begins anew.
+            // The host reboots, which resets its monotonic clock.
             self.clock.set(now, 1 + rng.below(1_000_000_000));
         } else {
             self.disk.kill(&mut || rng.next());
         }
     }
 
-    /// The disk is gone; an empty one takes its place.
+    /// Replaces the disk with an empty one.
     pub(crate) fn lose_disk(&mut self, shape: &Shape, rng: &mut Rng) {
         (self.disk, self.full) = (shape.new_disk(), false);
         (self.settled, self.unfinished) = (None, false);
@@ -395,7 +396,8 @@ impl SimNode {
     }
 }
 
-/// Runs a schedule. Its panics are not printed: some it causes itself, and of the others it is remembered where they were.
+/// Runs a schedule without printing its panics. Injected panics are ignored, and the message and location of any other panic are
+/// saved.
 pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Result<T> {
     use std::sync::Once;
     static ONCE: Once = Once::new();
@@ -423,7 +425,7 @@ thread_local! {
     static LAST_PANIC: std::cell::RefCell<Option<String>> = const { std::cell::RefCell::new(None) };
 }
 
-/// What the last panic of this thread said, and where.
+/// Takes the message and location of this thread's last unexpected panic.
 pub(crate) fn last_panic() -> Option<String> {
     LAST_PANIC.with(|last| last.borrow_mut().take())
 }

@@ -1,7 +1,7 @@
 //! The operator: creates groups, changes their members, moves their leaders, and replaces nodes whose disk is lost.
 //!
-//! It knows everything, as no operator does, and uses that for one thing: never to ask for what nobody could survive, a
-//! majority that rests on a lost disk.
+//! Unlike a real operator, it can see the global state. It uses that to avoid changes that no system could survive, namely a
+//! majority that depends on a lost disk.
 
 use crate::callers::conditional_changes::ChangeReceiver;
 use crate::node::SimNode;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Most groups of a world, those of its beginning included.
+/// Maximum number of groups in a world, including the initial groups.
 const GROUPS_MAX: usize = 6;
 /// The position at which imported groups start.
 const IMPORTED_AT: LogPosition = LogPosition { index: LogIndex(5), term: Term(2) };
@@ -46,14 +46,14 @@ enum Waits {
         group: GroupId,
         receiver: oneshot::Receiver<Result<(), RestartError>>,
     },
-    /// Entries from this one on. Who waits for one that is not committed may do so for ever.
+    /// A read of the entries from `first` on. A read that waits for an uncommitted entry may never complete.
     Entries {
         group: GroupId,
         first: LogIndex,
         wait: bool,
         receiver: oneshot::Receiver<Result<Vec<LogEntry>, EntriesError>>,
     },
-    /// A replica that was removed is created again, which must be refused.
+    /// An attempt to create a removed replica again, which must be rejected.
     Revive {
         group: GroupId,
         replica: ReplicaId,
@@ -74,25 +74,25 @@ impl Asked {
     }
 }
 
-/// What the operator knows of a group.
+/// The operator's record of a group.
 #[derive(Debug)]
 struct Known {
     first: GroupConfig,
     next_replica: u64,
-    /// Which replica every node was ever given, by its place.
+    /// The replica that each node was assigned, by node index.
     hosts: BTreeMap<usize, ReplicaId>,
     /// Replicas that were removed from their nodes.
     gone: Vec<(usize, ReplicaId)>,
-    /// It began with a state that all its nodes are given.
+    /// Whether the group starts from a state that is imported on all its nodes.
     imported: bool,
 }
 
-/// The operator's book.
+/// The operator's state.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
     groups: BTreeMap<GroupId, Known>,
     asked: Vec<Asked>,
-    /// What should not have happened.
+    /// A violation that the operator has observed.
     broken: Option<String>,
 }
 
@@ -115,7 +115,7 @@ impl Operator {
 }
 
 impl World {
-    /// The groups of the beginning.
+    /// Defines the initial groups.
     pub(crate) fn found_groups(&mut self) {
         for _ in 0..self.shape.groups {
             self.found_group();
@@ -134,19 +134,19 @@ impl World {
         let (next_replica, gone, imported) = (nodes as u64 + 1, Vec::new(), self.rng.chance(20));
         self.operator.groups.insert(group, Known { first, next_replica, hosts, gone, imported });
         self.tell(|_| format!("group {group} is founded"));
-        // Before anybody has heard a leader no promise keeps elections apart.
+        // No replica has made a promise to a leader yet, so nothing prevents concurrent elections.
         if self.rng.chance(25) {
             self.race(group, Duration::from_millis(5));
         }
     }
 
-    /// A group that failed on a node is restarted there.
+    /// Restarts a failed group on a node.
     pub(crate) fn revive_failed(&mut self, node: usize, group: GroupId) {
         let (reply, receiver) = oneshot::channel();
         self.ask(node, Mail::Restart { group, reply }, Waits::Restart { group, receiver });
     }
 
-    /// Gives a node every replica that it should have; those that it has it keeps.
+    /// Creates every replica that a node should have and lacks.
     pub(crate) fn furnish(&mut self, node: usize) {
         for group in self.operator.groups() {
             self.furnish_with(node, group);
@@ -158,7 +158,7 @@ impl World {
         let Some(&replica) = known.hosts.get(&node) else { return };
         let first = known.first.configuration.member_index(replica).is_some();
         if known.imported && first && self.nodes[node].lost {
-            // Whoever begins a group must not do so twice: the others refill what a disk lost.
+            // The state must not be imported twice. After a disk loss, the other members repair the replica.
             return;
         }
         let Some(core) = &self.nodes[node].core else { return };
@@ -180,11 +180,11 @@ impl World {
         self.ask(node, mail, Waits::Create(receiver));
     }
 
-    /// Gives a replica that knows nobody the state with which its group begins: an empty one, as if there had been entries.
+    /// Sends an import step to a replica that has no members yet. The imported state is empty but has a nonzero log position.
     fn import(&mut self, node: usize, group: GroupId) {
         let configuration = Arc::new(self.operator.groups[&group].first.configuration.clone());
         let base = Base { position: IMPORTED_AT, configuration, configuration_index: IMPORTED_AT.index };
-        // Whoever has begun comes to an end next time, more often than not.
+        // Pick the step at random, so that a started import is usually completed by the next call.
         let step = if self.rng.chance(40) { ImportStep::Begin(base) } else { ImportStep::End };
         self.import_on(node, group, step);
     }
@@ -199,7 +199,7 @@ impl World {
         self.operator.asked.push(Asked { node, at: self.now, waits });
     }
 
-    /// Takes what the operator was told.
+    /// Collects the responses to the operator's requests.
     pub(crate) fn collect_operator(&mut self) -> Result<(), String> {
         let mut asked = std::mem::take(&mut self.operator.asked);
         let mut late = Ok(());
@@ -227,7 +227,7 @@ impl World {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(true)) => self.hits.hit("group imported"),
                 Ok(Err(error)) => self.tell(|_| format!("node {node} takes no state: {error}")),
-                // Without faults nobody lets what was begun expire.
+                // After the storm, complete a started import before it expires.
                 Ok(Ok(false)) if !self.stormy => self.import_on(asked.node, *group, ImportStep::End),
                 Ok(Ok(false)) | Err(_) => {}
             },
@@ -276,7 +276,7 @@ impl World {
                     self.hits.hit("failed group restarted");
                     self.nodes[asked.node].ailing.remove(group);
                 }
-                // It is of no use any more, or never heard of it: the node is started again.
+                // The restart failed or the request was dropped, so restart the whole node.
                 answer => {
                     self.tell(|_| format!("node {node}: group {group} is not restarted: {answer:?}"));
                     let SimNode { life, ailing, .. } = &self.nodes[asked.node];
@@ -308,7 +308,7 @@ impl World {
         true
     }
 
-    /// Somebody reads a group's log on any node.
+    /// Reads a group's log on a random node.
     fn read_log(&mut self, group: GroupId) {
         let node = self.rng.below(self.nodes.len() as u64) as usize;
         let raft = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(group));
@@ -320,12 +320,12 @@ impl World {
         self.ask(node, mail, Waits::Entries { group, first, wait, receiver });
     }
 
-    /// The operator does something, and later something else.
+    /// Performs a random operator action and schedules the next one.
     pub(crate) fn operate(&mut self) {
         if let Some(group) = self.operator.any_group(&mut self.rng) {
             self.read_log(group);
             if !self.stormy || self.rng.chance(20) {
-                // A replica whose creation was refused or lost is created after all.
+                // Retry the creation of replicas that was rejected or lost.
                 (0..self.nodes.len()).for_each(|node| self.furnish_with(node, group));
             }
             let repairs = self.repair(group);
@@ -353,7 +353,7 @@ impl World {
         self.after(pause, Event::Operator);
     }
 
-    /// A node whose replica is no member any more is rid of it, and may get another.
+    /// Removes a replica that is no longer a member from its node, which can then host a new replica.
     fn remove_leftover(&mut self, group: GroupId) {
         let Some((_, leader)) = self.leader(group) else { return };
         let members = leader.configuration().clone();
@@ -402,7 +402,7 @@ impl World {
         }
     }
 
-    /// Somebody creates a replica that was removed.
+    /// Tries to create a removed replica again.
     fn revive(&mut self, group: GroupId) {
         let gone = self.operator.groups.get(&group).map(|known| known.gone.clone()).unwrap_or_default();
         let Some((node, replica)) = self.rng.pick(&gone) else { return };
@@ -432,8 +432,8 @@ impl World {
         self.ask(node, Mail::Campaign { group, reply }, Waits::Campaign(receiver));
     }
 
-    /// Brings a group on its feet again: members on lost disks go, members that were never created come. Says whether
-    /// there was something to do.
+    /// Repairs a group: removes the members on lost disks, and creates the replicas of members that have none. Returns whether it
+    /// attempted a membership change.
     fn repair(&mut self, group: GroupId) -> bool {
         let Some((_, raft)) = self.leader(group) else { return false };
         let configuration = raft.configuration().clone();
@@ -458,7 +458,7 @@ impl World {
         true
     }
 
-    /// Some change, or several in one step.
+    /// Proposes one or more random membership changes in one step.
     fn change(&mut self, group: GroupId) {
         let Some((_, raft)) = self.leader(group) else { return };
         let configuration = raft.configuration().clone();
@@ -489,13 +489,14 @@ impl World {
         self.propose_change(group, changes);
     }
 
-    /// A replica for a node that never had one of this group; it is created now, or only when it is a member.
+    /// Assigns a new replica to a node that has no replica of this group. The replica is created either now or after it has
+    /// become a member.
     fn newcomer(&mut self, group: GroupId) -> Option<Member> {
         let free: Vec<usize> = (0..self.nodes.len())
             .filter(|&node| !self.nodes[node].lost && !self.operator.has_group(node, group))
             .collect();
         let node = self.rng.pick(&free)?;
-        // The group may have got new replicas by itself.
+        // The group may have replaced replicas automatically, which uses up ids.
         let highest = self.leader(group).map_or(0, |(_, raft)| raft.configuration().highest_replica().0);
         let known = self.operator.groups.get_mut(&group)?;
         known.next_replica = known.next_replica.max(highest + 1);
@@ -528,8 +529,8 @@ impl World {
         self.ask(node, mail, Waits::Change { joint, leaves, receiver });
     }
 
-    /// Whether the nodes whose disks are whole are a majority, also without `lost`; and still are when learners got the votes
-    /// that they wait for. A witness counts as lost: of what its log no longer has it can give nothing.
+    /// Whether the nodes with intact disks, excluding `lost`, are a majority now and after each pending promotion. A witness
+    /// counts as lost, because it cannot supply the entries that it has compacted.
     fn survives(&self, group: GroupId, configuration: &Configuration, lost: Option<usize>) -> bool {
         let whole = |replica| {
             let node = configuration.node_of(replica).filter(|node| !self.shape.is_witness(*node, group));
@@ -548,20 +549,20 @@ impl World {
         }
     }
 
-    /// Whether every group survives the loss of a node's disk, as any of its replicas sees its members.
+    /// Whether every group would survive the loss of a node's disk, in the configuration of each of its replicas.
     pub(crate) fn can_lose(&self, lost: usize) -> bool {
         let survives = |raft: &Raft| {
             let configuration = raft.configuration();
             configuration.is_empty() || self.survives(raft.group(), configuration, Some(lost))
         };
-        // Of a node that is down nobody knows what its replicas see.
+        // The configurations on a node that is down are unknown.
         let all_up = self.nodes.iter().all(|node| node.core.is_some() && node.ailing.is_empty());
-        // A change that is still asked for can take effect after this.
+        // A pending change could take effect after the loss.
         let settled = !self.operator.asked.iter().any(|asked| matches!(asked.waits, Waits::Change { .. }));
-        // Nor of one whose log has failed, and with it those who could say who the members are.
+        // A node whose log has failed also reports no replicas, so require at least one replica that knows the members.
         let known =
             |group| self.replicas(group).next().is_some() && self.replicas(group).all(|(_, raft)| survives(raft));
-        // What a group is to begin with is on all its nodes, or nowhere.
+        // An imported group must have its initial state on all its nodes first.
         let begun = |group: &GroupId| {
             !self.operator.groups[group].imported
                 || self.replicas(*group).all(|(_, raft)| !raft.configuration().is_empty())

@@ -1,5 +1,5 @@
-//! Groups that are told to move while their logs change: another leader's entries take the place of some that a follower has, when
-//! these are copied already.
+//! Moves a group while its log changes. A new leader's entries overwrite some of a follower's entries after those have been
+//! copied to the target core.
 
 use crate::net::find_message;
 use crate::world::{Event, World};
@@ -8,25 +8,26 @@ use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::Mail;
 use std::time::Duration;
 
-/// A frame that is kept until most of a group is copied.
+/// A frame that is held back until most of a group is copied.
 #[derive(Debug)]
 pub(crate) struct Overtaking {
     node: usize,
     core: usize,
-    /// How often the group's core has written to others since.
+    /// The number of messages that the group's core has sent to other cores since.
     said: u32,
     connection: usize,
     side: usize,
     bytes: Vec<u8>,
 }
 
-/// A core says first that a group comes, and then what is in its log.
+/// The source core first announces the group and then sends its log, which takes this many messages.
 const COPIED: u32 = 2;
-/// A move that is refused keeps nothing back for longer.
+/// Maximum time that a frame is held back, in case the move is rejected.
 const LATEST: Duration = Duration::from_millis(10);
 
 impl World {
-    /// A node is sent entries in the place of others: it is told to move that group before it gets them. False: nothing comes of it.
+    /// If the frame would overwrite entries on its receiver, sometimes starts a move of that group and holds the frame back.
+    /// Returns whether it did.
     pub(crate) fn move_before_replacement(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
         let end = self.net.connections[connection].ends[side];
         let several = self.nodes[end.node].options.cores > 1;
@@ -38,14 +39,14 @@ impl World {
             return false;
         }
         let bytes = frame.to_vec();
-        // If that is never, or too late, it comes all the same.
+        // The frame is delivered even if the copy is late or never happens.
         self.after(LATEST, Event::LateFrame { connection, side, bytes: bytes.clone() });
         let (node, core) = (end.node, end.core);
         self.overtaking = Some(Overtaking { node, core, said: 0, connection, side, bytes });
         true
     }
 
-    /// A core has written to another one of its node.
+    /// Called when a core sends a message to another core. Delivers the held frame once the log has been copied.
     pub(crate) fn overtake(&mut self, node: usize, core: usize, mail: &Mail) {
         let Some(kept) = &mut self.overtaking else { return };
         if (kept.node, kept.core) != (node, core) || !matches!(mail, Mail::Core(_)) {
@@ -59,7 +60,7 @@ impl World {
         }
     }
 
-    /// A group of which a node has entries that are none of those in the frame.
+    /// Returns a group for which the frame contains entries that conflict with the node's log.
     fn replaced_in(&self, node: usize, frame: &[u8]) -> Option<GroupId> {
         let cores = self.nodes[node].core.as_ref()?;
         find_message(frame, |&Message { group, term, body, .. }| {

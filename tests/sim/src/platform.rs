@@ -1,5 +1,5 @@
-//! What a system does to a disk that no log does: it fills up, writes of a killed process land while the next one runs, a write
-//! happens without its sync.
+//! Disk faults that come from the platform: a full disk, writes of a killed process that land while the next process runs, and a
+//! write that completes without its fsync.
 
 use crate::node::{Shape, SimNode};
 use crate::world::{Event, World};
@@ -22,7 +22,7 @@ impl Shape {
 }
 
 impl SimNode {
-    /// Its disk has so many bytes left, or as many as it wants.
+    /// Limits the disk's free space to `bytes`. `None` removes the limit.
     pub(crate) fn leave_room(&mut self, bytes: Option<u64>) {
         self.full = bytes.is_some();
         let capacity = bytes.map_or(u64::MAX, |bytes| self.disk.used() + bytes);
@@ -31,9 +31,9 @@ impl SimNode {
 }
 
 impl World {
-    /// Something else takes a disk's room for a while, and its log may be started meanwhile.
+    /// Fills a disk with other data for a while. The node may also restart during that time.
     pub(crate) fn fill_disk(&mut self, node: usize) {
-        // Where each write needs new room, a full disk has none for the number of a start: an older copy of it would be believed.
+        // A full copy-on-write disk cannot record a new incarnation, so a rollback of that disk would go undetected.
         if self.nodes[node].full || self.shape.copies_on_write && self.nodes[node].rotten {
             return;
         }
@@ -55,14 +55,14 @@ impl World {
         }
     }
 
-    /// A write happens, and its sync doesn't.
+    /// Makes the fsync of an upcoming write fail, while the write itself succeeds.
     pub(crate) fn part_sync(&mut self, node: usize) {
         let after = self.rng.below(30);
         self.nodes[node].disk.inject_fault(FaultTarget::LinkedSync, after, EIO);
         self.tell(|_| format!("node {}: a write will be parted from its sync", node + 1));
     }
 
-    /// A process was killed: what it was writing lands sooner or later.
+    /// Schedules the in-flight writes of a killed process to land after random delays.
     pub(crate) fn expect_late_writes(&mut self, node: usize) {
         for _ in 0..self.nodes[node].disk.late_writes() {
             let longest = if self.rng.chance(50) { 5_000 } else { 500_000 };
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Counts what became of it.
+    /// Adds the disks' fault counters to the hits.
     pub(crate) fn count_struck(&mut self) {
         for node in 0..self.nodes.len() {
             let struck = self.nodes[node].disk.struck();

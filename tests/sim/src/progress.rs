@@ -1,5 +1,5 @@
-//! The judgement of progress: after the storm one node stays away in many schedules, and every group whose other members are a
-//! majority goes on without it, soon.
+//! The liveness check. In many schedules, one node stays unavailable after the storm. Every group whose other members are a
+//! majority must soon commit without it.
 
 use crate::machine::command;
 use crate::world::World;
@@ -10,21 +10,21 @@ use std::time::Duration;
 
 /// How long after the last fault a group may take to commit something.
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Operations of this judgement have numbers beyond those of all others, and a key that no client asks for.
+/// This check uses operation numbers and a key that no client uses.
 const FIRST_OPERATION: u64 = 1 << 41;
 const KEY: u64 = 99;
 
 type Answers = Vec<oneshot::Receiver<Result<Applied, ProposeError>>>;
 
 impl World {
-    /// Some node dies, or is cut off, unless a group would lose its majority with it. All groups are written to until each has
-    /// taken something.
+    /// Kills or isolates a random node that no group needs for its majority. Then writes to all groups until each has committed a
+    /// write.
     pub(crate) fn go_on_without_one(&mut self) -> Result<(), String> {
         let healthy = self.nodes.len() > 1 && self.nodes.iter().all(|node| !node.lost && !node.rotten);
         if !healthy || !self.rng.chance(60) {
             return Ok(());
         }
-        // Replicas may not have heard of the last change yet, or a group waits to be restarted.
+        // Give the replicas time to learn of the last membership change, and failed groups time to restart.
         self.run(self.now.after(Duration::from_millis(700)))?;
         let spared: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.can_lose(node)).collect();
         let Some(away) = self.rng.pick(&spared) else { return Ok(()) };
@@ -32,7 +32,7 @@ impl World {
         self.tell(|_| format!("node {} {}", away + 1, if dies { "dies" } else { "is cut off" }));
         if dies {
             self.crash(away, false);
-            // Its restart is one of an earlier life.
+            // Cancel the automatic restart, which belongs to the previous incarnation.
             self.nodes[away].life += 1;
         } else {
             let others = (0..self.nodes.len()).filter(|&other| other != away);

@@ -1,6 +1,5 @@
-//! The worst moment of a leader that was away: it and its followers have not heard each other for as long as promises last, and in the
-//! moment in which their cores agree anew that beats speak for the group, another wants to lead. Whoever agrees has promised
-//! nothing yet.
+//! Ambushes a leader that returns from a partition. The followers' promises are about to expire, and a rival campaigns just as
+//! the cores agree to coalesce the group's heartbeats again. That agreement is not a promise, so the leader must not rely on it.
 
 use crate::faults::{Ambush, Trap};
 use crate::net::kind;
@@ -9,11 +8,11 @@ use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::wire::{CoreHeartbeat, Frame, FrameKind};
 use std::time::Duration;
 
-/// A leader that is back, and how long that is a bad moment.
+/// A leader that has reconnected, and the time until which the ambush may be triggered.
 pub(crate) type Watched = Option<(Ambush, Instant)>;
 
 impl World {
-    /// Nobody asks anything of the group for a while, then its leader is gone.
+    /// Suspends the requests to the group, and schedules the isolation of its leader.
     pub(crate) fn prepare_return(&mut self, ambush: Ambush) {
         self.clients.rest(ambush.group, self.now.after(Duration::from_millis(400)));
         self.after(Duration::from_millis(60), Event::Ambush { ambush });
@@ -25,7 +24,7 @@ impl World {
         self.after(away, Event::Ambush { ambush: Ambush { trap: Trap::Return, ..ambush } });
     }
 
-    /// The leader is back, over new connections.
+    /// Reconnects the leader over new connections.
     pub(crate) fn come_back(&mut self, ambush: Ambush) {
         self.mend();
         for connection in self.net.of_node(ambush.leader) {
@@ -34,7 +33,8 @@ impl World {
         self.watched = Some((ambush, self.now.after(Duration::from_millis(250))));
     }
 
-    /// It asks a follower to agree anew: the rival asks the same one for its vote, and nothing more gets to the leader but the answer.
+    /// Waits for the leader's request to coalesce with a follower. The rival then campaigns, and that follower is cut off from
+    /// the leader right after its reply.
     pub(crate) fn watch(&mut self, from: usize, to: usize, frame: &[u8]) {
         let Some((ambush, until)) = self.watched else { return };
         let Ambush { group, leader, rival, .. } = ambush;
@@ -55,14 +55,15 @@ impl World {
         }
     }
 
-    /// The follower has answered, and says nothing more.
+    /// Cuts the follower off from the leader after it has replied.
     pub(crate) fn keep_apart(&mut self, ambush: Ambush) {
         let Ambush { leader, rival, .. } = ambush;
         self.net.blocked.extend([(leader, rival), (rival, leader)]);
     }
 }
 
-/// Whether a frame asks for a group without a word of it, and so without a heartbeat.
+/// Whether a frame asks to coalesce a range that includes the group. Such a request does not name the group, and so carries no
+/// heartbeat for it.
 fn asks_for_many(frame: &[u8], group: GroupId) -> bool {
     if kind(frame) != FrameKind::CoalesceRequest as u8 {
         return false;

@@ -1,8 +1,8 @@
-//! The one source of chance of a simulation.
+//! The only source of randomness in a simulation.
 
 use std::time::Duration;
 
-/// A generator whose numbers depend on its seed alone.
+/// A generator whose output depends only on its seed.
 #[derive(Debug)]
 pub(crate) struct Rng(u64);
 

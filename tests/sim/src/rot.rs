@@ -1,5 +1,5 @@
-//! Rot: bytes of a node's log that change behind its back, below what a later batch proves to have been durable. Where the
-//! newest window rots, no log can tell it from a torn write, and this is not asked of it.
+//! Bit rot: silently corrupts batches of a node's log that a later batch proves to have been durable. The newest batches are left
+//! alone, because no log could distinguish their corruption from a torn write.
 
 use crate::world::World;
 use raftyard_raft::{DiskLoss, EntryKind, GroupId};
@@ -16,15 +16,15 @@ struct Place {
     start: usize,
     end: usize,
     sequence: u64,
-    /// Groups that it has entries of.
+    /// The groups that have entries in this batch.
     groups: Vec<GroupId>,
-    /// Those whose members it changes.
+    /// The groups that have a configuration entry in this batch.
     changes: Vec<GroupId>,
 }
 
 impl World {
-    /// Some of what a node has on its disk goes bad, if its groups survive without it. Only one node's disk does so in a
-    /// schedule: what is bad may be noticed late.
+    /// Corrupts part of a node's log, if its groups can survive the loss. At most one node per schedule is corrupted, because
+    /// corruption may be detected late.
     pub(crate) fn rot(&mut self, node: usize) {
         if !self.may_rot(node) {
             return;
@@ -41,11 +41,11 @@ impl World {
         };
         self.hits.hit(class);
         for batch in &batches[place..end] {
-            // A disk with many sectors that can't be read is no disk: the node doesn't start on it.
+            // A node does not start on a disk with many unreadable sectors, so use that fault only for short ranges.
             let kind = self.rng.below(if end - place > 2 { 4 } else { 5 });
             self.spoil(node, batch, kind);
         }
-        // Sooner or later somebody starts it again.
+        // The corruption is usually detected at the next start.
         if self.rng.chance(70) {
             let power = self.rng.chance(50);
             self.crash(node, power);
@@ -54,18 +54,18 @@ impl World {
 
     fn may_rot(&self, node: usize) -> bool {
         let another = self.nodes.iter().enumerate().any(|(other, known)| other != node && known.rotten);
-        // A log that forgets a removal wants a machine that nobody has any more.
+        // If the log lost the record of a removal, it would need state machine data that has been deleted.
         let gone = self.shape.machines.durable && self.nodes[node].deleted;
         !another && !gone && !self.nodes[node].lost && self.can_lose(node)
     }
 
-    /// The last batch that a group has on a node's disk goes bad, if the group survives without it; perhaps with the one behind
-    /// it, which says whose it was.
+    /// Corrupts the last batch with entries of a group on a node, if the group can survive the loss. Sometimes also corrupts the
+    /// next batch, which records the groups of the previous batch. Returns whether it corrupted anything.
     pub(crate) fn rot_last_of(&mut self, node: usize, group: GroupId) -> bool {
         self.rot_last(node, group, |batch| &batch.groups)
     }
 
-    /// The same with the last batch that changes the group's members.
+    /// Like `rot_last_of`, for the last batch that changes the group's members.
     pub(crate) fn rot_change_of(&mut self, node: usize, group: GroupId) -> bool {
         self.rot_last(node, group, |batch| &batch.changes)
     }
@@ -107,7 +107,7 @@ impl World {
                 bytes[sector..sector + SECTOR_BYTES].fill(0xa5);
             }
             2 => {
-                // A block that belongs elsewhere.
+                // Simulate a misdirected write.
                 let from = BATCHES_OFFSET as usize + (other as usize % (bytes.len() / BLOCK_BYTES - 2)) * BLOCK_BYTES;
                 let to = start + at / BLOCK_BYTES * BLOCK_BYTES;
                 let block = bytes[from..from + BLOCK_BYTES].to_vec();
@@ -117,7 +117,8 @@ impl World {
         });
     }
 
-    /// Counts what rot led to. Where nothing has gone bad nothing is limited, but what a node founded that its peers know by a lost disk.
+    /// Counts the data loss restrictions of a node's replicas. A replica may be restricted only if the node's disk was corrupted
+    /// or replaced.
     pub(crate) fn look_at_limits(&mut self, node: usize) -> Result<(), String> {
         let Some(core) = &self.nodes[node].core else { return Ok(()) };
         let limits: Vec<DiskLoss> = core.replicas().map(raftyard_raft::Raft::limit).collect();
@@ -140,7 +141,7 @@ impl World {
     }
 }
 
-/// Groups that a batch has entries of, and those whose members these change.
+/// Returns the groups that have entries in a batch, and the groups that have a configuration entry in it.
 fn groups(version: u16, batch: &Batch<'_>) -> (Vec<GroupId>, Vec<GroupId>) {
     let (mut groups, mut changes) = (Vec::new(), Vec::new());
     let read = decode_all(version, batch.records, batch.header.record_count, |record, _, _| {
@@ -158,7 +159,7 @@ fn groups(version: u16, batch: &Batch<'_>) -> (Vec<GroupId>, Vec<GroupId>) {
     (groups, changes)
 }
 
-/// Every whole batch of one of the node's logs, in order, and the highest sequence that one of them proves.
+/// Returns all intact batches of one of the node's logs in order, and the highest sequence number that they prove to be durable.
 fn batches(disk: &SimDisk, wal: WalId) -> Option<(Vec<Place>, u64)> {
     let mut found = Vec::new();
     let mut proved = 0;

@@ -1,4 +1,4 @@
-//! One schedule, from the first start to the verdict.
+//! Runs one schedule, from the first start to the final checks.
 
 use crate::drills::{self, Drill};
 use crate::faults::{AFTERMATH, CALM, PEACE, STORM};
@@ -10,28 +10,28 @@ use raftyard_runtime::core::preferred_leaders;
 use std::fmt;
 use std::time::Duration;
 
-/// One in so many seeds runs a drill after its storm.
+/// One in this many seeds runs a drill after its storm.
 const SEEDS_PER_DRILL: u64 = 2;
 
-/// A schedule in which every promise was kept.
+/// The result of a schedule without violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Hash of everything that happened, in order.
     pub trace: u64,
-    /// How often what happened.
+    /// How often each fault and outcome occurred.
     pub hits: Hits,
-    /// What happened, one event a line; empty unless it was asked for.
+    /// The trace, one event per line. It is empty unless it was requested.
     pub told: Vec<String>,
 }
 
-/// A promise was broken.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The schedule.
+    /// The seed of the schedule.
     pub seed: u64,
-    /// Which promise, and how.
+    /// A description of the violation.
     pub what: String,
-    /// What happened before, one event a line; empty unless it was asked for.
+    /// The trace before the violation, one event per line. It is empty unless it was requested.
     pub told: Vec<String>,
 }
 
@@ -41,10 +41,11 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Lives through the schedule of a seed. With `listen` a violation tells what happened before it, which takes longer.
+/// Runs the schedule of a seed. If `listen` is set, the result includes a readable trace, which is slower.
 ///
 /// # Errors
-/// The first promise that was broken, or a panic.
+///
+/// Returns the first violation or panic.
 pub fn run(seed: u64, listen: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
     // The world is kept outside the closure, so that its trace survives a panic.
@@ -92,7 +93,7 @@ fn conclude(
 }
 
 impl World {
-    /// Load and faults, then calm until everything has come right, then peace.
+    /// Runs the storm, waits for the cluster to recover, checks that the leaders stay stable, and runs the final checks.
     fn live(&mut self) -> Result<(), String> {
         for client in 0..self.clients.count() {
             let pause = self.rng.micros(1_000, 300_000);
@@ -108,7 +109,7 @@ impl World {
         self.end_storm()?;
         self.go_on_without_one()?;
         let end = self.now.after(CALM);
-        // What the storm left on its way, and connections that rest before they are dialled again, end in this time.
+        // This allows for the messages that are still in flight and for reconnection backoffs.
         self.run(self.now.after(AFTERMATH))?;
         self.aftershock = false;
         self.wait_until_right(end)?;
@@ -120,7 +121,7 @@ impl World {
             return Err(format!("a leader that everybody hears was disturbed: {leaders:?} became {now:?}"));
         }
         if self.came_right().is_err() {
-            // Somebody has only now read what its disk lost in the storm, and gets it from the others.
+            // A node has only now detected corruption from the storm, and is being repaired by its peers.
             self.wait_until_right(self.now.after(CALM))?;
         }
         if self.turns_over {
@@ -144,7 +145,8 @@ impl World {
         groups.map(|group| (group, self.leader(group).map(|(_, raft)| (raft.replica(), raft.term())))).collect()
     }
 
-    /// Nobody waits, and of every group all members have and know all that their leader has.
+    /// Checks that the cluster has recovered: no request is pending, and every member of every group has applied its leader's
+    /// whole log.
     fn came_right(&self) -> Result<(), String> {
         if let Some(waiting) = self.clients.waiting().or_else(|| self.callers.waiting()) {
             return Err(format!("{waiting} has no answer"));
@@ -177,7 +179,7 @@ impl World {
                 if self.nodes[node].lost {
                     return Err(format!("group {group} has a member on node {}, whose disk is lost", member.node));
                 }
-                // Another node may have a replica of that id which never got a place.
+                // Another node may have a replica with the same id that never became a member.
                 let is_it = |(place, raft): &(usize, &Raft)| *place == node && raft.replica() == member.replica;
                 let found = self.replicas(group).find(is_it);
                 let (_, raft) = found.ok_or_else(|| format!("group {group} lacks replica {}", member.replica))?;

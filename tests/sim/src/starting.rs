@@ -1,5 +1,5 @@
-//! How a simulated node starts: as `Node::open` does it, on a disk that may end it at any operation, with another number of
-//! cores and other limits than before.
+//! Starts a simulated node with the same steps as `Node::open`. The process may crash at any disk operation, and the number of
+//! cores and the limits may differ from the previous start.
 
 use crate::cores::NodeCores;
 use crate::features::OLD_WIRE_VERSION;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 const EIO: i32 = 5;
 
-/// What a node may be started with anew, whatever its directory was made with and the other nodes have.
+/// The options that may change with each start, regardless of the data directory and of the other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Options {
     pub(crate) cores: u16,
@@ -33,7 +33,8 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// Others than these. The number of cores takes the node's whole log with it, and changes by itself.
+    /// Returns these options with random new limits. The number of cores is changed separately, because that rewrites the node's
+    /// whole log.
     pub(crate) fn limits_changed(self, rng: &mut Rng) -> Options {
         Options {
             segment_bytes: [256 << 10, 320 << 10, 512 << 10][rng.below(3) as usize],
@@ -65,7 +66,7 @@ pub(crate) enum StartError {
 }
 
 impl StartError {
-    /// Whether the disk refused an operation: then it may be tried again.
+    /// Whether a disk operation failed, in which case the start may be retried.
     pub(crate) fn is_of_disk(&self) -> bool {
         let wal = |error: &WalError| matches!(error, WalError::Io { .. } | WalError::Failed(_));
         match self {
@@ -80,10 +81,10 @@ impl StartError {
     }
 }
 
-/// The disk of a process that may end at one of its operations: that one is under way then, and none follows.
+/// The disk of a process that crashes at a chosen operation. That operation is left in flight, and all later operations fail.
 struct Mortal<'a> {
     disk: &'a mut SimDisk,
-    /// Operations up to the end, the last one included. None is left when it has ended.
+    /// The number of operations until the crash, including the interrupted one. Zero after the crash.
     left: u64,
 }
 
@@ -93,7 +94,7 @@ impl Disk for Mortal<'_> {
         if self.left == 0 {
             return ended;
         }
-        // A start looks for the directories of all logs that there could be.
+        // Directory listings do not count, because a start lists the directory of every possible log.
         if !matches!(op, IoOp::List(_)) {
             self.left -= 1;
             if self.left == 0 {
@@ -109,16 +110,16 @@ impl Disk for Mortal<'_> {
     }
 }
 
-/// What became of a start.
+/// The outcome of a start.
 pub(crate) enum Started {
     /// The node runs.
     Runs,
-    /// Its process ended on the way.
+    /// The process crashed during startup.
     Ended,
 }
 
 impl SimNode {
-    /// Starts the node on what its disk holds, unless its process ends at the operation of that number.
+    /// Starts the node from its disk. If `ends_at` is set, the process crashes at the disk operation with that number.
     pub(crate) fn start(
         &mut self,
         shape: &Shape,
@@ -171,7 +172,7 @@ impl SimNode {
         };
         let boot = rng.next();
         let starts = starts.begin_next(disk, boot)?;
-        // The cores open their logs side by side; who is how far when the process ends is chance.
+        // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
         (1..order.len()).for_each(|place| order.swap(place, rng.below(place as u64 + 1) as usize));
         let mut logs = Vec::new();
@@ -218,7 +219,7 @@ impl SimNode {
         if lost && !self.rotten {
             return Err(StartError::Forgetful);
         }
-        // Before any core serves, as `Node::open` has it.
+        // As in `Node::open`, this happens before any core serves.
         let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
         match found {
             Some(manifest) if manifest.forgetful != forgetful => Manifest { forgetful, ..manifest }.replace(disk)?,
@@ -239,7 +240,7 @@ impl SimNode {
 }
 
 impl World {
-    /// Starts a node, with its groups if it does not have them.
+    /// Starts a node, and creates the replicas that it lacks.
     pub(crate) fn start(&mut self, node: usize) -> Result<(), String> {
         let before = self.nodes[node].options;
         self.choose_options(node);
@@ -253,7 +254,7 @@ impl World {
             Ok(Started::Ended) => self.start_ended(node),
             Err(error) => {
                 self.tell(|_| format!("node {} does not start: {error}", node + 1));
-                // What can't be read can't be given to another core, either; then it goes on with as many as there were.
+                // Unreadable data cannot be redistributed to other cores. A later start returns to the previous number of cores.
                 let SimNode { rotten, settled, options, .. } = &self.nodes[node];
                 let rotten_copy = *rotten && *settled != Some(options.cores);
                 if !(rotten_copy || error.is_of_disk() && (self.stormy || *rotten)) {
@@ -276,7 +277,7 @@ impl World {
         self.nodes[node].old = false;
     }
 
-    /// Somebody changes the node's configuration before it starts.
+    /// Sometimes changes the node's options before it starts.
     fn choose_options(&mut self, node: usize) {
         if !self.shape.restless {
             return;
@@ -287,20 +288,21 @@ impl World {
         }
         if self.rng.chance(if settled.is_some_and(|cores| cores != options.cores) { 70 } else { 30 }) {
             let any = 1 + self.rng.below(CORES_MAX) as u16;
-            // Whoever sees a change fail takes it back, more often than not.
+            // An operator often reverts a change that has failed.
             options.cores = if self.rng.chance(50) { settled.unwrap_or(any) } else { any };
         }
     }
 
-    /// At which of its operations a start ends, if it does.
+    /// Picks the disk operation at which a start crashes, if any.
     fn end_of_start(&mut self, node: usize) -> Option<u64> {
         let SimNode { operations, options, settled, rotten, .. } = &self.nodes[node];
-        // What a start has found of rot, and not written down yet, the next one must find, too.
+        // Crash corrupt nodes more often. If a start detects corruption but crashes before recording it, the next start must
+        // detect it too.
         let often = if *rotten { 50 } else { 30 };
         if !(self.shape.restless || *rotten) || !self.stormy || !self.rng.chance(often) {
             return None;
         }
-        // Another number of cores takes several times as many.
+        // Changing the number of cores takes several times as many operations.
         let most = if settled.is_none_or(|cores| cores == options.cores) { *operations } else { operations * 6 };
         let most = most.max(20) >> self.rng.below(3);
         Some(1 + self.rng.below(most))
@@ -322,7 +324,7 @@ impl World {
 
     fn started(&mut self, node: usize, before: &Options) -> Result<(), String> {
         let SimNode { options, settled, unfinished, life, lost, rotten, put_back, .. } = &mut self.nodes[node];
-        // It may be given replicas anew that it had, until the others tell it.
+        // A restored node may be given its earlier replicas again, until its peers report the rollback.
         let put_back = std::mem::take(put_back);
         let (options, life, lost, honest) = (*options, *life, *lost, !*rotten);
         let unfinished = std::mem::take(unfinished);

@@ -4,7 +4,7 @@ use crate::ledger::Fingerprint;
 use raftyard_runtime::session::Sessions;
 use std::collections::BTreeMap;
 
-/// Sessions that a group remembers. The limit is low, so that sessions expire.
+/// Number of sessions that a group remembers. The limit is low, so that sessions expire.
 pub(crate) const SESSIONS_MAX: usize = 2;
 /// In the place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the ballast follow.
 const TRAILER: u64 = u64::MAX;

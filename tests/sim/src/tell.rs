@@ -1,4 +1,4 @@
-//! What happened, in words, for whoever listens. It changes nothing: a world that nobody listens to lives the same.
+//! The readable trace. Tracing has no side effects, so a schedule is the same with and without it.
 
 use crate::net::{find_message, kind};
 use crate::world::World;
@@ -7,11 +7,11 @@ use raftyard_runtime::wire::{
     Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, SnapshotAnswer, SnapshotBegin,
 };
 
-/// Lines that are kept.
+/// Maximum number of trace lines that are kept.
 const TOLD_MAX: usize = 200_000;
 
 impl World {
-    /// Adds a line to the trace, if anybody listens.
+    /// Adds a line to the trace, if tracing is enabled.
     pub(crate) fn tell(&mut self, line: impl FnOnce(&World) -> String) {
         if self.told.is_none() {
             return;

@@ -1,4 +1,4 @@
-//! How bytes get from node to node: dialled, sent, kept back, delivered, cut.
+//! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
 use crate::features::OLD_FRAME_KIND_MAX;
 use crate::net::{End, Fate, frames, kind, payload_bytes};
@@ -9,7 +9,7 @@ use raftyard_runtime::wire::FrameKind;
 impl World {
     pub(crate) fn dial(&mut self, from: End, to: usize, core: usize) {
         let blocked = self.net.is_blocked(from.node, to) || self.net.is_blocked(to, from.node);
-        // It may have had more cores when it was heard last.
+        // The node may have fewer cores than when the caller last contacted it.
         let listens = self.nodes[to].core.as_ref().is_some_and(|cores| core < cores.cores.len());
         if blocked || !listens {
             let delay = self.rng.micros(100, 20_000);
@@ -37,7 +37,7 @@ impl World {
         let wild = self.now < self.net.wild_until;
         for frame in frames(&buffer) {
             if kind(frame) == FrameKind::Welcome as u8 {
-                // It has the caller's disk on record before it says this.
+                // A node records the caller's store id before it sends the welcome.
                 let caller = self.net.connections[connection].ends[1 - side].node;
                 self.nodes[caller].known_by.insert(node);
                 let now = self.now;
@@ -60,7 +60,7 @@ impl World {
             if (wild && self.hold_vote_back(connection, 1 - side, frame))
                 || self.move_before_replacement(connection, 1 - side, frame)
             {
-                // It comes later.
+                // The frame is held back and delivered later.
             } else if wild {
                 self.send_wildly(connection, 1 - side, frame)
             } else {
@@ -73,7 +73,7 @@ impl World {
         Ok(())
     }
 
-    /// A frame goes on its way, cut anywhere.
+    /// Sends a frame, split at random positions.
     fn send_frame(&mut self, connection: usize, side: usize, frame: &[u8]) {
         let mut rest = frame;
         while !rest.is_empty() {
@@ -86,7 +86,7 @@ impl World {
     }
 
     fn send_wildly(&mut self, connection: usize, side: usize, frame: &[u8]) {
-        // A handshake has nothing that a doubled or late frame of it could mean.
+        // Handshake frames are exempt, because a duplicated or reordered handshake frame has no meaning.
         let fate = if kind(frame) >= FrameKind::Messages as u8 {
             self.net.fate(self.now, &mut self.rng)
         } else {
@@ -132,7 +132,7 @@ impl World {
         }
     }
 
-    /// What was blocked arrives.
+    /// Heals all partitions and slow links, and delivers the blocked bytes.
     pub(crate) fn unblock(&mut self) {
         self.net.blocked.clear();
         self.net.slow.clear();
@@ -152,20 +152,20 @@ impl World {
         }
     }
 
-    /// Ends a connection for the side that is not told by itself.
+    /// Notifies `side` that its peer has closed the connection.
     pub(crate) fn close(&mut self, connection: usize, side: usize) {
         let at = self.net.arrival(self.now, connection, side, &mut self.rng);
         self.schedule(at, Event::Down { connection, side });
-        // What is on its way to that side still arrives: the connection stays open for it until then.
+        // The bytes in flight to that side still arrive, so the connection stays open until then.
         self.net.connections[connection].blocked[1 - side].clear();
     }
 
-    /// Cuts a connection now, in the middle of whatever is on its way.
+    /// Resets a connection immediately, which drops the bytes in flight.
     pub(crate) fn reset(&mut self, connection: usize) {
         self.reset_within(connection, 3_000);
     }
 
-    /// The same; its ends hear of it after so many microseconds at most.
+    /// Resets a connection. Each end is notified within `longest` microseconds.
     pub(crate) fn reset_within(&mut self, connection: usize, longest: u64) {
         self.net.connections[connection].open = false;
         for side in 0..2 {

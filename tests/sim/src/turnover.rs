@@ -1,5 +1,5 @@
-//! Nodes that come and go. Amid the storm one is added, some are drained, and one is retired: it runs on, with its disk or an
-//! empty one, and tries to come back. When all has come right, what draining and retiring promise is judged.
+//! Adds, drains and retires nodes during the storm. A retired node keeps running, with its own disk or an empty one, and tries to
+//! reconnect. The guarantees of draining and retirement are checked after the cluster has recovered.
 
 use crate::faults::CALM;
 use crate::net::kind;
@@ -22,9 +22,9 @@ pub(crate) struct Turnover {
     added: bool,
     draining: BTreeSet<usize>,
     retired: Option<usize>,
-    /// Every node has recorded the retirement by now, and is not told again at its start.
+    /// Every node has recorded the retirement, so the operator no longer repeats it after a restart.
     settled: bool,
-    /// A node that has talked to the retired one since.
+    /// A node that has sent a frame to the retired node since then.
     talked: Option<usize>,
 }
 
@@ -37,7 +37,7 @@ impl Turnover {
 }
 
 impl World {
-    /// The operator changes something about the nodes, and later something else.
+    /// Adds, retires or drains a random node, and schedules the next such action.
     pub(crate) fn turn_over(&mut self) -> Result<(), String> {
         if !self.stormy {
             self.drain_all(false);
@@ -54,9 +54,9 @@ impl World {
         Ok(())
     }
 
-    /// A node starts of which no other has heard. The operator gives it replicas like any other.
+    /// Starts a node that no other node knows. The operator assigns replicas to it as usual.
     fn add_node(&mut self) -> Result<(), String> {
-        // It would believe an emptied disk or an old copy, having met no other.
+        // The new node has no record of its peers, so it would accept a peer with an emptied or rolled back disk.
         let misleads =
             |(place, node): (usize, &SimNode)| node.rotten || node.lost && self.turnover.retired != Some(place);
         if self.turnover.added || self.shape.names.is_none() || self.nodes.iter().enumerate().any(misleads) {
@@ -69,7 +69,7 @@ impl World {
         self.start(self.nodes.len() - 1)
     }
 
-    /// Groups still name the node, and it may lead some. The operator replaces its replicas afterwards.
+    /// Retires a node that is still a member of groups and may lead some. The operator replaces its replicas afterwards.
     fn retire(&mut self, node: usize) {
         if self.turnover.retired.is_some() || !(self.nodes[node].lost || self.can_spare(node)) {
             return;
@@ -100,7 +100,7 @@ impl World {
         (0..self.nodes.len()).for_each(|node| self.drain(node, draining));
     }
 
-    /// Tells a node what an application would after each start.
+    /// Repeats the retire and drain requests, as an application would after each start.
     pub(crate) fn instruct(&mut self, node: usize) {
         if let Some(retired) = self.turnover.retired.filter(|_| !self.turnover.settled) {
             let retired = self.nodes[retired].id;
@@ -132,7 +132,7 @@ impl World {
         self.wait_until_right(self.now.after(CALM))
     }
 
-    /// Nobody talks to the retired node, not even one that is restarted and not told again.
+    /// Checks that no node communicates with the retired node, even after a restart without a repeated request.
     fn judge_retirement(&mut self, restarted: usize) -> Result<(), String> {
         self.turnover.settled = true;
         self.crash(restarted, true);
@@ -143,8 +143,8 @@ impl World {
             .map_or(Ok(()), |node| Err(format!("node {} talks to a node that it has retired", node + 1)))
     }
 
-    /// A draining node gives away what it leads, is handed nothing back, and passes on what is forced on it. When all nodes
-    /// are draining, leaders are still elected.
+    /// Checks that a draining node hands over the groups that it leads, gets none back, and passes on a leadership that is
+    /// transferred to it. Also checks that leaders are still elected when all nodes are draining.
     fn judge_drain(&mut self, node: usize, group: GroupId) -> Result<(), String> {
         let is_drained = |world: &World| world.is_drained(node) && world.all_have_leaders();
         self.drain(node, true);
@@ -171,7 +171,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a node leads no group that another could lead.
+    /// Whether a node leads no group that another node could lead.
     fn is_drained(&self, node: usize) -> bool {
         self.operator.groups().into_iter().all(|group| {
             let Some((_, raft)) = self.leader(group).filter(|(leader, _)| *leader == node) else { return true };

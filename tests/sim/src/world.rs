@@ -1,4 +1,4 @@
-//! The simulated world: one queue of events, and nodes whose inputs and outputs it moves.
+//! The simulated world: one event queue, and the nodes whose inputs and outputs it carries.
 
 use crate::callers::Callers;
 use crate::checks::Checks;
@@ -25,7 +25,7 @@ use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
 
-/// Something that happens at a moment of the simulation.
+/// An event at one point in simulated time.
 #[derive(Debug)]
 pub(crate) enum Event {
     Turn {
@@ -41,7 +41,7 @@ pub(crate) enum Event {
         life: u64,
         id: IoId,
     },
-    /// An engine has time for the next job.
+    /// An engine runs its next job.
     Job {
         node: usize,
         life: u64,
@@ -62,7 +62,7 @@ pub(crate) enum Event {
         side: usize,
         bytes: Vec<u8>,
     },
-    /// A frame that was kept behind comes after all.
+    /// A frame that was held back is sent.
     LateFrame {
         connection: usize,
         side: usize,
@@ -84,19 +84,19 @@ pub(crate) enum Event {
     Caller {
         caller: usize,
     },
-    /// A client has waited long enough.
+    /// A client abandons its request.
     Impatience {
         client: usize,
         turn: u64,
     },
-    /// What was prepared for a leader comes.
+    /// The next stage of an ambush of a leader.
     Ambush {
         ambush: Ambush,
     },
     CutOff {
         node: usize,
     },
-    /// A core that stood still goes on.
+    /// A paused core resumes.
     Wake {
         node: usize,
         life: u64,
@@ -105,19 +105,19 @@ pub(crate) enum Event {
     Blink {
         node: usize,
     },
-    /// A group that travels moves on.
+    /// The next move of a group that is moved repeatedly.
     Leg {
         node: usize,
         group: GroupId,
         legs: u32,
     },
-    /// Somebody sees to a group that one node has for itself.
+    /// The next action on a single-replica group.
     Lone,
-    /// A disk that was full has room again.
+    /// A full disk has free space again.
     Room {
         node: usize,
     },
-    /// What a killed process was writing lands.
+    /// A write of a killed process reaches the disk.
     LateWrite {
         node: usize,
     },
@@ -133,7 +133,7 @@ pub(crate) enum Event {
         group: GroupId,
         not_to: usize,
     },
-    /// Nodes come and go.
+    /// The operator adds, drains or retires a node.
     Turnover,
     Operator,
     Fault,
@@ -141,13 +141,13 @@ pub(crate) enum Event {
         node: usize,
         life: u64,
     },
-    /// Somebody restarts a group that failed on a node.
+    /// The operator restarts a failed group on a node.
     Revival {
         node: usize,
         life: u64,
         group: GroupId,
     },
-    /// Somebody ends a node that is of no use any more: its log failed, or a group of it.
+    /// The operator kills a node, for example because its log or one of its groups has failed.
     Service {
         node: usize,
         life: u64,
@@ -162,7 +162,7 @@ struct Scheduled {
 
 pub(crate) struct World {
     pub(crate) shape: Shape,
-    /// True time. Every node has a clock of its own.
+    /// The true time. Each node has a separate clock.
     pub(crate) now: Instant,
     pub(crate) rng: Rng,
     queue: BinaryHeap<Scheduled>,
@@ -175,17 +175,17 @@ pub(crate) struct World {
     pub(crate) operator: Operator,
     pub(crate) hits: Hits,
     pub(crate) moves: Moves,
-    /// Whether nodes come and go in this schedule.
+    /// Whether this schedule adds, drains and retires nodes.
     pub(crate) turns_over: bool,
     pub(crate) turnover: Turnover,
     pub(crate) lone: LoneGroups,
-    /// Of everything that happened, in order: two runs of one seed agree in it.
+    /// A hash of all events in order. Two runs of the same seed produce the same hash.
     pub(crate) trace: u64,
-    /// What happened last, in words, if anybody listens.
+    /// The latest lines of the readable trace, if tracing is enabled.
     pub(crate) told: Option<VecDeque<String>>,
-    /// Faults and load go on.
+    /// Whether the storm of faults and load is still running.
     pub(crate) stormy: bool,
-    /// One more node may end, as its snapshot comes.
+    /// Whether one more node may crash while it installs a snapshot, after the storm.
     pub(crate) aftershock: bool,
     pub(crate) roles: Vec<(usize, GroupId, String)>,
     pub(crate) watched: Watched,
@@ -193,8 +193,8 @@ pub(crate) struct World {
 }
 
 pub(crate) const TICK: Duration = Duration::from_millis(10);
-/// What a leader may hold uncommitted beside commands: one that is larger than the limit, changes of members, the first
-/// entries of terms.
+/// How far a leader may exceed the limit on uncommitted bytes. This allows for one oversized command, membership changes, and the
+/// first entry of each term.
 const UNCOMMITTED_SLACK_BYTES: usize = 16 << 10;
 
 impl World {
@@ -276,7 +276,7 @@ impl World {
         if let Some(node) = self.node_of(&event)
             && self.nodes[node].paused_until > self.now
         {
-            // Whatever happens to a node that stands still waits for it.
+            // Events for a paused node wait until it resumes.
             self.schedule(self.nodes[node].paused_until, event);
             return Ok(());
         }
@@ -341,7 +341,7 @@ impl World {
             }
             Event::Revival { node, life, group } if self.lives(node, life) => self.revive_failed(node, group),
             Event::Service { node, life } if self.lives(node, life) => self.crash(node, false),
-            // Of an earlier life.
+            // The event belongs to an earlier incarnation.
             _ => {}
         }
         Ok(())
@@ -359,7 +359,7 @@ impl World {
             | Event::Bytes { connection, side, .. }
             | Event::Sent { connection, side, .. }
             | Event::Down { connection, side } => Some(self.net.connections[*connection].ends[*side].node),
-            // The disk works on while a process stands still; but nobody hears of it.
+            // The disk keeps working while a process is paused, but the process sees the completion only when it resumes.
             Event::Io { node, .. } => Some(*node),
             Event::LateFrame { .. }
             | Event::Client { .. }
@@ -397,7 +397,7 @@ impl World {
         }
     }
 
-    /// Gives a node a command, as any thread would. False: it is down, or its mailbox is full.
+    /// Sends a request to a node, as any application thread would. Returns false if the node is down or its mailbox is full.
     pub(crate) fn mail(&mut self, node: usize, mail: Mail) -> bool {
         let Some(cores) = &self.nodes[node].core else { return false };
         match cores.send(mail) {
@@ -413,7 +413,7 @@ impl World {
         }
     }
 
-    /// Inputs that come close together share a turn, as they do on a busy machine.
+    /// Schedules a turn. Inputs that arrive close together share a turn, as they do on a busy host.
     pub(crate) fn turn_soon(&mut self, node: usize) {
         if !std::mem::replace(&mut self.nodes[node].turn_due, true) {
             let delay = self.rng.micros(1, 100);
@@ -442,14 +442,14 @@ impl World {
         if let Some(group) = core.twice() {
             return Err(format!("node {}: two of its cores have a replica of group {group}", node + 1));
         }
-        // What was committed is looked at before anybody is told.
+        // Record the committed entries before any response is delivered.
         let uncommitted_bytes_max = self.shape.uncommitted_bytes_max + UNCOMMITTED_SLACK_BYTES;
         for raft in core.replicas() {
             self.checks.observe(node, raft)?;
             if raft.role() == Role::Leader && self.shape.is_witness(*id, raft.group()) {
                 self.hits.hit("witness led");
             }
-            // What a leader found in its log it knows to be committed only when it has committed something itself.
+            // A new leader's inherited entries count as uncommitted until it has committed an entry in its own term.
             let knows = raft.role() == Role::Leader && raft.entry_term(raft.commit()) == Some(raft.term());
             if knows && raft.uncommitted_bytes() > uncommitted_bytes_max {
                 let (group, bytes) = (raft.group(), raft.uncommitted_bytes());
@@ -510,7 +510,7 @@ impl World {
                 }
             }
             Output::Answer(answer) => answer.deliver(),
-            // The process may have ended with an output before this one.
+            // An earlier output of this turn may have crashed the process.
             Output::Job(job) if self.nodes[node].core.is_some() => self.take_job(node, core, job),
             Output::Job(_) => {}
             Output::ToCore { core: to, mail } => {
@@ -536,7 +536,7 @@ impl World {
             Output::Notice(Notice::WalFailed { failure, .. }) => {
                 self.tell(|_| format!("node {}: its log failed: {failure}", node + 1));
                 self.hits.hit("log latched");
-                // Somebody sees to it after a while.
+                // The operator restarts the node after a while.
                 if !self.shape.scripted {
                     let pause = self.rng.micros(50_000, 900_000);
                     self.after(pause, Event::Service { node, life });
@@ -548,7 +548,7 @@ impl World {
             }
             Output::Notice(Notice::Refused(why)) => {
                 self.tell(|_| format!("node {}: {why}", node + 1));
-                // Who dialled may have ended since, and is not found then.
+                // The node that dialled may have crashed since, and then it cannot be looked up.
                 let gone = self.shape.names.is_some() && why.to_string().contains("is not among the peers");
                 if !gone && !self.nodes.iter().any(|node| node.lost || node.rotten) {
                     return Err(format!("node {} refuses somebody, or is refused, without reason: {why}", node + 1));
@@ -651,7 +651,7 @@ impl PartialOrd for Scheduled {
 }
 
 impl Ord for Scheduled {
-    /// The heap gives the greatest first: that is the earliest.
+    /// The order is reversed, so that the max-heap returns the earliest event first.
     fn cmp(&self, other: &Scheduled) -> Ordering {
         (other.at, other.number).cmp(&(self.at, self.number))
     }

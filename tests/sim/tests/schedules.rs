@@ -1,9 +1,9 @@
-//! Schedules of whole nodes, a few of them; `scripts/sim.sh` runs many more.
+//! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
 
 use raftyard_sim::{Hits, Report, run, run_drill};
 use std::ops::Range;
 
-/// Runs the seeds on two threads; stops at the first broken promise.
+/// Runs the seeds on two threads, and panics on the first violation.
 fn run_all(seeds: Range<u64>) -> Vec<Report> {
     let middle = seeds.start + (seeds.end - seeds.start) / 2;
     let half = |seeds: Range<u64>| seeds.map(|seed| run(seed, false)).collect::<Result<Vec<_>, _>>();
@@ -18,7 +18,7 @@ fn run_all(seeds: Range<u64>) -> Vec<Report> {
 }
 
 #[test]
-fn promises_are_kept_in_a_few_hundred_schedules() {
+fn invariants_hold_in_a_few_hundred_schedules() {
     let mut hits = Hits::default();
     run_all(0..300).iter().for_each(|report| hits.add(&report.hits));
     // These seeds include only a few drills of each kind, which do not reach every variant.
@@ -26,7 +26,7 @@ fn promises_are_kept_in_a_few_hundred_schedules() {
         hits.add(&run_drill(number, false).unwrap_or_else(|violation| panic!("{violation}")).hits);
     }
     println!("{hits:?}");
-    // The rarest need more schedules than these.
+    // The rarest classes need more schedules than this test runs.
     let rare = [
         "start failed",
         "turn by an old clock",
@@ -55,9 +55,9 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(traces.len(), 100, "different seeds give different traces");
 }
 
-/// Listening changes nothing but that a violation tells more.
+/// Tracing only adds the readable trace to the result.
 #[test]
-fn who_listens_changes_nothing() {
+fn tracing_does_not_change_a_schedule() {
     for seed in 0..5 {
         let (deaf, listening) = (run(seed, false), run(seed, true));
         let (deaf, listening) = (deaf.expect("kept"), listening.expect("kept"));

@@ -1,4 +1,4 @@
-//! Exports. The pieces must add up to exactly the group's state at the position that the export reports.
+//! Exports. The chunks must add up to exactly the group's state at the position that the export reports.
 
 use super::{Caller, Polled, any_replica, poll};
 use crate::rng::Rng;
@@ -17,7 +17,7 @@ struct Export {
     node: usize,
     /// If the replica led when the export was requested: its term, and the highest index that was acknowledged by then.
     led: Option<(Term, LogIndex)>,
-    /// The position that the first piece reported.
+    /// The position that the first chunk reported.
     position: Option<LogPosition>,
     bytes: Vec<u8>,
     receiver: oneshot::Receiver<Result<Exported, SnapshotError>>,

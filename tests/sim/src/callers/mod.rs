@@ -19,7 +19,7 @@ use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use std::time::Duration;
 
-/// How many of a hundred seeds have a given caller.
+/// The percentage of seeds that have a given caller.
 const PRESENCE_PERCENT: u64 = 20;
 
 trait Caller {

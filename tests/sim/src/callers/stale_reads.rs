@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Reads that may be pending at a time.
 const PENDING_MAX: usize = 4;
 
-/// Reads from one replica for a while, so that the replica answers from what it knows about its own age.
+/// Reads from one replica for a while, so that the replica serves reads based on its own staleness estimate.
 #[derive(Default)]
 pub(super) struct StaleReader {
     target: Option<(GroupId, usize)>,

@@ -318,7 +318,7 @@ impl Drill {
         if self.world.nodes[node].core.is_some() { Ok(()) } else { self.world.start(node) }
     }
 
-    /// Cuts a node off from all others, until the world is mended.
+    /// Cuts a node off from all others, until the network is healed.
     pub(super) fn isolate(&mut self, node: usize) {
         self.world.tell(|_| format!("node {} is cut off", node + 1));
         for other in (0..self.world.nodes.len()).filter(|other| *other != node) {

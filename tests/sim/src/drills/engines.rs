@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The engine of one replica hangs. The group must move to another leader and stay there, and health must name the replica.
 pub(super) const ONE_STALLS: Scenario = Scenario { name: "one engine stalls", prepare, run: one_stalls };
 
-/// All engines hang. Leadership must not circle.
+/// All engines hang. The leadership must not keep rotating.
 pub(super) const ALL_STALL: Scenario = Scenario { name: "all engines stall", prepare, run: all_stall };
 
 /// The engine of a new learner hangs. The learner must not get a vote until it has recovered.
@@ -50,7 +50,7 @@ fn one_stalls(drill: &mut Drill) -> Result<(), String> {
     drill.expect_problem(&[victim], GroupProblem::EngineStalled, HANDOVER)?;
     drill.expect_problem(&others(victim), GroupProblem::ReplicaStalled(node_id(victim)), HANDOVER)?;
 
-    // Neither request can succeed, but both must be answered.
+    // Neither request can succeed, but both must get a response.
     let (current, to) = (drill.leader(GROUP)?, node_id(victim));
     let transfer = drill.send(current, |reply| Mail::TransferLeadership { group: GROUP, to, reply });
     let cores = drill.world.nodes[victim].core.as_ref().ok_or("the node is down")?;

@@ -64,7 +64,7 @@ fn initial_state(operation: u64) -> Backup {
     Backup { position: LogPosition { index: LogIndex(1), term: Term(1) }, bytes: state.encode(0).into() }
 }
 
-/// Waits until each replica either serves reads or is reported as failed. Returns those that serve.
+/// Waits until each replica either serves reads or is reported as failed. Returns the nodes that serve reads.
 fn serving_replicas(drill: &mut Drill) -> Result<Vec<usize>, String> {
     drill.retry("each replica serves reads or is reported as failed", PATIENCE, |drill| {
         let mut serving = Vec::new();

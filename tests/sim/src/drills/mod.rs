@@ -1,4 +1,4 @@
-//! Drills: scripted scenarios with random parameters, each in a small world of its own.
+//! Drills: scripted scenarios with random parameters, each in a separate small world.
 //!
 //! A storm can only assert what holds under any combination of faults. A drill creates one specific situation, such as the
 //! permanent loss of a majority, and so it can assert a deadline, a limit or a particular health report. Random transient

@@ -6,7 +6,7 @@ use crate::callers::shutdowns::Shutdown;
 use crate::node::PROPOSAL_TIMEOUT;
 use std::time::Duration;
 
-/// Each node shuts down with writes in flight and must answer all of them. The group serves at every stage.
+/// Each node shuts down with writes in flight and must respond to all of them. The group serves at every stage.
 pub(super) const ROLLING: Scenario =
     Scenario { name: "rolling upgrade", prepare: |shape, _| shape.old_nodes = NODES.to_vec(), run: rolling };
 
