@@ -182,8 +182,8 @@ impl Raft {
         let first = self.applied.next();
         let pages = &self.rare.as_ref()?.pages;
         let entries = held(pages, Purpose::Apply, self.log.generation(), first)?;
-        self.applied = prefix(entries.iter(), first, bytes_max).0;
-        assert!(self.applied <= last, "fetched entries end at or before the last applicable index");
+        // An apply limit may end within the fetched entries.
+        self.applied = prefix(entries.iter(), first, bytes_max).0.min(last);
         Some((&entries[..(self.applied.0 + 1 - first.0) as usize], &[]))
     }
 

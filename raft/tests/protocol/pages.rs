@@ -50,6 +50,17 @@ fn fetched_entries_are_applied_and_then_freed() {
     assert_eq!((raft.poll_fetch(), raft.log_bytes()), (None, 0));
 }
 
+#[test]
+fn fetched_entries_are_applied_only_up_to_the_apply_limit() {
+    let (mut raft, fetch) = follower();
+    raft.handle_fetched(fetch, entries(&[(1, 1), (2, 1), (3, 2)]));
+    raft.limit_apply(Some(LogIndex(2)));
+    assert_eq!(applied(&mut raft, usize::MAX), [1, 2]);
+    assert_eq!(raft.poll_committed(usize::MAX), None);
+    raft.limit_apply(None);
+    assert_eq!(applied(&mut raft, usize::MAX), [3]);
+}
+
 /// The first entry of a term needs no disk read, unless it is a configuration.
 #[test]
 fn first_entry_of_a_term_needs_no_disk_read() {
