@@ -36,11 +36,12 @@ impl NodeCores {
         self.cores.iter().find_map(|core| core.replica(group))
     }
 
-    /// Returns a group that both the first core and another core host, which is a bug.
+    /// Returns a group that two cores host, which is a bug.
     pub(crate) fn twice(&self) -> Option<GroupId> {
-        let (first, others) = self.cores.split_first()?;
-        let twice = first.replicas().find(|raft| others.iter().any(|core| core.replica(raft.group()).is_some()));
-        twice.map(Raft::group)
+        (1..self.cores.len()).find_map(|split| {
+            let hosted_later = |group: &GroupId| self.cores[split..].iter().any(|core| core.replica(*group).is_some());
+            self.cores[split - 1].replicas().map(Raft::group).find(hosted_later)
+        })
     }
 
     /// The sum of the counters of all cores.
