@@ -122,7 +122,7 @@ pub(crate) enum OptionError {
     NoBeaconCertificates,
     #[error("alternate_{0}_file contains a password, but {0} is not set: set {0}_file")]
     OnlyAlternate(&'static str),
-    #[error("admin_password must differ from password, because every application has the latter")]
+    #[error("admin_password must differ from password, because all applications know the client password")]
     SharedPassword,
     #[error("the new settings have no {0}; to turn authentication off, restart the node")]
     PasswordRemoved(&'static str),
@@ -137,7 +137,7 @@ pub(crate) enum OptionError {
     #[error("node is missing: set it to this node's id in peers")]
     NoNode,
     #[error(
-        "{setting}: this value conflicts with the beacon's settings, in which this is node {own} of {all}; make the \
+        "{setting}: this value conflicts with the beacon's settings (this node: {own}; all nodes: {all}); make the \
          settings agree, or remove one of them"
     )]
     Contradiction { setting: &'static str, own: NodeId, all: String },

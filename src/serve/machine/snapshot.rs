@@ -192,7 +192,7 @@ impl Writing {
         let (kind, number) = (head.get_u16_le(), head.get_u64_le());
         if kind == END {
             if head.get_u64_le() != self.records {
-                return Err(damaged("it names another number of keys than it has"));
+                return Err(damaged("the record count in its end marker is wrong"));
             }
             self.rest.advance(HEAD_BYTES);
             keys.now = number;
@@ -205,14 +205,15 @@ impl Writing {
         let (name, value) = (&bytes[..name], keep(&[&bytes[name..]]));
         let bucket = usize::from(kind & !HASH);
         if kind == FIELD {
-            let (bucket, key) = self.hash.as_ref().ok_or_else(|| damaged("a field belongs to no hash"))?;
+            let (bucket, key) =
+                self.hash.as_ref().ok_or_else(|| damaged("a field record does not follow a hash record"))?;
             keys.replace_field(*bucket, key, name, Some(Field { value, rank: number }));
         } else if bucket <= WATCHES {
             self.hash = (kind & HASH != 0).then(|| (bucket, name.into()));
             let value = if self.hash.is_some() { Value::Hash(Arc::default()) } else { Value::String(value) };
             keys.replace(bucket, name, Some(Kept { value, expires: number }));
         } else {
-            return Err(damaged("it names a bucket too many"));
+            return Err(damaged("a bucket number is out of range"));
         }
         self.rest.advance(end);
         self.records += 1;
@@ -221,7 +222,7 @@ impl Writing {
 
     pub(super) fn into_machine(self) -> Result<Machine> {
         if !matches!(self.stage, Stage::Ended) {
-            return Err(damaged("its end is missing"));
+            return Err(damaged("its end marker is missing"));
         }
         self.machine.notify(|clock| clock.handle_applied(&self.machine.keys, None));
         Ok(self.machine)
@@ -233,13 +234,13 @@ impl SnapshotSink for Writing {
         self.rest.extend_from_slice(piece);
         if matches!(self.stage, Stage::Begin) && !self.rest.is_empty() {
             if !matches!(self.rest.get_u8(), VERSION_OF_STRINGS | VERSION) {
-                return Err(damaged("it is of a later version: upgrade this node"));
+                return Err(damaged("it was written by a newer version: upgrade this node"));
             }
             self.stage = Stage::Keys;
         }
         while matches!(self.stage, Stage::Keys) && self.take()? {}
         match self.stage {
-            Stage::Ended if !self.rest.is_empty() => Err(damaged("something stands behind its end")),
+            Stage::Ended if !self.rest.is_empty() => Err(damaged("it has data after its end marker")),
             _ => Ok(()),
         }
     }
@@ -250,5 +251,5 @@ impl SnapshotSink for Writing {
 }
 
 fn damaged(what: &str) -> Error {
-    Error::new(ErrorKind::InvalidData, format!("the snapshot of a group's keys can't be read: {what}"))
+    Error::new(ErrorKind::InvalidData, format!("cannot read the snapshot of a group's keys: {what}"))
 }

@@ -80,10 +80,10 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     });
     let (member, id) = claims.min()?;
     Some(format!(
-        "the cluster at {member} lists this node's address as its node {id}, but that node had a different data_dir or \
-         cluster.json. Restore the original data directory, or start with an empty directory and --join {member}, then \
-         run `raftyard cluster replace {id}`. If this node should not belong to that cluster, remove node {id} from \
-         that cluster"
+        "the cluster at {member} lists this node's address as its node {id}, but this node's data_dir or cluster.json \
+         is not the one that node {id} used. Restore the original data directory, or start with an empty directory \
+         and --join {member}, then run `raftyard cluster replace {id}`. If this node should not belong to that \
+         cluster, remove node {id} from that cluster"
     ))
 }
 
@@ -139,8 +139,8 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         if let Some(member) = report.called_by.as_ref().filter(|_| first == knowledge.own.node) {
             let member = &member.clients;
             return Err(format!(
-                "the node at {member} belongs to an existing cluster and has contacted node {id}; a new cluster will \
-                 not be bootstrapped. If the existing cluster is permanently gone, restart node {id}"
+                "the node at {member} belongs to an existing cluster and has contacted node {id}, so this node will \
+                 not bootstrap a new cluster. If the existing cluster is permanently gone, restart node {id}"
             ));
         }
         nodes.insert(id, report.identity.record());

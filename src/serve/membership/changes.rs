@@ -29,9 +29,9 @@ pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Res
                 None => Ok(()),
             }
         }
-        Change::CancelRemoval { node, .. } if knowledge.is_superseded(*node) => {
-            Err(Failure::Refused(format!("node {node} cannot stay, because its replacement has taken its address")))
-        }
+        Change::CancelRemoval { node, .. } if knowledge.is_superseded(*node) => Err(Failure::Refused(format!(
+            "cannot cancel the removal of node {node}: its replacement already uses its address"
+        ))),
         Change::CancelRemoval { .. } => Ok(()),
         _ => match knowledge.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),

@@ -127,8 +127,8 @@ impl Failure {
 
     pub(in crate::serve) fn starting(node: Id) -> Failure {
         Failure::Later(format!(
-            "node {node} is starting and still has its data: wait until it is up. To give up the node, stop it and \
-             wait {} seconds",
+            "node {node} is starting and still has its data: wait until it is up. To treat the node as lost, stop it \
+             and wait {} seconds",
             STARTING_MEMORY.as_secs()
         ))
     }

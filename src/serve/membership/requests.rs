@@ -19,8 +19,8 @@ impl Membership {
     pub(in crate::serve) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
             return Reply::error(
-                "REFUSED this node does not support the request: use the `raftyard cluster` command of the node's \
-                 version",
+                "REFUSED this node does not support the request: run `raftyard cluster` from the same release as the \
+                 node",
             );
         };
         let this = Arc::clone(self);

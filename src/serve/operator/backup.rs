@@ -23,7 +23,8 @@ pub(crate) struct BackupArgs {
     #[arg(value_name = "DIR")]
     to: PathBuf,
     /// Read the data directory of a stopped node instead of a running cluster. Use this if the groups have lost their
-    /// majority. Repeat the flag for each surviving node. DIR needs room for a temporary copy of the data directory.
+    /// majority. Repeat the flag for each surviving node. DIR needs enough free space for a temporary copy of the data
+    /// directory.
     #[arg(long, value_name = "DATA_DIR", conflicts_with = "target")]
     data_dir: Vec<PathBuf>,
     #[command(flatten)]

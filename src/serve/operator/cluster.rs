@@ -59,7 +59,7 @@ enum Action {
         /// The new number of replicas per group.
         #[arg(long, value_parser = copies())]
         replicas: Option<usize>,
-        /// Cancel a removal or replacement that has not finished, so that the node stays and gets its share again.
+        /// Cancel a removal or replacement that has not finished, and move a share of the groups back to the node.
         #[arg(long, alias = "undo")]
         cancel: bool,
     },

@@ -132,7 +132,8 @@ fn revive(
         }
     }
     Err(OperatorError::Refused(
-        "cannot recreate a group, because every surviving node has lost log records in the past: restore a backup"
+        "cannot recreate a group, because a node that has ever lost log records may not create groups, and every \
+         surviving node has lost some: restore a backup"
             .into(),
     ))
 }
@@ -148,8 +149,8 @@ fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
     for (has_copy, fate) in [
         (
             true,
-            "will continue from their most up-to-date surviving replica. Acknowledged writes that this replica lacks \
-             will be lost",
+            "will continue from their most up-to-date surviving replica. Acknowledged writes that are missing from \
+             that replica will be lost",
         ),
         (false, "have no surviving replica and will start empty. All their keys will be lost"),
     ] {

@@ -71,7 +71,9 @@ impl<R: BufRead> Read for Gunzip<R> {
 
 /// The cause is left out, because the `tar` crate quotes arbitrary bytes of the file in it.
 fn damaged_archive(_: io::Error) -> OperatorError {
-    OperatorError::Damaged("the tar archive (unpack it first if its compression is not gzip)".to_owned())
+    OperatorError::Damaged(
+        "the tar archive (only gzip is supported; unpack other compression formats first)".to_owned(),
+    )
 }
 
 pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {

@@ -72,8 +72,8 @@ pub(super) fn troubles(status: &ClusterStatus) -> Vec<String> {
     let copies = status.lacks_nodes().then(|| {
         let (nodes, replicas) = (status.nodes.len(), status.replicas);
         format!(
-            "each group has only {nodes} of its {replicas} replicas: add nodes, or accept this with `raftyard cluster \
-             rebalance --replicas {nodes}`"
+            "each group has only {nodes} of its {replicas} replicas: add nodes, or lower the number of replicas with \
+             `raftyard cluster rebalance --replicas {nodes}`"
         )
     });
     groups.chain(nodes).chain(copies).collect()

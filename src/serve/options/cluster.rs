@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(found(members, &["--peers", "1=a:1,2=b:1"]), Ok("2 of 2 listed".to_owned()), "a list wins");
         assert_eq!(found(members, &["--node", "2"]), found(members, &[]));
         for flags in [["--peers", "1=a:1"], ["--node", "1"]] {
-            assert!(found(members, &flags).expect_err("a second cluster").contains("this is node 2 of 1, 2"));
+            assert!(found(members, &flags).expect_err("a second cluster").contains("node: 2; all nodes: 1, 2"));
         }
         let further: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-1"), ("CLUSTER", "0=app-0.app:19877")];
         assert!(found(further, &["--join", "app-0.app"]).expect("valid").starts_with("joins at app-1"));

@@ -266,7 +266,7 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "pin",
         "BOOL",
-        "Pin each core to a dedicated CPU. Use this only if the node has the host to itself [default: false]",
+        "Pin each core to a dedicated CPU. Use this only on a host that is dedicated to this node [default: false]",
         |o, v| {
             o.node.pin = boolean(v)?;
             Ok(())
@@ -299,8 +299,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "maxmemory",
         "SIZE",
-        "Reject writes that add data when the keys use this much memory, such as 4gb. A percentage refers to the memory \
-         of the host or container, and 0 disables the limit [default: 50%]",
+        "Reject writes that add data when the memory used by keys reaches this limit, such as 4gb. A percentage \
+         refers to the memory of the host or container, and 0 disables the limit [default: 50%]",
         |o, v| {
             o.maxmemory = v.parse()?;
             Ok(())
@@ -335,8 +335,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "client-timeout-ms",
         "MS",
-        "Disconnect a client that stalls this long while it authenticates, sends a request or reads a reply \
-         [default: 30000]",
+        "Disconnect a client that stalls for this many milliseconds while authenticating, sending a request or \
+         reading a reply [default: 30000]",
         |o, v| {
             o.limits.client_timeout = milliseconds(v)?;
             Ok(())

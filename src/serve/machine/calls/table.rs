@@ -134,8 +134,8 @@ const GENERIC: &[Spec] = &[
     grow("copy", -3, Run(keys::copy), "Copies a key").on_two_keys(),
     write("expire", -3, Expire(Unit::Ex), "Sets a key's TTL in seconds"),
     write("pexpire", -3, Expire(Unit::Px), "Sets a key's TTL in milliseconds"),
-    write("expireat", -3, Expire(Unit::ExAt), "Lets a key expire at a Unix time in seconds"),
-    write("pexpireat", -3, Expire(Unit::PxAt), "Lets a key expire at a Unix time in milliseconds"),
+    write("expireat", -3, Expire(Unit::ExAt), "Sets a key's expiry as Unix seconds"),
+    write("pexpireat", -3, Expire(Unit::PxAt), "Sets a key's expiry as Unix milliseconds"),
     write("persist", 2, With(Operation::Expire, NEVER), "Removes a key's TTL"),
     read("ttl", 2, With(Operation::Remaining, 1000), "Returns a key's TTL in seconds"),
     read("pttl", 2, With(Operation::Remaining, 1), "Returns a key's TTL in milliseconds"),
@@ -183,7 +183,7 @@ const TRANSACTIONS: &[Spec] = &[
 const CONNECTION: &[Spec] = &[
     keyless("ping", -1, Run(ping), "Returns PONG"),
     keyless("echo", 2, Run(ping), "Returns its argument"),
-    keyless("select", 2, Run(select), "Chooses database 0, the only one"),
+    keyless("select", 2, Run(select), "Selects a database; only database 0 exists"),
     keyless("hello", -1, Node(Topic::Hello), "Chooses the protocol"),
     keyless("auth", -2, Node(Topic::Auth), "Authenticates the connection"),
     keyless("client", -2, Node(Topic::Client), "Names, lists and closes connections"),
@@ -195,7 +195,7 @@ const CLUSTER: &[Spec] = &[
     keyless("cluster", -2, Node(Topic::Cluster), "Describes nodes and slots"),
     keyless("readonly", 1, Client(Control::ReadsAnywhere(true)), "Allows reads from replicas"),
     keyless("readwrite", 1, Client(Control::ReadsAnywhere(false)), "Sends reads to leaders again"),
-    keyless("asking", 1, Client(Control::Asking), "Does nothing: no reply is ever ASK"),
+    keyless("asking", 1, Client(Control::Asking), "Has no effect: the server never replies with ASK"),
     keyless("raftyard", -2, Node(Topic::Raftyard), "Internal command that manages the cluster"),
 ];
 
