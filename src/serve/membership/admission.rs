@@ -1,8 +1,8 @@
-//! Decides what a node with an empty directory may do.
+//! Decides what a node with an empty data directory may do.
 //!
-//! It takes an id only if a topology gives that id to this very directory, so an emptied node never votes as the one that
-//! it was. A topology is founded by the lowest of the listed nodes, when all of them have said that they are empty: as long as
-//! one might remember a cluster, there is no new one.
+//! The node takes an id only if a topology assigns that id to this exact directory, so a wiped node never votes under
+//! its former id. The listed node with the lowest id bootstraps the cluster, but only after all listed nodes have
+//! reported that they are empty. No new cluster is created while any of them might still belong to an existing cluster.
 
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Founding, Identity};
@@ -14,12 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long founders wait for a call from a node that is not in their list.
+/// How long the initial members wait before bootstrapping, in case a node that is not in their list contacts them.
 const CALL_WAIT: Duration = Duration::from_millis(500);
 
 pub(super) enum Admission {
     Member(Id, Arc<Topology>),
-    /// A listed node is of level 1, and can't be asked. Its handshake tells whether it knows this id by another directory.
+    /// A listed node is at feature level 1 and cannot send a report. Its replication handshake shows whether it
+    /// associates this id with a different data directory.
     ByHandshake,
     Wait(String),
 }
@@ -28,7 +29,7 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
     let own = &knowledge.own.identity;
     let topologies = || knowledge.heard.values().flatten().filter_map(|report| report.topology.as_ref());
     if let Some((id, topology)) = topologies().find_map(|topology| Some((given_id(knowledge, topology)?, topology))) {
-        // A coordinator of an earlier version adds a node whatever its number of groups.
+        // A coordinator of an earlier version does not check the number of groups of a node that it adds.
         return own
             .check_groups(topology)
             .map_or_else(Admission::Wait, |()| Admission::Member(id, Arc::clone(topology)));
@@ -63,7 +64,7 @@ fn given_id(knowledge: &Knowledge, topology: &Topology) -> Option<Id> {
     topology.id_of_disk(own.disk).or(own.asked.filter(was_founder))
 }
 
-/// Why a node must not serve although it has a topology.
+/// Returns the reason why a node must not serve even though it has a topology.
 pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     if knowledge.is_outdated {
         return Some(format!(
@@ -72,7 +73,8 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
             knowledge.own.node
         ));
     }
-    // It asked nobody for this topology, and learns only afterwards that a cluster has a member at its address.
+    // The node created this topology without consulting other nodes. It can therefore learn only later that an existing
+    // cluster has a member at its address.
     let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone() || own.epoch == 0)?;
     let claims = knowledge.heard.values().flatten().filter_map(|report| {
         let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;

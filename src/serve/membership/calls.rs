@@ -1,7 +1,7 @@
-//! Remembers which members have recently asked this node for its report.
+//! Tracks which members have recently called this node, that is, requested its report.
 //!
-//! A restarting node keeps its client port closed while it reads its logs, so no other node can ask it anything. It
-//! sends its own requests from its first moment, however. These calls are what distinguishes it from a lost node.
+//! A restarting node keeps its client port closed while it reads its logs, so other nodes cannot query it. However, it
+//! sends requests as soon as it starts. These calls distinguish a restarting node from a lost node.
 
 use super::topology::Id;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// How long a node counts as starting after its last call. Reading large logs can starve the thread that calls.
 pub(super) const STARTING_MEMORY: Duration = Duration::from_secs(10);
-/// The same for a node of an earlier version, whose calls do not say whether it is starting.
+/// The corresponding time for a node of an earlier version, whose calls do not specify whether it is starting.
 const UNKNOWN_MEMORY: Duration = Duration::from_secs(3);
 
 /// The last call of each member that has not replied since.
@@ -23,7 +23,7 @@ struct Call {
 }
 
 impl Calls {
-    /// Records a call from a member. `starting` is what the member says of itself, and `replies` is whether this
+    /// Records a call from a member. `starting` is the state that the member reports, and `replies` is whether this
     /// node's last request to the member succeeded.
     pub(super) fn handle_call(&mut self, node: Id, starting: Option<bool>, replies: bool, now: Instant) {
         self.0.retain(|id, call| *id != node && now < call.expires);

@@ -9,7 +9,7 @@ use std::time::Instant;
 /// Changes a topology, or returns the reason why it cannot.
 pub(super) type Edit = Box<dyn FnOnce(&mut Topology) -> Result<(), String> + Send>;
 
-/// Rejects a change that could not be completed, or that would give up a node that is about to return.
+/// Rejects a change that could not be completed, or that would treat a returning node as lost.
 pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Result<(), Failure> {
     let going = match change {
         Change::Replace { node, .. } | Change::Remove { node, .. } => std::slice::from_ref(node),
@@ -100,7 +100,7 @@ fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option
     Ok(Box::new(move |next| next.add(identity.asked, identity.record(), replaces)))
 }
 
-/// Describes what would change between two topologies. The counts leave out the group of the topology.
+/// Describes what would change between two topologies. The counts leave out the topology group.
 pub(super) fn preview(knowledge: &Knowledge, before: &Topology, after: &Topology) -> Preview {
     let [old, new] = [before, after].map(|topology| &topology.placement[..topology.own_place()]);
     let node = |(&id, record): (&Id, &NodeRecord)| NodePreview {
@@ -122,7 +122,7 @@ pub(super) fn preview(knowledge: &Knowledge, before: &Topology, after: &Topology
     }
 }
 
-/// The topology with what the nodes say of themselves now, and without those that have left.
+/// Returns the topology, updated with the nodes' latest reports and without the nodes that have finished leaving.
 pub(super) fn updated(knowledge: &Knowledge, current: &Topology) -> Topology {
     let (mut next, leads) = (current.clone(), knowledge.leads());
     for (id, node) in &mut next.nodes {

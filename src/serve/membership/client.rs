@@ -54,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 type Connection = BufStream<Box<dyn Stream>>;
 
-/// A client of one node. It connects when it needs to.
+/// A client of one node. It connects on demand.
 pub(in crate::serve) struct Client {
     pub(in crate::serve) address: Address,
     access: Access,

@@ -1,7 +1,8 @@
-//! Changes the topology, on the node that leads its group.
+//! Changes the topology. The coordinator runs on the leader of the topology group.
 //!
-//! That group has the state machine of all others, so a node of level 1 can hold it. Each epoch is a key that is set once:
-//! of two changes to the same epoch one fails, and is made again on top of the other.
+//! That group uses the same state machine as all other groups, so a node at feature level 1 can host it. Each epoch is
+//! stored in a key that can be set only once. If two changes compete for an epoch, one fails and is retried on top of
+//! the other.
 
 use super::changes::{self, updated};
 use super::client::{Access, Client};
@@ -25,13 +26,13 @@ pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Reply, Failure
 }
 
 impl Membership {
-    /// Records what the nodes say of themselves, and removes those that have left.
+    /// Records the nodes' latest reports in the topology, and removes the nodes that have finished leaving.
     pub(super) async fn coordinate(&self) {
         let mut has_written = false;
         loop {
             tokio::time::sleep(INTERVAL).await;
             let Ok((group, current)) = self.latest().await else { continue };
-            // The first epoch was made before there was a group.
+            // The first epoch was created before the topology group existed.
             if current.epoch > 0 && !has_written {
                 has_written = set_once(&group, &current).await.is_ok();
             }
@@ -42,7 +43,7 @@ impl Membership {
         }
     }
 
-    /// Makes an operator's change. Returns the epoch that has it.
+    /// Makes an operator's change. Returns the epoch that contains the change.
     pub(super) async fn change(&self, change: Change) -> Result<u64, Failure> {
         let (group, current, next) = self.prepare(&change).await?;
         let epoch = self.commit(&group, &current, next).await?;
@@ -56,7 +57,7 @@ impl Membership {
         Ok(changes::preview(&self.knowledge(), &current, &next))
     }
 
-    /// Returns the group of the topology, its last epoch, and the topology with the change.
+    /// Returns the topology group, its latest epoch, and the topology with the change applied.
     async fn prepare(&self, change: &Change) -> Result<(GroupHandle, Arc<Topology>, Topology), Failure> {
         self.running()?;
         changes::check(&self.knowledge(), change, Instant::now())?;
@@ -76,7 +77,7 @@ impl Membership {
             _ => None,
         };
         let edit = changes::edit(&self.knowledge(), &next, change.clone(), joining).map_err(Failure::Refused)?;
-        // Placing thousands of groups takes seconds, in which reports must be answered.
+        // Placing thousands of groups takes seconds, and the node must keep serving report requests during that time.
         let next = blocking(move || edit(&mut next).map(|()| next)).await.map_err(Failure::Refused)?;
         Ok((group, current, next))
     }
@@ -108,7 +109,7 @@ impl Membership {
         Ok(report)
     }
 
-    /// A group that this node leads.
+    /// Returns the handle of a group, or fails if this node does not lead the group.
     pub(super) fn led(&self, place: usize) -> Result<GroupHandle, Failure> {
         let group = self.group(place)?;
         let knowledge = self.knowledge();
@@ -120,7 +121,7 @@ impl Membership {
         }
     }
 
-    /// The group of the topology, and its last epoch.
+    /// Returns the topology group and its latest epoch.
     async fn latest(&self) -> Result<(GroupHandle, Arc<Topology>), Failure> {
         let mut topology = self.running()?.1;
         let group = self.led(topology.own_place())?;
@@ -147,7 +148,7 @@ impl Membership {
     }
 }
 
-/// Returns whether that epoch was free.
+/// Stores a topology under its epoch. Returns false if that epoch already exists.
 async fn set_once(group: &GroupHandle, topology: &Topology) -> Result<bool, Failure> {
     let (key, json) = (topology.epoch.to_string(), serde_json::to_vec(topology).expect("plain data"));
     let command = encode(Operation::SetNew, 0, 0, [key.as_bytes(), &json].into_iter());

@@ -1,5 +1,6 @@
-//! `cluster.json` in the data directory: who the node is, and the newest topology that it knows. It needs both before it
-//! can open its groups. The first line is the record, the second its CRC32C.
+//! The file `cluster.json` in the data directory, which holds the node's identity and the newest topology that it
+//! knows. The node needs both before it can open its groups. The first line is the record, and the second line is its
+//! CRC32C.
 
 use super::random;
 use super::topology::{Id, Topology};
@@ -27,12 +28,12 @@ pub(super) struct Record {
     /// just before this node restarted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) earlier_disks: Vec<u64>,
-    /// Zero while it has none.
+    /// The node's id, or zero if it has no id yet.
     pub(super) node: Id,
-    /// The id in its settings when it was given `node`.
+    /// The id that the node's settings specified when the cluster assigned `node`.
     pub(super) asked: Option<Id>,
     pub(super) topology: Option<Arc<Topology>>,
-    /// Whether the node has logs, and has created the groups of which it is a founder.
+    /// Whether the node has logs and has created the groups of which it is an initial member.
     pub(super) created: bool,
     /// See [`marks`](super::marks).
     #[serde(default)]
@@ -63,10 +64,12 @@ impl DataDir {
         }
     }
 
-    /// The record, and whether the logs were made without one. An empty directory is given a new one.
+    /// Returns the record, and whether the directory has logs that were written without a record. Creates a new record
+    /// for an empty directory.
     pub(super) fn load(&self) -> Result<(Record, bool), ServeError> {
         let (found, has_logs) = (self.read()?, DataDir::has_logs(&self.path));
-        // A member that has lost its logs has lost its votes. A lone one that never got so far is bound to nothing.
+        // A member that has lost its logs has also lost its votes, so its record is discarded. So is the record of a
+        // single node that never created logs, because that node has no obligations yet.
         let is_lone = |record: &Record| record.topology.as_ref().is_some_and(|topology| topology.nodes.len() == 1);
         let earlier_disks = match found.filter(|record| has_logs || !(record.created || is_lone(record))) {
             Some(record) if has_logs || record.topology.is_some() => return Ok((record, false)),
@@ -105,7 +108,8 @@ impl DataDir {
     }
 }
 
-/// The files of the library's node. The directory of a log may be a mount point, so it doesn't count by itself.
+/// Lists the files that the library's node has written. A log directory may be a mount point, so an empty one is
+/// ignored.
 fn log_files(path: &Path) -> Vec<PathBuf> {
     let entries = |path: &Path| fs::read_dir(path).into_iter().flatten().flatten();
     let logs = entries(path).filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"wal-"));

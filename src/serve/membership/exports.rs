@@ -1,4 +1,4 @@
-//! Copies of groups that a backup is reading. Each is a file without a name in the data directory.
+//! Exports of groups that a backup is reading. Each export is an unlinked file in the data directory.
 
 use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 const EXPORTS_MAX: usize = 16;
-/// A copy that nobody reads for this long is dropped.
+/// An export is dropped if it is not read for this long.
 const IDLE_MAX: Duration = Duration::from_secs(120);
 const PIECE_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Exports {
-    /// Where copies have a name while they are written.
+    /// The directory that holds exports while they are written, before they are unlinked.
     directory: PathBuf,
     open: Mutex<BTreeMap<u64, Export>>,
 }
@@ -33,7 +33,7 @@ struct Export {
 }
 
 impl Exports {
-    /// Deletes what a process that was killed has left.
+    /// Deletes any files that a killed process has left behind.
     pub(super) fn new(data_dir: &Path) -> Exports {
         let directory = data_dir.join("exports.tmp");
         drop(fs::remove_dir_all(&directory));
@@ -44,7 +44,7 @@ impl Exports {
         lock(&self.open).retain(|_, export| export.used.elapsed() < IDLE_MAX);
     }
 
-    /// The next piece. The last one ends the export.
+    /// Returns the next chunk. Reading the last chunk closes the export.
     pub(super) async fn read(&self, number: u64, offset: u64) -> Result<Vec<u8>, Failure> {
         let export = lock(&self.open)
             .remove(&number)
@@ -59,7 +59,7 @@ impl Exports {
 }
 
 impl Membership {
-    /// Copies a group with all that was acknowledged before this call.
+    /// Exports a group, including every write that was acknowledged before this call.
     pub(super) async fn export(&self, place: usize) -> Result<Exported, Failure> {
         let group = self.led(place).map_err(|failure| match (failure, self.knowledge().not_upgraded()) {
             (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
@@ -68,7 +68,7 @@ impl Membership {
         if lock(&self.exports.open).len() >= EXPORTS_MAX {
             return Err(Failure::Later(format!("{EXPORTS_MAX} backups are already in progress")));
         }
-        // A leader that was deposed without knowing it can't answer a read.
+        // This read fails on a leader that has been deposed without noticing.
         coordinator::get(&group, "").await?;
         let export = random();
         let path = self.exports.directory.join(export.to_string());

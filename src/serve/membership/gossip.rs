@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// A node that takes longer for its report has none.
+/// The timeout for a report request.
 const REPORT_MAX: Duration = Duration::from_secs(2);
 const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
-/// The pause between two reports grows by this with each node.
+/// Each node in the cluster adds this much to the interval between report requests.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 
 impl Membership {
-    /// Keeps a task for each address that is to be asked, for as long as the process runs.
+    /// Runs one polling task for each peer address, until the process exits.
     pub(in crate::serve) async fn gossip(self: Arc<Self>) {
         let mut tasks: HashMap<Address, JoinHandle<()>> = HashMap::new();
         loop {
@@ -52,7 +52,7 @@ impl Membership {
             last = answer.as_ref().ok().cloned();
             self.knowledge().hear(address.clone(), answer);
             self.knowledge().asked_at.insert(address.clone(), asked_at);
-            // The node must accept a new member by the time that it reports the epoch.
+            // This node must accept connections from a new member before it reports the epoch that adds the member.
             if self.topology().is_some_and(|topology| topology.epoch != self.view().epoch) {
                 self.publish();
             }
@@ -73,7 +73,8 @@ impl Membership {
         }
     }
 
-    /// Waits until no report is from before this call, so that what one node has told an operator, all others tell, too.
+    /// Waits until every report is newer than this call. A state that one node has shown to an operator is then also
+    /// shown by all other nodes.
     pub(super) async fn wait_for_reports(&self) {
         let began = Instant::now();
         let has_older = || {

@@ -1,4 +1,4 @@
-//! What a node has seen of its own groups and heard from the others, and what follows from it.
+//! A node's observations of its own groups, the reports of its peers, and the conclusions that it draws from both.
 
 use super::calls::Calls;
 use super::data_dir::Record;
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A member lags if it lacks what was committed up to this long ago.
+/// A member is lagging if it lacks entries that were committed up to this long ago.
 const LAG: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -23,28 +23,29 @@ pub(super) struct Knowledge {
     /// See [`Record::created`].
     pub(super) created: bool,
     pub(super) marks: Marks,
-    /// Whether the marks have shown that the directory is an older copy. It then takes no later topology but its removal.
+    /// Whether the marks have shown that the data directory is an outdated copy. If so, the node adopts no newer
+    /// topology, except a topology that removes it.
     pub(super) is_outdated: bool,
     /// This node's replicas, by the index of their group.
     pub(super) local: BTreeMap<usize, GroupStatus>,
-    /// The last answer from each address that is asked.
+    /// The last response from each polled address.
     pub(super) heard: HashMap<Address, Result<Report, Failure>>,
-    /// When each of these answers was asked for.
+    /// When the request for each of these responses was sent.
     pub(super) asked_at: HashMap<Address, Instant>,
-    /// Where the members are, or the founders while there are none.
+    /// The addresses of the members, or of the initial members before the cluster exists.
     pub(super) addresses: BTreeMap<Id, Ports>,
-    /// Where nodes that asked this one said they are.
+    /// The addresses that other nodes have announced in their requests to this node.
     pub(super) announced: BTreeMap<Id, Ports>,
     calls: Calls,
     /// See [`Record::earlier_disks`].
     pub(super) earlier_disks: Vec<u64>,
-    /// The last level that each node was seen with.
+    /// The last known feature level of each node.
     levels: BTreeMap<Id, u32>,
-    /// The nodes that this node's groups hear from.
+    /// The nodes with which this node's replicas are in contact.
     in_touch: BTreeSet<Id>,
-    /// The commit indexes of a moment ago.
+    /// A recent sample of the commit indexes, and the time at which it was taken.
     committed: (Instant, BTreeMap<usize, LogIndex>),
-    /// `None` until the first look at the open node.
+    /// `None` until the groups of the open node have been polled for the first time.
     pub(super) replay: Option<Replay>,
     pub(super) caught_up: bool,
     pub(super) started: Instant,
@@ -104,8 +105,8 @@ impl Knowledge {
         self.own.serial = random();
     }
 
-    /// Takes a later topology of this cluster. One that removes this node counts as later: after a lost majority the
-    /// survivors go on from the epoch that they have.
+    /// Adopts a newer topology of this cluster. A topology that removes this node always counts as newer, because after
+    /// the loss of a majority the survivors continue from their own epoch, which may be lower.
     pub(super) fn adopt(&mut self, other: &Arc<Topology>) {
         let Some(own) = self.own.topology.as_ref().filter(|own| !own.removed.contains(&self.own.node)) else { return };
         self.is_outdated |= own.is_related(other) && self.marks.is_outdated(other, self.own.node);
@@ -139,7 +140,7 @@ impl Knowledge {
     }
 
     pub(super) fn meet(&mut self, sender: Sender, now: Instant) {
-        // A member that stopped before an upgraded cluster drew its uid still has none.
+        // A member that stopped before its upgraded cluster chose a uid does not have the uid yet.
         let is_member = |own: &Arc<Topology>| {
             own.nodes.contains_key(&sender.node) && (own.uid == sender.uid || (own.upgraded && sender.uid == 0))
         };
@@ -177,14 +178,14 @@ impl Knowledge {
         std::mem::replace(&mut self.addresses, found) != self.addresses
     }
 
-    /// Whether a node is being replaced by one at the same address.
+    /// Whether a node is being replaced by another node at the same address.
     pub(super) fn is_superseded(&self, id: Id) -> bool {
         let record = self.own.topology.as_ref().and_then(|topology| topology.nodes.get(&id));
         let shares = |(other, ports): (&Id, &Ports)| *other != id && self.addresses.get(&id) == Some(ports);
         record.is_some_and(|record| record.state == NodeState::Leaving) && self.addresses.iter().any(shares)
     }
 
-    /// What was last heard at a node's address, from whomever.
+    /// Returns the last response from a node's address, regardless of which process sent it.
     pub(super) fn answer(&self, id: Id) -> Option<Result<&Report, &Failure>> {
         match &self.addresses.get(&id)?.clients {
             address if *address == self.own.identity.address.clients => Some(Ok(&self.own)),
@@ -198,8 +199,8 @@ impl Knowledge {
         self.own.topology.as_ref()?.is_related(report.topology.as_ref()?).then_some(report)
     }
 
-    /// Whether a member serves. The groups know that, too, where there is no report: of an older version, or while a
-    /// password is being changed.
+    /// Whether a member is serving. If there is no report, because the member runs an older version or a password is
+    /// being changed, the result depends on whether this node's replicas are in contact with the member.
     pub(super) fn is_up(&self, id: Id) -> bool {
         match self.answer(id) {
             Some(Ok(_)) => self.report(id).is_some_and(Report::serves),
@@ -232,19 +233,20 @@ impl Knowledge {
         if id == self.own.node { Some(LEVEL) } else { self.levels.get(&id).copied() }
     }
 
-    /// The members that may not know the topology.
+    /// The members that may run a version without topology support.
     pub(super) fn not_upgraded(&self) -> Vec<Id> {
         self.below(TOPOLOGY_LEVEL)
     }
 
-    /// The members that are not known to have a level. One that is down and being removed doesn't count.
+    /// The members that are not known to have reached a feature level. A member that is down and being removed is
+    /// ignored.
     pub(super) fn below(&self, level: u32) -> Vec<Id> {
         let nodes = self.own.topology.iter().flat_map(|topology| &topology.nodes);
         let behind = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < level);
         behind.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
     }
 
-    /// For each group, the leader of the highest term that has reported.
+    /// For each group, the leader with the highest term among the reports.
     pub(super) fn leads(&self) -> Vec<Option<(&Report, &Lead)>> {
         let Some(topology) = &self.own.topology else { return Vec::new() };
         let mut leads: Vec<Option<(&Report, &Lead)>> = vec![None; topology.placement.len()];
@@ -259,7 +261,7 @@ impl Knowledge {
         leads
     }
 
-    /// The same of one group.
+    /// The leader of one group with the highest term among the reports.
     pub(super) fn leader(&self, place: usize) -> Option<Id> {
         let claims = self.serving().filter_map(|report| {
             let found = report.leads.binary_search_by_key(&place, |lead| lead.place).ok()?;
@@ -274,7 +276,7 @@ impl Knowledge {
         members.filter_map(|id| self.report(*id)).filter(|report| report.serves())
     }
 
-    /// Takes in the status of this node's replicas.
+    /// Records the status of this node's replicas.
     pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>, now: Instant) {
         let Some(topology) = self.own.topology.clone() else { return };
         let slots = topology.slots();
@@ -311,7 +313,7 @@ impl Knowledge {
         self.committed.1.get(&place).copied().unwrap_or(status.commit_index)
     }
 
-    /// Whether the cluster can rely on this node, so that another one may be stopped.
+    /// Whether the cluster can rely on this node, so that another node may be stopped.
     fn has_caught_up(&self, groups: usize) -> bool {
         let follows = |(place, status): (&usize, &GroupStatus)| {
             let committed = self.recently_committed(*place, status);
@@ -323,7 +325,7 @@ impl Knowledge {
         self.local.range(..groups).all(follows) && self.addresses.keys().all(agrees)
     }
 
-    /// How many entries of the log that it started with a replica has yet to apply.
+    /// The number of entries that were in a replica's log at startup and have not been applied yet.
     pub(super) fn unapplied(&self, place: usize, status: &GroupStatus) -> u64 {
         self.replay.as_ref().map_or(0, |replay| replay.left(place, status))
     }
@@ -336,7 +338,7 @@ impl Knowledge {
         self.own.phase == Phase::Serving && self.caught_up && has_leader
     }
 
-    /// The answer to a request for which the node would have to run.
+    /// The error for a request that needs a running node.
     pub(super) fn not_running(&self) -> Failure {
         let serving = self.heard.iter().find(|(_, answer)| answer.as_ref().is_ok_and(Report::serves));
         match (serving, &self.own.phase) {

@@ -1,8 +1,9 @@
-//! Notices an old copy of a data directory in which the node is the only voter of a group.
+//! Detects an outdated copy of a data directory in which the node is the only voter of a group.
 //!
-//! Such a replica asks nobody, so the library can't have it refilled. It would add the other nodes once more, and they would
-//! give up what was written since. Therefore a node shares such a group only when a random mark of its process is in its
-//! directory, and after that in the topology. A directory that lacks the topology's mark is an older one.
+//! Such a replica consults no peer, so the library cannot detect the rollback and repair it. The replica would add the
+//! other nodes again, and they would discard everything written since the copy was made. To prevent this, each process
+//! has a random mark. The node adds members to such a group only after the mark has been stored, first in its data
+//! directory and then in the topology. A directory that lacks the mark recorded in the topology is outdated.
 
 use super::random;
 use super::topology::{Id, Topology};
@@ -10,7 +11,7 @@ use super::topology::{Id, Topology};
 #[derive(Debug)]
 pub(super) struct Marks {
     own: u64,
-    /// All that this directory has issued: one for each start in which it shared a group.
+    /// All marks that this directory has issued: one for each process that was about to add members to such a group.
     pub(super) issued: Vec<u64>,
 }
 
@@ -30,7 +31,8 @@ impl Marks {
         topology.nodes.get(&node).is_some_and(|node| node.mark == Some(self.own))
     }
 
-    /// Whether the topology knows the node by a later directory than this one.
+    /// Whether the topology has a mark for the node that this directory never issued, which means that the directory is
+    /// outdated.
     pub(super) fn is_outdated(&self, topology: &Topology, node: Id) -> bool {
         topology.nodes.get(&node).and_then(|node| node.mark).is_some_and(|mark| !self.issued.contains(&mark))
     }

@@ -1,9 +1,9 @@
-//! Which nodes the cluster has, and which of them hold and lead each group.
+//! Tracks which nodes the cluster has, and which nodes host and lead each group.
 //!
-//! The [`topology`] says where groups belong. The leader of its own group commits each new epoch ([`coordinator`]). Every
-//! node asks every other for a report ([`gossip`]), which brings it the newest topology and the leaders of groups that it
-//! doesn't hold. Each leader moves its own groups to where they belong ([`reconcile`]). None of this is on the way of a
-//! client's request.
+//! The [`topology`] assigns groups to nodes. It is stored in a dedicated group, whose leader commits each new epoch
+//! ([`coordinator`]). Every node polls every other node for a report ([`gossip`]). From the reports, it learns the
+//! newest topology and the leaders of the groups that it does not host. Each leader moves its groups to their assigned
+//! nodes ([`reconcile`]). None of this is on the path of a client request.
 
 mod admission;
 mod calls;
@@ -51,35 +51,36 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use topology::{NodeState, Topology};
 
-/// How often a node looks at its groups, and how much longer it waits for each that there is.
+/// The base interval at which a node polls its groups, and the time that each group adds to the interval.
 const TICK: Duration = Duration::from_millis(100);
 const TICK_PER_GROUP: Duration = Duration::from_micros(50);
 
-/// How far a node is in its life.
+/// The stage of a node's lifecycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Phase {
-    /// It belongs to no cluster yet, for this reason.
+    /// The node does not belong to a cluster yet, for the given reason.
     Waiting(String),
-    /// It reads its logs.
+    /// The node is reading its logs.
     Loading,
     Serving,
-    /// It hands its leaderships over, and will end.
+    /// The node is transferring leadership to other nodes and will then shut down.
     Leaving,
 }
 
-/// This node's knowledge of its cluster, for all threads.
+/// This node's knowledge of its cluster, shared by all threads.
 #[derive(Debug)]
 pub(super) struct Membership {
     nodes: Nodes,
-    /// Where the members are, for the library's node.
+    /// Resolves the members' addresses for the library's node.
     resolver: Arc<Directory>,
     data_dir: DataDir,
-    /// Whether the logs were there before this version first saw the directory.
+    /// Whether the logs already existed when this version first opened the directory.
     inherited: bool,
-    /// Whether there are logs that may hold groups. A node of level 1 writes them whatever the record says.
+    /// Whether there are logs that may contain groups. A node at feature level 1 ignores the record when it writes
+    /// logs.
     may_have_groups: AtomicBool,
-    /// What the data directory has.
+    /// The record that is currently stored in the data directory.
     saved: tokio::sync::Mutex<Record>,
     knowledge: Mutex<Knowledge>,
     access: Mutex<Access>,
@@ -87,7 +88,7 @@ pub(super) struct Membership {
     node: Mutex<Weak<Node>>,
     exports: Exports,
     executor: tokio::runtime::Handle,
-    /// When the last look at the groups began.
+    /// When the last poll of the groups started.
     looked: tokio::sync::Mutex<Instant>,
     view: Mutex<Arc<View>>,
     own: AtomicU64,
@@ -102,18 +103,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Not for secrets.
+/// Returns a random number that is not suitable for secrets.
 fn random() -> u64 {
     RandomState::new().hash_one(())
 }
 
-/// Runs something that blocks, beside the executor.
+/// Runs blocking work on a separate thread, so that it does not stall the executor.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.expect("it is not cancelled, and doesn't panic")
 }
 
 impl Membership {
-    /// This node. Zero, or the id that it asks for, while it waits.
+    /// This node's id. While the node waits for admission, this is the id that it requests, or zero.
     pub(super) fn own(&self) -> NodeId {
         NodeId(self.own.load(Ordering::Relaxed))
     }
@@ -140,12 +141,13 @@ impl Membership {
         &self.nodes
     }
 
-    /// The cluster as of a moment ago.
+    /// Returns a recent, cached view of the cluster.
     pub(super) fn view(&self) -> Arc<View> {
         Arc::clone(&lock(&self.view))
     }
 
-    /// The cluster with this node's groups as of now: some clients ask once when a node has gone, and never again.
+    /// Returns a view with the current state of this node's groups. Some clients query the cluster only once after a
+    /// node fails, so they must not get a stale view.
     pub(super) async fn fresh_view(self: &Arc<Self>) -> Arc<View> {
         let this = Arc::clone(self);
         drop(self.executor.spawn(async move { this.look().await }).await);
@@ -157,7 +159,7 @@ impl Membership {
         self.view().client_address(node, place)
     }
 
-    /// Whether the node serves, has caught up since its start, and is in touch with a majority.
+    /// Whether the node is serving, has caught up since it started, and is in contact with a majority.
     pub(super) fn is_ready(&self) -> bool {
         self.knowledge().is_ready()
     }
@@ -172,18 +174,18 @@ impl Membership {
         self.all_extended.load(Ordering::Relaxed)
     }
 
-    /// Whether all nodes know the topology, and the commands that came with it.
+    /// Whether all nodes support the topology and the commands that were introduced with it.
     pub(super) fn all_upgraded(&self) -> bool {
         self.all_upgraded.load(Ordering::Relaxed)
     }
 
-    /// The members that have said that they are about to end.
+    /// The members that have reported that they are shutting down.
     pub(super) fn ending(&self) -> Vec<NodeId> {
         let knowledge = self.knowledge();
         knowledge.serving().filter(|report| report.phase == Phase::Leaving).map(|report| NodeId(report.node)).collect()
     }
 
-    /// Whether this node is no member any more.
+    /// Whether this node has been removed from the cluster.
     pub(super) fn is_removed(&self) -> bool {
         self.topology().is_some_and(|topology| topology.removed.contains(&self.own().0))
     }
@@ -237,13 +239,13 @@ impl Membership {
         self.knowledge().own.topology.clone()
     }
 
-    /// The running node. Its shutdown waits for this to be dropped, so don't keep it across an await.
+    /// Returns the running node. Shutdown waits until the result is dropped, so do not hold it across an await.
     fn running(&self) -> Result<(Arc<Node>, Arc<Topology>), Failure> {
         let node = lock(&self.node).upgrade();
         node.zip(self.topology()).ok_or_else(|| self.knowledge().not_running())
     }
 
-    /// Asks the cores for their groups. All who call this during one look share the next.
+    /// Polls the cores for the status of their groups. All callers that arrive during one poll share the next poll.
     async fn look(&self) {
         let asked_at = Instant::now();
         let mut looked = self.looked.lock().await;
@@ -258,7 +260,7 @@ impl Membership {
         self.publish();
     }
 
-    /// Hands what is known to the other threads.
+    /// Publishes the current knowledge to the other threads.
     fn publish(&self) {
         let mut knowledge = self.knowledge();
         if knowledge.locate(&self.nodes) {

@@ -1,4 +1,4 @@
-//! From a data directory to a node that has its groups. All of this blocks.
+//! The startup steps that turn a data directory into a node with its groups. All functions here block.
 
 use super::admission::{self, Admission};
 use super::client::Access;
@@ -25,19 +25,19 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How long a new member waits for the others to learn of it.
+/// How long a new member waits for the other members to learn about it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 
-/// How far a start has come.
+/// The result of a startup step.
 pub(in crate::serve) enum Progress {
     Done,
     Waiting(String),
-    /// The node has to be closed, and admitted anew.
+    /// The node must be closed and go through admission again.
     Again,
 }
 
 impl Membership {
-    /// Reads the data directory's record, and begins to ask the other nodes.
+    /// Reads the data directory's record and starts polling the other nodes.
     pub(in crate::serve) fn start(
         options: &Options,
         data_dir: DataDir,
@@ -78,7 +78,7 @@ impl Membership {
         Ok(membership)
     }
 
-    /// Gets this node an id under which it may be opened.
+    /// Obtains an id under which this node may be opened.
     pub(in crate::serve) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
             return Ok(self.objection().map_or(Progress::Done, Progress::Waiting));
@@ -92,7 +92,8 @@ impl Membership {
             Admission::ByHandshake => {}
             Admission::Member(node, topology) => {
                 self.data_dir.discard_logs()?;
-                // On disk before another node hears of it: a founder must not found twice.
+                // The record must be durable before another node sees it, so that this node cannot bootstrap a cluster
+                // twice.
                 let mut saved = self.saved.blocking_lock();
                 *saved =
                     Record { node, asked: self.nodes.asked, topology: Some(Arc::clone(&topology)), ..saved.clone() };
@@ -107,8 +108,9 @@ impl Membership {
         Ok(Progress::Done)
     }
 
-    /// Lets the members that serve hear of this node before it dials them. One that refuses it is not dialled again for a
-    /// while, in which this node could be handed a leadership that it can't win.
+    /// Waits until the serving members know this node, before it connects to them. After a rejected connection, the
+    /// node does not reconnect for a while. During that time it could receive a leadership transfer and be unable to
+    /// win the election.
     fn wait_until_known(&self, own: Id) {
         self.set_phase(Phase::Loading);
         let is_known = |knowledge: &Knowledge| {
@@ -126,7 +128,7 @@ impl Membership {
         }
     }
 
-    /// Why this node must not serve although it has a topology.
+    /// Returns the reason why this node must not serve even though it has a topology.
     pub(in crate::serve) fn objection(&self) -> Option<String> {
         admission::objection(&self.knowledge())
     }
@@ -147,7 +149,8 @@ impl Membership {
         (config, further)
     }
 
-    /// Finds the topology of a node that was opened without one: in a cluster that was founded at level 1.
+    /// Derives the topology for a node that was opened without one, because its cluster was bootstrapped at feature
+    /// level 1.
     pub(in crate::serve) fn imply(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
             return Ok(Progress::Done);
@@ -173,14 +176,14 @@ impl Membership {
         Ok(Progress::Done)
     }
 
-    /// Creates the groups that this node is a founder of, and answers for the node from now on.
+    /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
     pub(in crate::serve) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
         let topology = self.topology().expect("it was admitted, or has implied one");
         if !self.knowledge().created {
             let created = self.create_groups(node, &topology)?;
             self.knowledge().created = created;
         }
-        // On a full disk the node serves all the same, and tries again.
+        // If the disk is full, the node still serves and retries the save later.
         if self.executor.block_on(self.save()).is_ok() && self.knowledge().created {
             drop(fs::remove_dir_all(archive::staged(&self.data_dir.path)));
         }
@@ -220,7 +223,7 @@ impl Membership {
         for (group, error) in failed.map(|failed| (failed.group, failed.error)).chain(refused) {
             match error {
                 CreateGroupError::Exists(_) | CreateGroupError::Removed { .. } => {}
-                // The node joins these when their leaders name it.
+                // The node joins these groups later, when their leaders list it as a member.
                 CreateGroupError::UnknownNode { .. } | CreateGroupError::Forgetful { .. } => {}
                 CreateGroupError::DiskFull if topology.upgraded => return Ok(false),
                 error => return Err(ServeError::Create { group, error }),
@@ -264,7 +267,7 @@ fn check_slots(options: &Options, found: Slots) -> Result<(), ServeError> {
     }
 }
 
-/// Compares the settings with what the directory says.
+/// Compares the settings with the record in the data directory.
 fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(), ServeError> {
     let Some(topology) = &record.topology else { return Ok(()) };
     if let Some(asked) = nodes.asked.filter(|asked| *asked != record.node && Some(*asked) != record.asked) {
@@ -279,7 +282,7 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
         if topology.nodes.len() == 1 {
             return Err(differs);
         }
-        // They may have been added while this node was away.
+        // These nodes may have been added while this node was down.
         tracing::warn!("{differs}");
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
@@ -292,7 +295,8 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
     check_slots(options, topology.slots())
 }
 
-/// Compares the settings with the groups in the log. Returns how these divide the slots, if there are any.
+/// Compares the settings with the groups in the log. Returns how those groups divide the slots, or `None` if there are
+/// no groups.
 fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result<Option<Slots>, ServeError> {
     let statuses = node.statuses().wait()?;
     let Some(first) = statuses.iter().map(|status| status.group).min() else {
@@ -303,7 +307,7 @@ fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result
     let members = statuses.iter().flat_map(|status| status.configuration.members());
     let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();
     match found {
-        // Replicas that were lost by their disk know no members.
+        // A replica whose data was lost has an empty member list.
         found if found.is_empty() || found == *listed => Ok(Some(slots)),
         found => Err(ServeError::Nodes { listed: list(listed), found: list(found) }),
     }

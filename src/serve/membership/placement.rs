@@ -1,13 +1,13 @@
-//! Spreads groups over zones first, then evenly over nodes and their cores, and moves few of them to get there. Pure.
+//! Spreads groups over zones first, then evenly over nodes and their cores, while moving few replicas. Pure.
 
 use super::topology::{Id, NodeRecord, NodeState};
 use crate::serve::slots::Slots;
 use raftyard_runtime::core::core_of;
 use std::collections::BTreeMap;
 
-/// The topology is kept on at least so many nodes, if there are as many.
+/// The minimum number of replicas of the topology group, if the cluster has that many nodes.
 const TOPOLOGY_REPLICAS: usize = 5;
-/// A prime above the highest number of groups, so that its multiples reach each of them.
+/// A prime above the maximum number of groups, so that stepping by it visits every group.
 const STRIDE: usize = 26_513;
 
 /// The placement of a new cluster. Neighbouring groups have the same leader, so that clients get few ranges of slots.
@@ -19,7 +19,7 @@ pub(super) fn initial(nodes: &BTreeMap<Id, NodeRecord>, slots: Slots, replicas: 
     placement
 }
 
-/// Fits a placement to the nodes, of which one at least is active.
+/// Adapts a placement to the nodes. At least one node must be active.
 pub(super) fn rebalance(placement: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
     let (data, topology) = placement.split_at_mut(placement.len() - 1);
     spread(data, nodes, replicas);
@@ -38,18 +38,19 @@ fn spread(groups: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: us
     for (place, members) in groups.iter_mut().enumerate() {
         load.resize(place, members, copies);
     }
-    // Each move lowers the sum of the ranks, so this ends.
+    // Each move lowers the sum of the ranks, so this loop terminates.
     let cares = || [0, 1, 2, 4, 8].map(Care::Cores).into_iter().chain([Care::Nodes, Care::None]);
     while cares().any(|care| load.improve(groups, care)) {}
     spread_leaders(groups, nodes);
 }
 
-/// Which of the moves that help are made; the most careful ones are tried first.
+/// Selects which of the beneficial moves are made. The most restrictive variants are tried first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Care {
-    /// Like `Nodes`, and from the fullest core there to the emptiest here, give or take so many groups.
+    /// Like `Nodes`, but only from the source's fullest core to the destination's emptiest core, with a tolerance of
+    /// this many groups.
     Cores(isize),
-    /// Only from one of the fullest nodes.
+    /// Only moves from one of the fullest nodes.
     Nodes,
     None,
 }
@@ -75,14 +76,15 @@ impl Load<'_> {
         self.held[&id].iter().sum()
     }
 
-    /// How many groups the core that would host `place` has more than its node's emptiest, and fewer than the fullest.
+    /// For the core that would host `place`, returns how many more groups it has than the node's emptiest core, and how
+    /// many fewer than the fullest core.
     fn core_gaps(&self, id: Id, place: usize) -> (isize, isize) {
         let own = self.held[&id][self.core(id, place)];
         self.held[&id].iter().fold((0, 0), |(more, fewer), other| (more.max(own - other), fewer.max(other - own)))
     }
 
-    /// How badly a node suits a group beside `members` without `instead`: whether it is drained, how many of them share
-    /// its zone, how many other groups it has.
+    /// Ranks a node as a host for a group with `members`, ignoring `instead`. Lower is better. The criteria are, in
+    /// order: whether the node is drained, how many members share its zone, and how many other groups it hosts.
     fn rank(&self, id: Id, members: &[Id], instead: Id) -> (bool, usize, isize) {
         let node = &self.nodes[&id];
         let shares = |other: &&Id| **other != instead && !node.zone.is_empty() && self.nodes[*other].zone == node.zone;
@@ -108,10 +110,10 @@ impl Load<'_> {
         }
     }
 
-    /// One pass over the groups. Returns whether it moved a copy.
+    /// Makes one pass over the groups. Returns whether it moved a replica.
     fn improve(&mut self, groups: &mut [Vec<Id>], care: Care) -> bool {
         let mut moved = false;
-        // Neighbours are on the same nodes. Taken in order, a pass would find one move in each run of them.
+        // Adjacent groups are on the same nodes. A sequential pass would find only one move in each run of such groups.
         let count = groups.len();
         for place in (0..count).map(|step| step * STRIDE % count) {
             let members = &mut groups[place];
@@ -166,7 +168,7 @@ mod tests {
         (1..).zip(zones.iter().map(node)).collect()
     }
 
-    /// The difference between the most and the least frequent of `kinds` things.
+    /// The difference between the counts of the most and the least frequent value, out of `kinds` possible values.
     fn gap<T: Ord>(things: impl Iterator<Item = T>, kinds: usize) -> usize {
         let mut counts = BTreeMap::<T, usize>::new();
         things.for_each(|thing| *counts.entry(thing).or_default() += 1);
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_come_before_even_numbers() {
+    fn spreading_over_zones_takes_priority_over_even_load() {
         let nodes = nodes(&["a", "a", "a", "b", "b", "c"]);
         let placement = initial(&nodes, Slots::new(60), 3);
         let zones = |members: &Vec<Id>| members.iter().map(|id| &nodes[id].zone).collect::<BTreeSet<_>>().len();
@@ -202,7 +204,7 @@ mod tests {
         assert_eq!(nodes.keys().map(held).collect::<Vec<_>>(), [20, 20, 20, 30, 30, 60]);
     }
 
-    /// Nodes of level 1 create their groups by this rule, and all members must create a group alike.
+    /// Nodes at feature level 1 create their groups by this rule, and all members must create a group identically.
     #[test]
     fn where_all_nodes_hold_all_groups_each_leads_one_range() {
         for (count, groups) in (1..=7).flat_map(|count| [1, 2, 5, 16, 64].map(|groups| (count, groups))) {

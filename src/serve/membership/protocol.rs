@@ -1,5 +1,5 @@
-//! What nodes and the command line ask a node, as JSON behind the command `RAFTYARD` on its port for clients. Unknown
-//! fields are ignored, so a later version can add some.
+//! The requests that nodes and operator commands send to a node. They are sent to the client port, as a JSON argument
+//! of the command `RAFTYARD`. Unknown fields are ignored, so a later version can add fields.
 
 use super::Phase;
 use super::calls::STARTING_MEMORY;
@@ -15,27 +15,27 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::serve) enum Request {
-    /// Answered with a [`Report`], which leaves out the large parts if its serial number is still `known`.
+    /// Returns a [`Report`], which omits the large fields if its serial number is still `known`.
     Report { from: Option<Sender>, known: Option<u64> },
-    /// Answered with a [`ClusterStatus`].
+    /// Returns a [`ClusterStatus`].
     Status,
-    /// Answered with the epoch that has the change. Repeating it does no harm.
+    /// Returns the epoch that contains the change. The request is idempotent.
     Change(Change),
-    /// Answered with the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a
-    /// new field of `Change` and make the change.
+    /// Returns the [`Preview`] of a change. It is a separate request, because an earlier version would ignore a new
+    /// field of `Change` and make the change.
     Preview(Change),
-    /// Answered with the [`Replica`]s of this node.
+    /// Returns the [`Replica`]s of this node.
     Replicas,
     /// Makes this node's replica the only voter of its group.
     Force { place: usize },
-    /// Creates a group anew and empty, with this node as its only member. Answered with false by a node that can't
-    /// create groups, because it once lost records.
+    /// Recreates a group, empty and with this node as its only member. Returns false if the node may not create groups
+    /// because it has lost log records in the past.
     Recreate { place: usize },
-    /// Answered with [`Exported`], by the group's leader.
+    /// Returns [`Exported`]. Must be sent to the group's leader.
     Export { place: usize },
-    /// Answered with [`Verified`], by the group's leader.
+    /// Returns [`Verified`]. Must be sent to the group's leader.
     Verify { place: usize, timeout_seconds: u64 },
-    /// Answered with the next bytes of an export.
+    /// Returns the next bytes of an export.
     Read { export: u64, offset: u64 },
 }
 
@@ -50,13 +50,13 @@ pub(in crate::serve) struct Verified {
     pub(in crate::serve) unverified: Vec<(Id, String)>,
 }
 
-/// The member that asks. This is how others learn its address.
+/// The member that sends a request. Other nodes learn its address from this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::serve) struct Sender {
     pub(super) uid: u64,
     pub(super) node: Id,
     pub(super) address: Ports,
-    /// Whether the member is still reading its logs. Earlier versions do not say.
+    /// Whether the member is still reading its logs. Earlier versions omit this field.
     #[serde(default)]
     pub(super) starting: Option<bool>,
 }
@@ -93,12 +93,12 @@ pub(in crate::serve) struct NodePreview {
     pub(in crate::serve) leads: [usize; 2],
 }
 
-/// Why a request was not answered.
+/// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::serve) enum Failure {
     #[error("{0}")]
     Refused(String),
-    /// It may succeed soon.
+    /// A retry may succeed soon.
     #[error("{0}")]
     Later(String),
     #[error("the request must be sent to the node at {0}")]
@@ -133,7 +133,7 @@ impl Failure {
         ))
     }
 
-    /// As an error of the Redis protocol.
+    /// Formats the failure as a Redis error.
     pub(super) fn line(&self) -> String {
         let line = match self {
             Failure::Later(text) => format!("TRYAGAIN {text}"),
@@ -155,11 +155,11 @@ impl Failure {
     }
 }
 
-/// What never changes while a node runs.
+/// The properties of a node that never change while it runs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub(super) cluster_id: u64,
-    /// The id in its settings.
+    /// The id in the node's settings.
     pub(super) asked: Option<Id>,
     pub(super) disk: u64,
     pub(super) address: Ports,
@@ -169,7 +169,7 @@ pub(super) struct Identity {
     pub(super) version: String,
     pub(super) level: u32,
     pub(super) founding: Founding,
-    /// The number of groups, if the settings specify it. Earlier versions do not say.
+    /// The number of groups, if the settings specify it. Earlier versions omit this field.
     #[serde(default)]
     pub(super) groups: Option<u16>,
 }
@@ -216,29 +216,29 @@ impl Identity {
     }
 }
 
-/// What the founders of a cluster must agree on.
+/// The settings on which the initial members of a cluster must agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Founding {
     /// Empty if this node only joins.
     pub(super) nodes: BTreeSet<Id>,
     pub(super) groups: u16,
     pub(super) replicas: Option<usize>,
-    /// The checksum of the backup that the groups begin with.
+    /// The checksum of the backup from which the groups are initialized.
     pub(super) backup: Option<String>,
 }
 
-/// What a node says of itself.
+/// The state that a node reports about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::serve) struct Report {
     pub(super) identity: Identity,
     pub(super) node: Id,
     pub(super) phase: Phase,
-    /// The nodes that are behind in a group that it leads.
+    /// The nodes that are lagging in a group that this node leads.
     pub(super) lagging: BTreeSet<Id>,
-    /// Those of them that none of its groups hears from.
+    /// The lagging nodes that are not in contact with any of this node's groups.
     #[serde(default)]
     pub(super) silent: BTreeSet<Id>,
-    /// The address of a member that has asked this node while it was empty.
+    /// The address of a cluster member that contacted this node while this node was empty.
     pub(super) called_by: Option<Ports>,
     /// The last of the [`marks`](super::marks) on its disk.
     pub(super) mark: Option<u64>,
@@ -247,7 +247,7 @@ pub(in crate::serve) struct Report {
     /// The level that a node needs in order to apply this node's logs. Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) log_level: u32,
-    /// Changes with the two fields below.
+    /// Changes whenever one of the next two fields changes.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
     /// Invariant: sorted by place.
@@ -269,7 +269,7 @@ impl Report {
     }
 }
 
-/// A group as its leader has it.
+/// The state of a group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lead {
     pub(super) place: usize,
@@ -277,7 +277,7 @@ pub(super) struct Lead {
     /// Each member's node and replica id, and whether it votes.
     pub(super) members: Vec<(Id, u64, bool)>,
     pub(super) highest: u64,
-    /// Whether these members are committed, and not the middle of a change.
+    /// Whether this configuration is committed and not joint.
     pub(super) committed: bool,
 }
 
@@ -294,14 +294,14 @@ impl Lead {
         self.voters().count() == 1
     }
 
-    /// Whether its members are these nodes, and all vote.
+    /// Whether the group's members are exactly these nodes, and all of them are voters.
     pub(super) fn is_on(&self, nodes: &[Id]) -> bool {
         let in_place = self.voters().filter(|node| nodes.contains(node)).count();
         self.committed && in_place == nodes.len() && in_place == self.members.len()
     }
 }
 
-/// The cluster as one node sees it. The numbers of troubled groups include the one that holds the topology.
+/// The cluster as one node sees it. The counts of unhealthy groups include the topology group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::serve) struct ClusterStatus {
     pub(in crate::serve) epoch: u64,
@@ -311,11 +311,11 @@ pub(in crate::serve) struct ClusterStatus {
     pub(in crate::serve) removed: BTreeSet<Id>,
     pub(in crate::serve) next_id: Id,
     pub(in crate::serve) without_leader: usize,
-    /// Groups that are not yet on the nodes where they belong, or are led by a drained one.
+    /// Groups that are not yet on their assigned nodes, or are led by a drained node.
     pub(in crate::serve) moving: usize,
-    /// The nodes that newer features wait for.
+    /// The nodes that must be upgraded before newer features become available.
     pub(in crate::serve) not_upgraded: Vec<Id>,
-    /// The nodes that the stricter bounds on scripts wait for.
+    /// The nodes that must be upgraded before the stricter script limits apply.
     #[serde(default)]
     pub(in crate::serve) without_script_meter: Vec<Id>,
 }
@@ -326,7 +326,7 @@ impl ClusterStatus {
         self.nodes.len() < copies_expected(self.replicas, self.nodes.len(), &self.removed)
     }
 
-    /// Whether all nodes that answer have this epoch.
+    /// Whether all responding nodes have this epoch.
     pub(in crate::serve) fn has_spread(&self) -> bool {
         self.nodes.iter().all(|node| node.epoch.is_none_or(|epoch| epoch == self.epoch))
     }
@@ -342,7 +342,7 @@ pub(in crate::serve) struct NodeStatus {
     /// Whether its process runs and is still reading its logs.
     #[serde(default)]
     pub(in crate::serve) starting: bool,
-    /// Why it gives no report, or doesn't serve.
+    /// Why the node sends no report or is not serving.
     pub(in crate::serve) trouble: Option<String>,
     pub(in crate::serve) version: String,
     pub(in crate::serve) epoch: Option<u64>,
@@ -350,14 +350,14 @@ pub(in crate::serve) struct NodeStatus {
     pub(in crate::serve) leads: usize,
 }
 
-/// A replica that knows its group.
+/// A replica that knows its group's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::serve) struct Replica {
     pub(in crate::serve) place: usize,
     pub(in crate::serve) id: u64,
     /// The term and the index of its last entry.
     pub(in crate::serve) last: (u64, u64),
-    /// The replica ids of which a decision needs a majority: one set, or two amid a change.
+    /// The sets of replica ids in which a decision needs a majority: one set, or two in a joint configuration.
     pub(in crate::serve) voters: Vec<Vec<u64>>,
 }
 
@@ -370,7 +370,7 @@ impl Replica {
     }
 }
 
-/// A copy of a group that is ready to be read.
+/// An export of a group that is ready to be read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::serve) struct Exported {
     pub(in crate::serve) export: u64,

@@ -55,8 +55,8 @@ pub(super) fn plan(knowledge: &Knowledge) -> Vec<(GroupId, Action)> {
     actions
 }
 
-/// Whether committed members prove that a replica is none of them, and never will be. Members from before it was added
-/// have a lower highest id, so an old report proves nothing wrong.
+/// Whether the committed configuration proves that a replica is not a member and never will be. A configuration from
+/// before the replica was added has a lower highest id, so a stale report cannot cause a wrong deletion.
 fn is_removed(lead: &Lead, node: Id, replica: u64, wanted: &[Id]) -> bool {
     match lead.replica_on(node) {
         Some(member) => member > replica,
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_report_deletes_no_new_replica() {
+    fn a_stale_report_does_not_delete_a_new_replica() {
         let lead = Lead { place: 0, term: 1, members: vec![(1, 1, true), (2, 5, false)], highest: 5, committed: true };
         assert!(is_removed(&lead, 3, 3, &[1, 2]) && is_removed(&lead, 2, 2, &[1, 2]));
         assert!(

@@ -1,4 +1,4 @@
-//! Decides which nodes a recovery gives up, and from which replicas the groups continue. Pure.
+//! Decides which nodes a recovery removes, and from which replicas the groups continue. Pure.
 
 use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
@@ -24,13 +24,13 @@ pub(in crate::serve) fn has_state(status: &GroupStatus) -> bool {
 }
 
 /// Returns the other surviving members of a group that this node forces. They stay as learners, because a replica that
-/// is no member would be deleted, and the forced replica would be the only copy until the others were filled again.
+/// is not a member would be deleted, and the forced replica would be the only copy until the others were filled again.
 pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> Vec<Member> {
     let others = knowledge.serving().filter(|report| report.node != knowledge.own.node);
     others.filter_map(|report| configuration.member_on(NodeId(report.node))).collect()
 }
 
-/// Plans the recovery from the survivors' replicas. `groups` does not count the group of the topology.
+/// Plans the recovery from the survivors' replicas. `groups` does not count the topology group.
 pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
     let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
     replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_groups_without_a_majority_are_forced_and_on_their_newest_copy() {
+    fn only_groups_without_a_majority_are_forced_from_their_newest_replica() {
         let held = |place, id, last, voters| (id, Replica { place, id, last, voters: vec![(1..=voters).collect()] });
         let replicas = vec![held(0, 1, (1, 1), 3), held(0, 2, (1, 1), 3), held(1, 1, (3, 5), 5), held(1, 2, (2, 9), 5)];
         assert_eq!(plan(replicas, 2), [(1, Some(1)), (2, None)].into());

@@ -1,6 +1,7 @@
-//! How far a node has applied the logs that it started with.
+//! Tracks how much of its logs a node has replayed since startup.
 //!
-//! A log doesn't say what is committed. So a node applies it only after its start, when the leaders have told it.
+//! A log does not record which entries are committed. A node therefore applies its logs only after it has started and
+//! the leaders have sent their commit indexes.
 
 use super::knowledge::Knowledge;
 use super::{Membership, TICK};
@@ -8,10 +9,10 @@ use raftyard::{GroupStatus, LogIndex, Node};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long a start waits while no entry is applied.
+/// How long startup waits without any entry being applied.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// Where each log ended at the start, by the index of its group.
+/// The last index of each log at startup, by group index.
 #[derive(Debug)]
 pub(super) struct Replay(BTreeMap<usize, LogIndex>);
 
@@ -20,7 +21,7 @@ impl Replay {
         Replay(local.iter().map(|(place, status)| (*place, status.last_index)).collect())
     }
 
-    /// How many of those entries a replica has yet to apply. Its leader may have cut some off.
+    /// The number of those entries that a replica has not applied yet. The leader may have truncated some of them.
     pub(super) fn left(&self, place: usize, status: &GroupStatus) -> u64 {
         self.0.get(&place).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
     }
@@ -33,8 +34,8 @@ impl Membership {
         knowledge.local.iter().map(|(place, status)| knowledge.unapplied(*place, status)).sum()
     }
 
-    /// Blocks while the node applies its logs and other nodes lead its groups. It takes no leaderships from then until
-    /// [`maintain`](Self::maintain) runs. Returns false as soon as `goes_on` does.
+    /// Blocks while the node replays its logs and other nodes lead its groups. From then on, the node accepts no
+    /// leadership until [`maintain`](Self::maintain) runs. Returns false as soon as `goes_on` returns false.
     pub(in crate::serve) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {
         let (mut before, mut changed) = (None, Instant::now());
         while goes_on() {
@@ -58,8 +59,8 @@ impl Membership {
     }
 }
 
-/// The entries left in groups that other nodes lead; `None` until those have been asked. Zero if this node leads a group,
-/// because clients are sent to it then.
+/// The number of entries left to replay in groups that other nodes lead, or `None` until those nodes have been polled.
+/// Zero if this node leads a group, because clients are then redirected to it.
 fn left_to_wait_for(knowledge: &Knowledge) -> Option<u64> {
     let left = knowledge.local.iter().map(|(place, status)| (*place, knowledge.unapplied(*place, status)));
     if !knowledge.own.leads.is_empty() || left.clone().all(|(_, entries)| entries == 0) {
@@ -80,7 +81,8 @@ mod tests {
     use crate::serve::slots::Slots;
     use raftyard::{GroupStatus, LogIndex, NodeId, RoleName};
 
-    /// Whether a follower has caught up, after looks that saw these applied and last indexes. It knows of no later commit.
+    /// Whether a follower has caught up after polls that saw these applied and last indexes. The follower knows of no
+    /// later commit.
     fn has_caught_up(looks: &[(u64, u64)]) -> bool {
         let (nodes, slots) = ([1, 2].into(), Slots::new(1));
         let record = Record { node: 2, topology: Some(Topology::implied(&nodes, slots).into()), ..Record::default() };
@@ -106,6 +108,6 @@ mod tests {
     fn a_node_has_not_caught_up_before_it_has_applied_its_own_log() {
         assert!(!has_caught_up(&[(0, 100), (99, 120)]));
         assert!(has_caught_up(&[(0, 100), (100, 120)]));
-        assert!(has_caught_up(&[(0, 100), (90, 90)]), "what was cut off is not waited for");
+        assert!(has_caught_up(&[(0, 100), (90, 90)]), "truncated entries are not waited for");
     }
 }

@@ -1,4 +1,4 @@
-//! Answers the command `RAFTYARD`.
+//! Handles the command `RAFTYARD`.
 
 use super::protocol::{Failure, Replica, Request, Verified};
 use super::recovery::{self, has_state};
@@ -15,7 +15,7 @@ fn json(answer: impl Serialize) -> Vec<u8> {
 }
 
 impl Membership {
-    /// Answers `RAFTYARD`, given the arguments after that word. On any executor.
+    /// Handles `RAFTYARD`, given the arguments after the command name. Runs on any executor.
     pub(in crate::serve) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
             return Reply::error(

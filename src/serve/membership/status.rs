@@ -1,4 +1,4 @@
-//! The cluster as an operator is shown it.
+//! The cluster status that operators see.
 
 use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
@@ -13,9 +13,9 @@ pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View
     let moving = leads.iter().flatten();
     let moving =
         moving.filter(|(report, lead)| !lead.is_on(&topology.placement[lead.place]) || !is_active(report.node));
-    // Nodes of level 1 don't create the group of the topology.
+    // Nodes at feature level 1 do not create the topology group.
     let topology_is_down = leads[topology.own_place()].is_none() && not_upgraded.is_empty();
-    // Without its leader's report nobody knows whether a group has arrived.
+    // Without the leader's report, it is unknown whether a group has finished moving.
     let unreported = view.groups.iter().zip(&leads).filter(|(group, lead)| group.leader.is_some() && lead.is_none());
     ClusterStatus {
         epoch: topology.epoch,
@@ -63,7 +63,7 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord, now:
         starting,
         trouble,
         version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
-        // The `recover` command, also of an earlier version, removes every node that has no epoch.
+        // The `recover` command, including that of earlier versions, removes every node that has no epoch.
         epoch: report.map(Report::epoch).or(knowledge.only_calls(id, now).then(|| knowledge.own.epoch())),
         groups: view.groups.iter().filter(|group| group.members.iter().any(|(node, _)| node.0 == id)).count(),
         leads: view.groups.iter().filter(|group| group.leader == Some(NodeId(id))).count(),

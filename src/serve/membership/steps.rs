@@ -105,7 +105,8 @@ impl Group<'_> {
             // The library would return the leadership to the preferred leader.
             return self.prefer(successor).or(Some(Step::Transfer(successor.node.0)));
         }
-        // No voter is wanted, so a learner needs a vote first. The only voter of a group has no other to exchange.
+        // None of the current voters should stay, so a learner must be promoted first. If the leader is the only voter,
+        // there is no other voter to remove in exchange.
         let other = surplus.iter().copied().find(|voter| voter.replica != self.status.replica);
         exchange(ready.get(..1)?, other.as_slice())
     }

@@ -10,13 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A node's id.
 pub(in crate::serve) type Id = u64;
 
-/// What this version can do. Level 1 knows neither the topology nor the commands that came with it.
-/// Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to deleting.
+/// The feature level of this version. Level 1 supports neither the topology nor the commands that were introduced with
+/// it. Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to
+/// deleting.
 pub(in crate::serve) const LEVEL: u32 = 4;
 pub(super) const EXTENDED_LEVEL: u32 = 4;
 pub(super) const METER_LEVEL: u32 = 3;
 pub(super) const TOPOLOGY_LEVEL: u32 = 2;
-/// Most nodes of a cluster: each asks every other for its report.
+/// Maximum number of nodes in a cluster. There is a limit because every node polls every other node.
 pub(super) const NODES_MAX: usize = 256;
 const REPLICAS_DEFAULT: usize = 3;
 
@@ -24,9 +25,10 @@ const REPLICAS_DEFAULT: usize = 3;
 pub(in crate::serve) struct Topology {
     /// Random, and the same for all epochs from 1 on.
     pub(super) uid: u64,
-    /// Rises by one with each change. Epoch 0 is implied by the list of a cluster that was founded at level 1.
+    /// Increases by one with each change. Epoch 0 is derived from the peer list of a cluster that was bootstrapped at
+    /// feature level 1.
     pub(super) epoch: u64,
-    /// Whether the cluster began with epoch 0.
+    /// Whether the cluster started with epoch 0.
     pub(super) upgraded: bool,
     pub(super) replicas: usize,
     pub(super) nodes: BTreeMap<Id, NodeRecord>,
@@ -34,7 +36,7 @@ pub(in crate::serve) struct Topology {
     pub(super) removed: BTreeSet<Id>,
     /// The nodes of each group, its preferred leader first. The last group holds the topology.
     pub(super) placement: Vec<Vec<Id>>,
-    /// The placement with which the founders create the groups.
+    /// The placement with which the initial members create the groups.
     pub(super) initial: Vec<Vec<Id>>,
 }
 
@@ -44,9 +46,9 @@ pub(super) struct NodeRecord {
     pub(super) zone: String,
     pub(super) cores: u16,
     pub(super) level: u32,
-    /// The one empty directory that may take this id.
+    /// Identifies the only empty data directory that may take this id.
     pub(super) disk: Option<u64>,
-    /// The id in its settings.
+    /// The id in the node's settings.
     pub(super) asked: Option<Id>,
     /// See [`marks`](super::marks).
     pub(super) mark: Option<u64>,
@@ -58,13 +60,13 @@ pub(super) struct NodeRecord {
 pub(in crate::serve) enum NodeState {
     #[default]
     Active,
-    /// It leads nothing, and holds only copies that no other node can take.
+    /// The node leads no groups, and hosts only the replicas that no other node can take.
     Drained,
-    /// It is removed as soon as no group names it.
+    /// The node is removed as soon as it is no longer a member of any group.
     Leaving,
 }
 
-/// Ids for people: `1, 2, 3`.
+/// Formats ids for display: `1, 2, 3`.
 pub(in crate::serve) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
     ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
@@ -84,7 +86,7 @@ impl Topology {
         Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial }
     }
 
-    /// The topology of a cluster that was founded at level 1: every node holds every group.
+    /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.
     pub(super) fn implied(nodes: &BTreeSet<Id>, slots: Slots) -> Topology {
         let nodes = nodes.iter().map(|id| (*id, NodeRecord::default())).collect();
         Topology { epoch: 0, upgraded: true, ..Topology::found(0, nodes, slots, None) }
@@ -94,12 +96,12 @@ impl Topology {
         Slots::new(self.own_place() as u16)
     }
 
-    /// The index of the group that holds the topology, and the number of those that hold slots.
+    /// The index of the topology group, which equals the number of groups that hold slots.
     pub(super) fn own_place(&self) -> usize {
         self.placement.len() - 1
     }
 
-    /// Whether both are of one cluster.
+    /// Whether both topologies belong to the same cluster.
     pub(super) fn is_related(&self, other: &Topology) -> bool {
         match self.epoch.min(other.epoch) {
             0 => self.upgraded && other.upgraded && self.initial == other.initial,
@@ -112,12 +114,13 @@ impl Topology {
         self.nodes.len() == 1 && self.removed.is_empty()
     }
 
-    /// Whether a member has its id from the cluster. In lists that id then stands for another node, or for none.
+    /// Whether the cluster chose a member's id. In a peer list, the same id then refers to a different node or to no
+    /// node.
     pub(super) fn has_assigned(&self, id: Id) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.disk.is_some() && node.asked != Some(id))
     }
 
-    /// The latest member at an address.
+    /// The most recently added member at an address.
     pub(super) fn id_at(&self, address: &Ports) -> Option<Id> {
         self.nodes.iter().rfind(|(_, node)| node.address.as_ref() == Some(address)).map(|(id, _)| *id)
     }
@@ -136,8 +139,8 @@ impl Topology {
         self.nodes.iter().find(|(_, node)| node.disk == Some(disk)).map(|(id, _)| *id)
     }
 
-    /// The lowest id of a replica that is created in this epoch. After a lost majority a group may not know its highest
-    /// one any more.
+    /// The lowest id for a replica that is created in this epoch. After the loss of a majority, a group may no longer
+    /// know the highest replica id that it has used.
     pub(super) fn first_replica(&self) -> u64 {
         self.epoch * 1000
     }
@@ -152,7 +155,8 @@ impl Topology {
         self.nodes.get_mut(&id).ok_or_else(|| format!("there is no node {id}; the nodes are {all}"))
     }
 
-    /// Adds a node, under the id that it asks for if that was never used. It inherits the groups of the node that it replaces.
+    /// Adds a node, under the id that it requests if that id has never been used. The node inherits the groups of the
+    /// node that it replaces.
     pub(super) fn add(&mut self, asked: Option<Id>, node: NodeRecord, replaces: Option<Id>) -> Result<(), String> {
         if self.nodes.len() >= NODES_MAX && replaces.is_none() {
             return Err(format!("a cluster can have at most {NODES_MAX} nodes"));
@@ -166,7 +170,8 @@ impl Topology {
         self.rebalance(None)
     }
 
-    /// Lets a node give its groups away. Refuses to lower the number of copies unless `replicas` says so.
+    /// Starts moving a node's groups to other nodes. Fails if that would lower the number of replicas, unless
+    /// `replicas` specifies the lower number.
     pub(super) fn remove(&mut self, id: Id, replicas: Option<usize>) -> Result<(), String> {
         if self.removed.contains(&id) || (self.node(id)?.state == NodeState::Leaving && replicas.is_none()) {
             return Ok(());
@@ -208,7 +213,7 @@ impl Topology {
         self.rebalance(None)
     }
 
-    /// Removes nodes at once, whatever they hold.
+    /// Removes nodes immediately, regardless of the replicas that they host.
     pub(super) fn abandon(&mut self, ids: &[Id]) -> Result<(), String> {
         ids.iter().for_each(|id| self.retire(*id));
         if self.nodes.values().all(|node| node.state != NodeState::Active) {
@@ -217,7 +222,7 @@ impl Topology {
         self.rebalance(None)
     }
 
-    /// Forgets all about a node but its id.
+    /// Discards a node's record and keeps only its id, so that the id is never reused.
     pub(super) fn retire(&mut self, id: Id) {
         if self.nodes.remove(&id).is_some() {
             self.removed.insert(id);
@@ -270,6 +275,6 @@ mod tests {
         assert!(topology.placement.iter().all(|nodes| nodes.len() == 3 && nodes[0] != 3));
         topology.remove(2, Some(2)).expect("asked for");
         assert!(topology.placement.iter().all(|nodes| nodes == &[1, 3]));
-        topology.drain(1, false).expect_err("nobody would lead");
+        topology.drain(1, false).expect_err("no node could lead");
     }
 }

@@ -13,9 +13,9 @@ use std::time::Instant;
 /// All nodes and groups.
 #[derive(Clone, Debug, Default)]
 pub(in crate::serve) struct View {
-    /// Rises with each change of the topology.
+    /// Increases with each change of the topology.
     pub(in crate::serve) epoch: u64,
-    /// The nodes whose addresses are known, this one too.
+    /// The nodes whose addresses are known, including this node.
     pub(in crate::serve) nodes: BTreeMap<NodeId, NodeView>,
     /// The groups that hold slots, by their index. Empty until the node is a member.
     pub(in crate::serve) groups: Vec<GroupView>,
@@ -27,13 +27,13 @@ pub(in crate::serve) struct View {
 pub(in crate::serve) struct NodeView {
     pub(in crate::serve) ports: Ports,
     pub(in crate::serve) cores: u16,
-    /// Its first core's own port for clients, if the cores have some.
+    /// The client port of the node's first core, if per-core ports are enabled.
     pub(in crate::serve) core_port: Option<u16>,
-    /// Whether it serves, as far as this node can tell.
+    /// Whether the node is serving, as far as this node knows.
     pub(in crate::serve) up: bool,
     /// Whether its process runs and is still reading its logs.
     pub(in crate::serve) starting: bool,
-    /// Empty if it has not said.
+    /// Empty if the node has not reported its version.
     pub(in crate::serve) version: String,
     pub(in crate::serve) zone: String,
     pub(in crate::serve) memory: Option<std::sync::Arc<crate::serve::memory::Report>>,
@@ -42,7 +42,7 @@ pub(in crate::serve) struct NodeView {
 #[derive(Clone, Debug, Default)]
 pub(in crate::serve) struct GroupView {
     pub(in crate::serve) leader: Option<NodeId>,
-    /// The leader, or else the last one, or else the preferred one.
+    /// The current leader. Falls back to the last known leader, and then to the preferred leader.
     pub(in crate::serve) last_leader: Option<NodeId>,
     pub(in crate::serve) preferred_leader: Option<NodeId>,
     /// The voters, each with the core that hosts the group there.
@@ -93,7 +93,8 @@ impl View {
         View { epoch: topology.epoch, groups, nodes, under_replicated }
     }
 
-    /// Where clients reach a group on a node: the port of its core, if that has one.
+    /// The address at which clients reach a group on a node. This is the port of the group's core if per-core ports are
+    /// enabled.
     pub(in crate::serve) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
         let NodeView { ports, core_port, .. } = self.nodes.get(&node)?;
         let own = core_port.and_then(|first| {

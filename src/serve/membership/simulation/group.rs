@@ -110,7 +110,7 @@ impl Group {
         self.configuration.member_on(NodeId(node)).is_some_and(|member| self.holds(&member, &[node].into(), 1))
     }
 
-    /// Returns what the library would report on a node, if it believes that the nodes in `reachable` are up.
+    /// Returns what the library would report on a node, if the node assumes that the nodes in `reachable` are up.
     pub(super) fn status(&self, node: Id, reachable: &BTreeSet<Id>) -> Option<GroupStatus> {
         let (replica, leads) = (self.replicas.get(&node)?, self.leader == Some(node));
         let peer = |member: &Member| {

@@ -113,7 +113,8 @@ impl Scenario {
     }
 }
 
-/// Runs `cluster recover --yes` again and again. `suspected` holds the lost nodes of its first check, and its tick.
+/// Runs `cluster recover --yes` repeatedly. `suspected` holds the nodes that the first check found lost, and the tick
+/// of that check.
 fn recover(world: &mut World, suspected: &mut Option<(BTreeSet<Id>, u64)>, tick: u64) -> Result<(), Failure> {
     match suspected.take_if(|(_, since)| tick >= *since + SILENCE_TICKS) {
         Some((lost, _)) if !lost.is_empty() && world.lost().as_ref() == Some(&lost) => return world.recover(&lost),
@@ -185,7 +186,7 @@ fn changing_the_number_of_replicas_keeps_the_lower_tolerance() {
 }
 
 #[test]
-fn a_recovery_never_gives_up_a_running_node() {
+fn a_recovery_never_removes_a_running_node() {
     scenario(3, 2, &[2, 3], &[Command::Recover, add(4), add(5)]).explore();
     Scenario { replicas: 4, ..scenario(4, 2, &[3, 4], &[Command::Recover, add(5), add(6)]) }.explore();
 }

@@ -108,7 +108,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns the nodes that `cluster recover` would give up, if all serving members agree on them.
+    /// Returns the nodes that `cluster recover` would remove, if all serving members agree on them.
     pub(super) fn lost(&self) -> Option<BTreeSet<Id>> {
         let lost_for = |id: Id| {
             let knowledge = self.knowledge(id);
