@@ -1,5 +1,5 @@
-//! What a key-value machine answers: a first byte that says what it is, and the rest. No bytes at all mean nil. Answers
-//! never leave this node.
+//! The encoding of the state machine's results, called answers. The first byte specifies the type, and the rest is the
+//! payload. An empty answer means nil. Answers never leave this node.
 
 use crate::serve::reply::{OK, Reply};
 use bytes::{Buf, BufMut, Bytes};
@@ -16,15 +16,15 @@ const REFUSED: u8 = b'-';
 const LATE: u8 = b'?';
 const NAMED: u8 = b'!';
 
-/// Bytes of all values of one answer.
+/// Maximum total size of the values in one answer.
 pub(in crate::serve) const VALUES_BYTES_MAX: usize = 16 << 20;
 
 const PACKED_BYTES_MIN: usize = 16 << 10;
 const SHORT_VALUE_BYTES_MAX: usize = 256;
 
-/// The text of an error, as Redis words it.
+/// The text of an error, in the wording of Redis.
 pub(in crate::serve) type Refusal = Cow<'static, str>;
-/// An answer, or why there is none.
+/// An answer or an error.
 pub(in crate::serve) type Outcome = Result<Bytes, Refusal>;
 
 pub(in crate::serve) const SYNTAX: &str = "ERR syntax error";
@@ -34,7 +34,7 @@ pub(in crate::serve) const TOO_MUCH: &str =
 pub(in crate::serve) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub(super) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
-/// An answer as a client gets it. Values are not copied.
+/// Converts an answer to a client reply without copying values.
 pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
     let Ok(kind) = bytes.try_get_u8() else { return Reply::Missing };
     let mut item = || {
@@ -62,11 +62,11 @@ pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
                 other => other,
             }
         }
-        _ => unreachable!("a machine answers nothing else"),
+        _ => unreachable!("the state machine produces no other answer type"),
     }
 }
 
-/// As [`reply`], but a large list or map stays in one piece. Decoding it into one [`Reply`] per item would delay the
+/// As [`reply`], but a large list or map stays encoded. Decoding it into one [`Reply`] per item would delay the
 /// thread's other connections for longer than the core took to produce it.
 pub(in crate::serve) fn packed_reply(bytes: Bytes) -> Reply {
     if bytes.len() >= PACKED_BYTES_MIN && matches!(bytes[0], LIST | PAIRS) {
@@ -103,12 +103,12 @@ fn tagged(kind: u8, parts: &[&[u8]]) -> Bytes {
     bytes.into()
 }
 
-/// A value as the machine keeps it: the bytes of its answer.
+/// Encodes a value for storage. The state machine stores each value as the answer that returns it.
 pub(super) fn keep(parts: &[&[u8]]) -> Bytes {
     tagged(VALUE, parts)
 }
 
-/// The value in what the machine keeps. Empty for nil.
+/// Extracts the value from its stored form. Empty for nil.
 pub(super) fn value(kept: &[u8]) -> &[u8] {
     kept.get(1..).unwrap_or_default()
 }
@@ -133,7 +133,7 @@ pub(super) fn refused(why: Refusal) -> Bytes {
     tagged(REFUSED, &[why.as_bytes()])
 }
 
-/// Marks an answer that takes a key for expired, although the log has not come to its time.
+/// Marks an answer that treats a key as expired although the log's time has not reached the key's expiry time.
 pub(super) fn late(answer: &[u8]) -> Bytes {
     tagged(LATE, &[answer])
 }
@@ -163,7 +163,7 @@ pub(super) fn value_list<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome 
     gather_values(LIST, values)
 }
 
-/// A map, from names and values in turn.
+/// Encodes a map from alternating names and values.
 pub(super) fn pairs<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
     gather_values(PAIRS, values)
 }

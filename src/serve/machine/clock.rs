@@ -1,10 +1,11 @@
-//! The clock by which a group's leader stamps commands. It never runs faster than real time while a key waits to expire.
+//! The clock with which a group's leader timestamps commands. It never runs faster than real time while any key has a
+//! TTL.
 //!
-//! It is this node's steady clock plus an offset. A follower sets it by each command that it applies, so it is a little
-//! behind the leader's. A new leader first applies all that was committed, goes on from there, and commits a [`Mark`]
-//! before it stamps anything else.
+//! The clock is this node's monotonic ("steady") clock plus an offset. A follower sets it from each command that it
+//! applies, so it runs slightly behind the leader's clock. A new leader first applies all committed entries and
+//! continues from their time. It then commits a [`Mark`] before it timestamps any other command.
 //!
-//! The machine sets the clock and never reads it: what a command does depends on the log alone.
+//! The state machine sets the clock but never reads it, so the effect of a command depends only on the log.
 
 use super::AppliedRules;
 use super::command::{Operation, encode};
@@ -18,24 +19,25 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The mark is an ordinary key, which earlier versions keep too. It is in a bucket to which its name does not hash, so
-/// no client reaches it.
+/// The mark is stored as an ordinary key, so earlier versions preserve it. Clients cannot access the key, because it is
+/// stored in a different bucket than its name hashes to.
 pub(super) const MARK_KEY: &[u8] = b"raftyard:clock";
 pub(super) const MARK_SLOT: u16 = 0;
-/// Milliseconds by which the recorded lag may be off. Within them, `PEXPIRETIME` returns just what `PEXPIREAT` has set.
+/// The tolerated error of the recorded lag, in milliseconds. Within this tolerance, `PEXPIRETIME` returns exactly the
+/// time that `PEXPIREAT` set.
 const LAG_ERROR_MAX: u64 = 20;
-/// Two steady clocks take at least this many milliseconds to drift apart by one.
+/// Two monotonic clocks take at least this many milliseconds to drift apart by one millisecond.
 const DRIFT_PERIOD_MIN: u64 = 1000;
 
 /// How the group's time relates to the clocks of its last leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Mark {
     term: u64,
-    /// Names the leader's steady clock: its node, and the boot of its machine.
+    /// Identifies the leader's monotonic clock by the node and the boot id of its host.
     source: u64,
-    /// The group's time less the steady clock.
+    /// The group's time minus the monotonic clock.
     offset: i64,
-    /// The wall clock less the group's time.
+    /// The wall clock minus the group's time.
     pub(super) lag: i64,
 }
 
@@ -87,7 +89,7 @@ pub(in crate::serve) struct Clocks {
 impl Clocks {
     /// The groups add their memory to `usage`, and record the rules of their entries in `applied_rules`.
     pub(in crate::serve) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
-        // If the boot is not known, each start counts as another one.
+        // If the boot id is unavailable, each process start is treated as a new boot.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();
         (own, boot).hash(&mut hasher);
@@ -107,7 +109,7 @@ impl Clocks {
     }
 }
 
-/// A clock for a machine and the connections that use its group.
+/// A clock shared by a state machine and the connections that use its group.
 #[derive(Clone, Debug)]
 pub(in crate::serve) struct SharedClock(Arc<Mutex<Clock>>);
 
@@ -120,14 +122,14 @@ impl SharedClock {
 /// What this node may do with a group's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::serve) enum Role {
-    /// It knows no leader, or has no replica.
+    /// The node knows no leader, or has no replica.
     Unknown,
     Follower(NodeId),
-    /// It leads, and may not have applied its predecessor's last commands.
+    /// The node is the leader, but may not have applied its predecessor's last commands.
     Elected,
-    /// It has set the clock, and its mark is not committed yet.
+    /// The node has set the clock, but its mark is not committed yet.
     Marking,
-    /// It may stamp commands.
+    /// The node may timestamp commands.
     Leader,
 }
 
@@ -137,24 +139,24 @@ impl Role {
     }
 }
 
-/// A group's clock, and what its machine has last reported.
+/// A group's clock, and the figures that its state machine last reported.
 #[derive(Debug)]
 pub(in crate::serve) struct Clock {
     own: NodeId,
     source: u64,
     pub(in crate::serve) role: Role,
     pub(in crate::serve) term: Term,
-    /// The first term of which this process knew the leader.
+    /// The first term in which this process knew the leader.
     first_term: Option<Term>,
-    /// The group's time less the steady clock.
+    /// The group's time minus the monotonic clock.
     offset: i64,
     mark: Option<Mark>,
-    /// Whether a leader has written without a mark of its own, as earlier versions do.
+    /// Whether a leader has written commands without first committing a mark, as earlier versions do.
     unmarked: bool,
     /// The time of the last applied command.
     pub(in crate::serve) logged: Time,
     pub(in crate::serve) next_expiry: Time,
-    /// How many keys there are, and how many of them expire.
+    /// The number of keys, and the number of keys with a TTL.
     pub(in crate::serve) count: (usize, usize),
     pub(in crate::serve) memory: Gauge,
     pub(super) applied_rules: Arc<AppliedRules>,
@@ -179,7 +181,7 @@ impl Clock {
         }
     }
 
-    /// The replica is gone.
+    /// Resets the clock after the replica has been removed.
     pub(super) fn reset(&mut self) {
         *self = Clock {
             memory: self.memory.emptied(),
@@ -198,13 +200,14 @@ impl Clock {
         };
     }
 
-    /// The machine has applied commands, the last one of `term`; or a snapshot.
+    /// Called after the state machine has applied commands or installed a snapshot. `term` is the term of the last
+    /// command, or `None` for a snapshot.
     pub(super) fn handle_applied(&mut self, keys: &Keys, term: Option<Term>) {
         let offset = keys.now as i64 - steady();
         let same_leader = self.mark.zip(term).is_some_and(|(mark, term)| mark.term == term.0);
         self.offset = match self.role {
             Role::Marking | Role::Leader => offset.max(self.offset),
-            // These commands have waited for the election, so the ones before them tell the time better.
+            // The election delayed these commands, so earlier commands give a better estimate of the time.
             Role::Elected if same_leader => {
                 offset.max(self.offset - keys.now.abs_diff(self.logged).div_ceil(DRIFT_PERIOD_MIN) as i64)
             }
@@ -226,7 +229,8 @@ impl Clock {
         self.mark.map_or(0, |mark| mark.lag)
     }
 
-    /// Whether the last leader was of an earlier version, which stamps by its wall clock and expires nothing by itself.
+    /// Whether the last leader ran an earlier version, which timestamps commands with its wall clock and does not
+    /// expire keys in the background.
     pub(in crate::serve) fn follows_wall(&self, all_upgraded: bool) -> bool {
         self.mark.is_none() || (self.unmarked && !all_upgraded)
     }
@@ -242,14 +246,14 @@ impl Clock {
             None => by_wall,
             Some(mark) if mark.source == self.source => mark.offset,
             Some(mark) if witnessed.contains(&mark.term) => self.offset,
-            // Only wall clocks can tell how long the group was down.
+            // Only the wall clocks can measure how long the group was down.
             Some(mark) => by_wall - mark.lag - CLOCKS_DIFFER_MAX as i64,
         };
         self.offset = self.offset.max(certain);
         self.role = Role::Marking;
     }
 
-    /// The lag, if it is no longer the recorded one.
+    /// Returns the current lag if it differs from the recorded lag.
     pub(in crate::serve) fn changed_lag(&self, moment: Moment) -> Option<i64> {
         Some(moment.wall - moment.steady - self.offset).filter(|lag| lag.abs_diff(self.lag()) > LAG_ERROR_MAX)
     }
@@ -278,7 +282,7 @@ mod tests {
         Clock { offset: LOGGED, next_expiry: 2 * LOGGED as Time, mark, ..clock }
     }
 
-    /// How far the group's time jumps if the wall clock is so far ahead of the last leader's.
+    /// How far the group's time jumps if the wall clock is `ahead` of the previous leader's wall clock.
     fn jump(mut clock: Clock, ahead: i64, all_upgraded: bool) -> i64 {
         clock.take_over(Moment { steady: 0, wall: LOGGED + 5000 + ahead }, all_upgraded);
         clock.offset - LOGGED
@@ -292,21 +296,21 @@ mod tests {
     }
 
     #[test]
-    fn downtime_counts_as_far_as_it_is_certain() {
+    fn downtime_is_counted_minus_the_maximum_clock_skew() {
         assert_eq!(jump(elected(false), 60_000, true), 0);
         assert_eq!(jump(elected(false), HOUR, true), HOUR - 60_000);
         assert_eq!(jump(Clock { source: 2, ..elected(false) }, HOUR, true), 700, "by the same steady clock");
     }
 
     #[test]
-    fn the_wall_clock_counts_if_no_key_expires_or_after_an_earlier_version() {
+    fn the_wall_clock_is_used_if_no_key_has_a_ttl_or_after_an_earlier_version() {
         assert_eq!(jump(Clock { next_expiry: NEVER, ..elected(true) }, 0, true), 5000);
         assert_eq!(jump(Clock { unmarked: true, ..elected(true) }, 0, false), 5000);
         assert_eq!(jump(Clock { mark: None, ..elected(true) }, 0, true), 5000);
         assert_eq!(jump(Clock { mark: None, ..elected(true) }, -20_000, true), 0, "never back");
     }
 
-    /// A leader's last commands are only applied when the next one is elected, however long that takes.
+    /// A leader's last commands are applied only after the next leader is elected, however long that takes.
     #[test]
     fn commands_that_waited_for_an_election_do_not_set_the_time_back() {
         for (term, counted) in [(4, true), (5, false)] {
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn no_client_reaches_the_mark() {
+    fn clients_cannot_access_the_clock_mark() {
         assert_ne!(bucket_of(redis_protocol::redis_keyslot(MARK_KEY)), bucket_of(MARK_SLOT));
     }
 }

@@ -1,22 +1,22 @@
-//! What the log and the queries of a key-value group hold: one operation on keys of one slot.
+//! The encoding of a key-value group's log entries and queries. Each is one operation on keys of one slot.
 //!
 //! | bytes | |
 //! |---|---|
 //! | 1 | the [`Operation`] |
 //! | 2 | the slot |
 //! | 8 | the time at which it was proposed |
-//! | 4 each, and as many as they say | the arguments, each behind its length |
+//! | 4 + length, each | the arguments, each preceded by its length |
 //!
 //! Numbers are little-endian, and times as in [`Time`].
 //!
-//! Logs keep these bytes: a number is never given to another operation.
+//! These bytes are stored in logs, so an operation's number must never be reused.
 
 use super::keys::{NEVER, Time};
 use bytes::{Buf, BufMut, Bytes};
 
-/// In the place of a time at which a key expires: when it did before.
+/// A special expiry time that keeps the key's current expiry time.
 pub(in crate::serve) const KEEP: Time = 0;
-/// In the place of the slot of a command without keys.
+/// The slot value of a command without keys.
 pub(in crate::serve) const NO_SLOT: u16 = u16::MAX;
 
 /// What to do. The arguments are in parentheses.
@@ -26,9 +26,9 @@ pub(in crate::serve) enum Operation {
     Set = 1,
     /// As `Set`, if the key is missing
     SetNew = 2,
-    /// As `Set`, if the key is there
+    /// As `Set`, if the key exists
     SetOld = 3,
-    /// As `Set`, answered with what was there
+    /// As `Set`, and returns the old value
     Exchange = 4,
     /// (key, value, key, value..)
     SetMany = 5,
@@ -36,7 +36,7 @@ pub(in crate::serve) enum Operation {
     SetManyNew = 6,
     /// (key..)
     Delete = 7,
-    /// (key), answered with what was there
+    /// (key), returns the deleted value
     Take = 8,
     /// (key, the 8 bytes of an i64, little-endian)
     Add = 9,
@@ -44,15 +44,15 @@ pub(in crate::serve) enum Operation {
     Append = 10,
     /// (key, when it expires)
     Expire = 11,
-    /// (name, argument..): a command in a client's words
+    /// (name, argument..): a verbatim client command
     Call = 12,
     /// (how many keys are watched, key, token, key, token.., an encoded `Call`..)
     Transaction = 13,
-    /// (key..), answered with their tokens
+    /// (key..), returns their tokens
     Watch = 14,
     /// ()
     Flush = 15,
-    /// As `Call`, and a script pays for all that Lua does for it
+    /// As `Call`, and a script is charged for all work that Lua does for it
     MeteredCall = 16,
     /// As `Transaction`, likewise
     MeteredTransaction = 17,
@@ -72,7 +72,7 @@ pub(in crate::serve) enum Operation {
     Exists = 66,
     /// (key)
     Length = 67,
-    /// (key, milliseconds to count in)
+    /// (key, the result's unit in milliseconds)
     Remaining = 68,
     /// (), only as a query
     Count = 69,
@@ -80,7 +80,7 @@ pub(in crate::serve) enum Operation {
     Scan = 70,
     /// () or (how many to list), only as a query
     SlotKeys = 71,
-    /// (key..), answered with the memory that each key uses, only as a query
+    /// (key..), returns the memory that each key uses, only as a query
     Sizes = 72,
 }
 
@@ -123,7 +123,7 @@ impl Operation {
         matches!(self as u8, 1..=11 | 64..=68)
     }
 
-    /// The operation for a command in a client's words.
+    /// The operation for a verbatim client command.
     pub(in crate::serve) fn call(rules: Rules) -> Operation {
         match rules {
             Rules::Unmetered => Operation::Call,
@@ -171,7 +171,7 @@ const HEADER_BYTES: usize = 11;
 const NUMBER_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 
-/// Writes a command down.
+/// Encodes a command.
 pub(in crate::serve) fn encode<'a>(
     operation: Operation,
     slot: u16,
@@ -181,7 +181,7 @@ pub(in crate::serve) fn encode<'a>(
     Draft::new(operation, slot, arguments, None).stamp(now, 0)
 }
 
-/// A command that only tells the time. As a query it does nothing.
+/// A command that only advances the time. As a query, it does nothing.
 pub(in crate::serve) fn tick(now: Time) -> Bytes {
     encode(Operation::Exists, 0, now, std::iter::empty())
 }
@@ -190,14 +190,14 @@ pub(in crate::serve) fn tick(now: Time) -> Bytes {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::serve) enum Tail {
     Number(u64),
-    /// The time so many milliseconds after the command's own.
+    /// The time this many milliseconds after the command's timestamp.
     After(i64),
-    /// The time at which the wall clock shows so many milliseconds since 1970.
+    /// The time at which the wall clock reaches this many milliseconds since 1970.
     At(i64),
 }
 
 impl Tail {
-    /// `lag`: by how much the group's time is behind the wall clock.
+    /// `lag` is how far the group's time is behind the wall clock.
     pub(super) fn resolve(self, now: Time, lag: i64) -> u64 {
         let time = match self {
             Tail::Number(number) => return number,
@@ -208,7 +208,7 @@ impl Tail {
     }
 }
 
-/// A command that is written down but for its times, so that waiting for its turn does not shorten a key's life.
+/// An encoded command whose times are not filled in yet, so that time spent in a queue does not shorten a key's TTL.
 #[derive(Debug)]
 pub(in crate::serve) struct Draft {
     pub(in crate::serve) operation: Operation,
@@ -252,7 +252,7 @@ impl Draft {
         self.bytes[0] = self.operation as u8;
     }
 
-    /// Fills in the times. `lag`: by how much the group's time is behind the wall clock.
+    /// Fills in the times. `lag` is how far the group's time is behind the wall clock.
     pub(in crate::serve) fn stamp(mut self, now: Time, lag: i64) -> Bytes {
         self.bytes[HEADER_BYTES - NUMBER_BYTES..HEADER_BYTES].copy_from_slice(&now.to_le_bytes());
         if let Some(tail) = self.tail {
@@ -263,7 +263,7 @@ impl Draft {
     }
 }
 
-/// A command as it was written down.
+/// A view of an encoded command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Command<'a> {
     pub(super) operation: Operation,
@@ -273,7 +273,7 @@ pub(super) struct Command<'a> {
 }
 
 impl<'a> Command<'a> {
-    /// `None`: no command of this version.
+    /// Returns `None` if the bytes are not a command that this version knows.
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Command<'a>> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         let mut header = &header[..];
@@ -291,7 +291,7 @@ impl<'a> Command<'a> {
         self.skip(2 * watched).map(|call| Command::decode(call).expect("the front writes whole commands"))
     }
 
-    /// An argument that every command of this operation has.
+    /// Returns the next argument, which the operation requires.
     pub(super) fn expect(&mut self) -> &'a [u8] {
         self.next().expect("the front writes all arguments of a command")
     }
@@ -301,7 +301,7 @@ impl<'a> Command<'a> {
         Some(u64::from_le_bytes(self.next()?.try_into().expect("the front writes numbers with eight bytes")))
     }
 
-    /// As [`expect`](Command::expect), a number.
+    /// As [`expect`](Command::expect), but decodes the argument as a number.
     pub(super) fn expect_number(&mut self) -> u64 {
         self.next_number().expect("the front writes all arguments of a command")
     }
@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_read_as_they_were_written_and_all_else_is_none() {
+    fn commands_round_trip_and_invalid_bytes_are_rejected() {
         for operation in Operation::ALL {
             let bytes = encode(operation, 16383, 5, [&b"key"[..], b"", b"value"].into_iter());
             let read = Command::decode(&bytes).expect("written here");
@@ -337,9 +337,9 @@ mod tests {
         assert!(Command::decode(&[63; HEADER_BYTES]).is_none(), "of a later version");
     }
 
-    /// Logs on disk have these bytes.
+    /// These bytes are stored in existing logs.
     #[test]
-    fn the_bytes_stay_what_they_are() {
+    fn the_command_encoding_is_stable() {
         let bytes = encode(Operation::Set, 0x0102, 0x03, [&b"k"[..], b"vw"].into_iter());
         assert_eq!(bytes[..], *b"\x01\x02\x01\x03\0\0\0\0\0\0\0\x01\0\0\0k\x02\0\0\0vw");
     }

@@ -2,10 +2,10 @@
 
 use super::answer::Refusal;
 
-/// Bytes of a pattern that one command or transaction may compare.
+/// Maximum number of pattern bytes that one command or transaction may compare.
 pub(super) const WORK_MAX: usize = 50_000_000;
 
-/// A pattern, for the names of one command.
+/// A pattern, and the work that one command has spent on matching it.
 #[derive(Debug)]
 pub(in crate::serve) struct Glob<'a> {
     pattern: &'a [u8],
@@ -21,7 +21,7 @@ impl<'a> Glob<'a> {
     /// Whether the name matches. Always false once [`check`](Glob::check) fails.
     pub(in crate::serve) fn matches(&mut self, mut name: &[u8]) -> bool {
         let mut pattern = self.pattern;
-        // Only the last star ever has to take more.
+        // Backtracking only ever needs to extend the match of the last star.
         let mut star = None;
         while self.work <= WORK_MAX {
             self.work += 1;

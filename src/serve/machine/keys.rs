@@ -1,7 +1,7 @@
-//! Keys with their values and the times at which they expire.
+//! Keys with their values and expiry times.
 //!
-//! Time is what the commands of the log say it is, so all replicas agree which keys are there. A key whose time is over
-//! counts as missing at once; each command takes a few such keys out.
+//! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
+//! immediately counts as missing. Each command removes a few expired keys from memory.
 
 use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
@@ -13,13 +13,14 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The buckets before this one hold the keys, by their slot. This one holds a token for each watched key, until the key
-/// changes.
+/// The index of the bucket that holds a token for each watched key, until that key changes. The lower buckets hold the
+/// keys, by slot.
 pub(super) const WATCHES: usize = 256;
-/// Keys that are taken out with one command because their time is over. The same in all versions.
+/// Maximum number of expired keys that one command removes. Must be the same in all versions.
 const EXPIRED_MAX: usize = 16;
-/// Wall clocks differ by less. A command that is older than this sets the time back: earlier versions stamp commands by
-/// the wall clock, and after one that was far ahead no key would expire.
+/// The assumed bound on the difference between wall clocks. A command whose timestamp is further in the past than this
+/// sets the time back. Earlier versions timestamp commands with the wall clock, so otherwise no key would expire after
+/// a leader whose clock was far ahead.
 pub(super) const CLOCKS_DIFFER_MAX: Time = 60_000;
 /// How long a key stays watched.
 const WATCH_MAX: Time = 600_000;
@@ -31,10 +32,10 @@ const LARGE_HASH_FIELDS: usize = 1024;
 
 /// Milliseconds by the [clock](super::clock) of a group.
 pub(in crate::serve) type Time = u64;
-/// A key that never expires.
+/// The expiry time of a key that never expires.
 pub(in crate::serve) const NEVER: Time = Time::MAX;
 
-/// What is kept of a key.
+/// The stored value and expiry time of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Kept {
     pub(super) value: Value,
@@ -43,7 +44,7 @@ pub(super) struct Kept {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// As it is [answered](keep).
+    /// Stored as an [answer](keep).
     String(Bytes),
     /// Invariant: not empty between commands.
     Hash(Arc<Fields>),
@@ -60,13 +61,13 @@ impl Value {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
-    /// As it is [answered](keep).
+    /// Stored as an [answer](keep).
     pub(super) value: Bytes,
     /// Higher for fields that were added later. Only the order is the same on all replicas.
     pub(super) rank: u64,
 }
 
-/// What was there before a change.
+/// The previous state, for rolling back a change.
 #[derive(Clone, Debug)]
 enum Undo {
     Key(Option<Kept>),
@@ -79,27 +80,29 @@ enum Undo {
 /// A bucket and a key in it.
 type Location = (usize, Box<[u8]>);
 
-/// All keys.
+/// All keys of a group.
 ///
-/// A snapshot shares the buckets, and while it is read, a bucket is copied before it is first changed: taking one costs next to
-/// nothing, however many keys there are.
+/// Buckets are copy-on-write. A snapshot shares them, and a shared bucket is copied before its first change. Taking a
+/// snapshot is therefore cheap regardless of the number of keys.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
     pub(super) buckets: Vec<Arc<Map<Kept>>>,
-    /// What time it is.
+    /// The current time.
     pub(super) now: Time,
-    /// Bytes of all strings that were written, and of the key for each field, by which scripts are charged.
+    /// The bytes written so far, for which scripts are charged. This counts every written string, and the key once for
+    /// each field.
     pub(super) written_bytes: usize,
-    /// Those that expire, by time. Invariant: exactly the entries of the buckets that don't stay for ever.
+    /// The keys with a TTL, ordered by expiry time. Invariant: these are exactly the bucket entries that have an expiry
+    /// time.
     expiring: BTreeSet<(Time, Location)>,
     entries: usize,
     hashes: usize,
     large_hashes: usize,
     /// Invariant: the total [`size`] of all entries.
     size: usize,
-    /// Invariant: no field has a higher one.
+    /// Invariant: no field has a higher rank.
     rank: u64,
-    /// The latest expiry time for which a key was taken as missing.
+    /// The latest expiry time of any key that was treated as missing because it had expired.
     missed: Cell<Time>,
     undo: Option<Vec<(Location, Undo)>>,
 }
@@ -125,7 +128,7 @@ impl Keys {
         }
     }
 
-    /// A command of that time comes.
+    /// Advances the time to the timestamp of the next command.
     pub(super) fn advance(&mut self, now: Time) {
         self.now = if self.now > now.saturating_add(CLOCKS_DIFFER_MAX) { now } else { self.now.max(now) };
         for _ in 0..EXPIRED_MAX {
@@ -135,7 +138,8 @@ impl Keys {
         }
     }
 
-    /// Reads as of a time to which the log may not have come. Also returns whether that hid a key.
+    /// Reads as of a time that the log may not have reached yet. Also returns whether a key was hidden only because of
+    /// that.
     pub(super) fn read_at<T>(&mut self, now: Time, read: impl FnOnce(&mut Keys) -> T) -> (T, bool) {
         let logged = self.now;
         self.now = logged.max(now);
@@ -145,7 +149,7 @@ impl Keys {
         (answer, self.missed.get() > logged)
     }
 
-    /// Takes back all that `change` did if it fails.
+    /// Runs `change`, and rolls back all of its effects if it fails.
     pub(super) fn atomically<T, E>(&mut self, change: impl FnOnce(&mut Keys) -> Result<T, E>) -> Result<T, E> {
         let outermost = self.undo.is_none();
         let begin = self.undo.get_or_insert_default().len();
@@ -169,7 +173,7 @@ impl Keys {
         self.expiring.first().map_or(NEVER, |(expires, _)| *expires)
     }
 
-    /// How many keys of clients are in memory, and how many of them expire.
+    /// The number of client keys in memory, and the number of those keys that have a TTL.
     pub(super) fn count(&self) -> (usize, usize) {
         let watches = self.buckets[WATCHES].len();
         let marks = usize::from(self.get(MARK_SLOT, MARK_KEY).is_some());
@@ -209,7 +213,7 @@ impl Keys {
         self.mark().map_or(0, |mark| mark.lag)
     }
 
-    /// What is there under a key.
+    /// Returns a key's entry, unless it is missing or expired.
     pub(super) fn get(&self, slot: u16, key: &[u8]) -> Option<&Kept> {
         let kept = self.buckets[bucket_of(slot)].get(key)?;
         if kept.expires <= self.now {
@@ -219,12 +223,12 @@ impl Keys {
         Some(kept)
     }
 
-    /// When a key expires; never if it is missing.
+    /// Returns a key's expiry time. A missing key counts as never expiring.
     pub(super) fn expires(&self, slot: u16, key: &[u8]) -> Time {
         self.get(slot, key).map_or(NEVER, |kept| kept.expires)
     }
 
-    /// A string as it is answered: no bytes if it is missing.
+    /// Returns a string as an answer, which is empty if the key is missing.
     pub(super) fn string(&self, slot: u16, key: &[u8]) -> Outcome {
         match self.get(slot, key).map(|kept| &kept.value) {
             None => Ok(Bytes::new()),
@@ -241,7 +245,7 @@ impl Keys {
         }
     }
 
-    /// Takes a key out, and says whether it was there.
+    /// Removes a key, and returns whether it existed.
     pub(super) fn remove(&mut self, slot: u16, key: &[u8]) -> bool {
         let found = self.get(slot, key).is_some();
         if found {
@@ -251,14 +255,14 @@ impl Keys {
         found
     }
 
-    /// Puts a string, given in parts, in the place of what was there. A time that is over already leaves nothing.
+    /// Replaces a key's value with the concatenation of `parts`. If `expires` has already passed, the key is removed.
     pub(super) fn set(&mut self, slot: u16, key: &[u8], parts: &[&[u8]], expires: Time) {
         let string = keep(parts);
         self.written_bytes = self.written_bytes.wrapping_add(string.len());
         self.put(slot, key, Kept { value: Value::String(string), expires });
     }
 
-    /// As [`set`](Keys::set), and the key expires when it did before.
+    /// As [`set`](Keys::set), but keeps the key's expiry time.
     pub(super) fn update(&mut self, slot: u16, key: &[u8], parts: &[&[u8]]) {
         self.set(slot, key, parts, self.expires(slot, key));
     }
@@ -290,7 +294,7 @@ impl Keys {
         true
     }
 
-    /// Sets when a key expires, and says whether there was something to change.
+    /// Sets a key's expiry time, and returns whether there was anything to change.
     pub(super) fn expire(&mut self, slot: u16, key: &[u8], expires: Time) -> bool {
         if self.get(slot, key).is_none_or(|kept| kept.expires == NEVER && expires == NEVER) {
             return false;
@@ -303,7 +307,7 @@ impl Keys {
         true
     }
 
-    /// Sets a field of a hash, and says whether it is new.
+    /// Sets a field of a hash, and returns whether the field is new.
     pub(super) fn set_field(&mut self, slot: u16, key: &[u8], name: &[u8], value: &[u8]) -> Result<bool, Refusal> {
         let hash = self.hash(slot, key)?;
         let rank = hash.and_then(|hash| hash.get(name)).map(|field| field.rank);
@@ -316,7 +320,7 @@ impl Keys {
         Ok(rank.is_none())
     }
 
-    /// Takes a field out, and the key with the last one. Says whether it was there.
+    /// Removes a field, and also the key if this was its last field. Returns whether the field existed.
     pub(super) fn remove_field(&mut self, slot: u16, key: &[u8], name: &[u8]) -> Result<bool, Refusal> {
         let Some(hash) = self.hash(slot, key)?.filter(|hash| hash.get(name).is_some()) else { return Ok(false) };
         if hash.len() == 1 {
@@ -336,7 +340,7 @@ impl Keys {
         }
     }
 
-    /// Returns a token that the key keeps until it changes or expires. `unique` was never given before.
+    /// Returns a token that stays valid until the key changes or expires. `unique` must never have been passed before.
     pub(super) fn watch(&mut self, slot: u16, key: &[u8], unique: u64) -> Bytes {
         let token = self.token(key).cloned().unwrap_or_else(|| keep(&[&unique.to_le_bytes()]));
         let expires = self.expires(slot, key).min(self.now.saturating_add(WATCH_MAX));
@@ -357,10 +361,10 @@ impl Keys {
         }
     }
 
-    /// Inserts or removes an entry, whatever its time.
+    /// Inserts or removes an entry, regardless of its expiry time.
     pub(super) fn replace(&mut self, bucket: usize, key: &[u8], new: Option<Kept>) {
         if new.is_none() && self.buckets[bucket].get(key).is_none() {
-            // Not even copied for a snapshot.
+            // Return early, so that a bucket shared with a snapshot is not copied.
             return;
         }
         let old = self.swap(bucket, key, new);

@@ -1,11 +1,11 @@
-//! A map from names, in the order of their hashes. So a number says where a scan goes on, whatever was added or removed
-//! meanwhile, and a search compares numbers instead of following pointers.
+//! A map that is ordered by the hashes of its names. A number can therefore serve as a scan cursor regardless of
+//! concurrent insertions and removals, and a search compares numbers instead of following pointers.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Bits of a position. With a bucket and a group it fits into the 53 bits of a JavaScript number.
+/// The width of a position. Together with a bucket and a group, it fits into the 53 bits of a JavaScript number.
 pub(super) const POSITION_BITS: u32 = 30;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,8 +50,8 @@ impl<V> Map<V> {
         self.0.iter().map(|((_, name), value)| (&**name, value))
     }
 
-    /// Visits entries from a position on, until `visit` returns false and that position has no more. Returns where to go
-    /// on, which is never zero; `None` at the end.
+    /// Visits entries starting at a position. After `visit` returns false, the remaining entries at the same position
+    /// are still visited. Returns the position at which to resume, which is never zero, or `None` at the end.
     pub(super) fn scan<'a>(&'a self, from: u32, mut visit: impl FnMut(&'a [u8], &'a V) -> bool) -> Option<u32> {
         let mut last = None;
         for ((position, name), value) in self.0.range((from, Box::default())..) {

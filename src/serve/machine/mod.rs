@@ -1,4 +1,4 @@
-//! The state machine of a group of slots: keys and values in memory. What it answers depends on the log alone.
+//! The state machine of a group of slots, which keeps keys and values in memory. Its results depend only on the log.
 
 pub(super) mod answer;
 mod applied;
@@ -39,12 +39,12 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// A machine whose users bring their own time.
+    /// Creates a state machine without a clock. The caller supplies all timestamps.
     pub(super) fn new() -> Machine {
         Machine { keys: Keys::new(), clock: None }
     }
 
-    /// A machine that keeps its group's clock set.
+    /// Creates a state machine that keeps its group's clock up to date.
     pub(super) fn with_clock(clock: SharedClock) -> Machine {
         Machine { keys: Keys::new(), clock: Some(clock) }
     }
@@ -56,8 +56,8 @@ impl Machine {
         operations::run(&mut self.keys, command, index).unwrap_or_else(refused)
     }
 
-    /// The time as of which a query is answered. A replica that was behind has stamped it by a clock that the log has set
-    /// back since.
+    /// The time at which a query is evaluated. A lagging replica may have timestamped the query with a clock that the
+    /// log has since set back.
     fn time_of(&self, query: Command<'_>) -> Time {
         let matters = query.operation != Operation::Get || query.now >= self.keys.next_expiry();
         let clock = self.clock.as_ref().filter(|_| matters).map(SharedClock::lock);
@@ -73,8 +73,8 @@ impl Machine {
 
 impl StateMachine for Machine {
     /// # Panics
-    /// If a command is of a later version: this replica can't know what it does, and must not go on without it. The group
-    /// stops on this node, and goes on when that is upgraded.
+    /// Panics if a later version wrote the command, because this replica can neither apply nor skip it. The group stops
+    /// on this node and resumes after the node is upgraded.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
         let (mut term, mut peak_bytes, mut rules) = (None, 0, Rules::Unmetered);
         for command in commands {
@@ -92,8 +92,9 @@ impl StateMachine for Machine {
         }
     }
 
-    /// Where a key's time is over by the asker's clock and not by the log's, the answer is marked as late: the next
-    /// leader's clock may be behind, and the key must not be gone for one and there again for the next.
+    /// If a key has expired according to the query's timestamp but not according to the log, the answer is marked as
+    /// late. The next leader's clock may be behind, and a key that one read found missing must not reappear in a later
+    /// read.
     fn read(&mut self, query: &Bytes) -> Bytes {
         let command = Command::decode(query).expect("written by this node's front");
         let read = |keys: &mut Keys| operations::run(keys, command, 0).unwrap_or_else(refused);

@@ -5,26 +5,26 @@ use super::answer::Refusal;
 pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 /// Decimal places of a sum, as in Redis.
 const PLACES: usize = 17;
-/// Bytes of the longest number.
+/// Maximum length of a number in bytes.
 const NUMBER_BYTES_MAX: usize = 5 << 10;
 
 fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(Some(bytes).filter(|bytes| bytes.len() < NUMBER_BYTES_MAX)?).ok()
 }
 
-/// An integer as Redis wants it: no plus, no blank, no leading zero.
+/// Parses an integer as strictly as Redis does: no plus sign, whitespace or leading zeros.
 pub(in crate::serve) fn parse_integer(bytes: &[u8]) -> Result<i64, Refusal> {
     let plain = matches!(bytes, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     let number = text(bytes).filter(|_| plain).and_then(|text| text.parse().ok());
     number.ok_or("ERR value is not an integer or out of range".into())
 }
 
-/// A number with a fraction. Redis adds in `long double`, which differs between processors. Decimal arithmetic is the
-/// same everywhere, and also makes 0.3 of 0.1 and 0.2.
+/// A floating-point number. Redis adds in `long double`, which differs between processors. Decimal arithmetic gives the
+/// same result everywhere, and also yields 0.3 for 0.1 + 0.2.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Float {
     pub(super) binary: f64,
-    /// In units of the last place; `None` if it is too large.
+    /// In units of the last decimal place, or `None` if the number is too large.
     decimal: Option<i128>,
 }
 

@@ -1,4 +1,5 @@
-//! What each [`Operation`] does to the keys. Logs are replayed, so this never changes for a command that a log may hold.
+//! The effect of each [`Operation`] on the keys. Logs are replayed, so the effect of a command that may be in a log
+//! must never change.
 
 use super::answer::{Outcome, Refusal, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use super::calls::{self, Context, table};
@@ -9,14 +10,15 @@ use super::script::Budget;
 use super::{glob, scan};
 use bytes::Bytes;
 
-/// Bytes of the longest value that is put together from parts; what a request brings is bounded by the request.
+/// Maximum size of a value that is built from parts. A value that arrives in one request is limited by the request
+/// size.
 pub(super) const VALUE_BYTES_MAX: usize = 8 << 20;
-/// Bytes of all strings that a transaction writes. A short `APPEND` writes its whole string again.
+/// Maximum total size of the strings that a transaction writes. Even a short `APPEND` rewrites the whole string.
 pub(super) const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
 const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
                                      fields, writes more than 256 MiB or matches patterns for too long";
 
-/// Runs a command. `index` is its place in the log.
+/// Runs a command. `index` is its log index.
 pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {
     let slot = command.slot;
     Ok(match command.operation {
@@ -71,7 +73,8 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
     })
 }
 
-/// When a key expires, plus `shift` milliseconds, rounded to `unit`. -1 if it stays, -2 if it is missing.
+/// Returns a key's expiry time plus `shift` milliseconds, rounded to `unit`. Returns -1 if the key has no TTL, and -2
+/// if it is missing.
 pub(super) fn expiry(keys: &Keys, slot: u16, key: &[u8], shift: i64, unit: u64) -> Bytes {
     match keys.get(slot, key).map(|kept| kept.expires) {
         None => integer(-2),
@@ -80,7 +83,7 @@ pub(super) fn expiry(keys: &Keys, slot: u16, key: &[u8], shift: i64, unit: u64) 
     }
 }
 
-/// The last argument says when the key expires; without it, never.
+/// The optional last argument is the expiry time. Without it, the key never expires.
 fn set(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
     let (slot, key, new) = (command.slot, command.expect(), command.expect());
     let answer = match command.operation {

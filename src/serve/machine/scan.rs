@@ -1,4 +1,4 @@
-//! Lists a group's keys, a part at a time.
+//! Lists a group's keys incrementally.
 
 use super::answer::{Outcome, Refusal, SYNTAX, integer, keep, list};
 use super::calls::Words;
@@ -11,7 +11,7 @@ use redis_protocol::redis_keyslot;
 
 /// Bits of a cursor within a group: the bucket, and the position in it.
 pub(in crate::serve) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
-/// Most entries that one step visits. The core does nothing else meanwhile.
+/// Maximum number of entries that one step visits. A step blocks its core.
 pub(in crate::serve) const COUNT_MAX: usize = 10_000;
 /// A step ends when it has visited this many bytes.
 const STEP_BYTES_MAX: usize = 4 << 20;
@@ -43,7 +43,7 @@ impl<'a> Step<'a> {
         Ok(step)
     }
 
-    /// Counts a visited entry, and says whether to go on.
+    /// Counts a visited entry, and returns whether to continue.
     pub(super) fn visit(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         self.count = if self.bytes > STEP_BYTES_MAX { 0 } else { self.count.saturating_sub(1) };
@@ -59,7 +59,7 @@ fn is_visible(keys: &Keys, bucket: usize, key: &[u8], kept: &Kept) -> bool {
     kept.expires > keys.now && (bucket, key) != (bucket_of(MARK_SLOT), MARK_KEY)
 }
 
-/// Answers with a list of keys, and at its end the next cursor, which is `1 << CURSOR_BITS` after the last key.
+/// Returns a list of keys followed by the next cursor. After the last key, the cursor is `1 << CURSOR_BITS`.
 pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome {
     let mut step = Step::parse(options, true)?;
     let mut found = Vec::new();
@@ -79,7 +79,7 @@ pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome 
     list(found.into_iter().chain([integer(cursor)]))
 }
 
-/// Up to `count` keys of a slot; without it, how many there are.
+/// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
 pub(super) fn slot(keys: &Keys, slot: u16, count: Option<u64>) -> Outcome {
     let bucket = bucket_of(slot);
     let found = keys.buckets[bucket]

@@ -1,11 +1,11 @@
-//! A machine's snapshot: a byte with its version, then records. Numbers are little-endian.
+//! The snapshot format: a version byte followed by records. Numbers are little-endian.
 //!
-//! | record | 2 bytes | 8 bytes | 4 and 4 bytes, then as many as they say |
+//! | record | 2 bytes | 8 bytes | two lengths of 4 bytes, then the data |
 //! |---|---|---|---|
 //! | string, or token of a watched key | its bucket | when it expires | key and value |
 //! | hash | its bucket + `0x4000` | when it expires | key, and no value |
 //! | field of the last hash | `0xfffe` | its rank | name and value |
-//! | end | `0xffff` | the machine's time | instead, the number of other records (8 bytes) |
+//! | end | `0xffff` | the state machine's time | instead, the number of other records (8 bytes) |
 //!
 //! Version 1 has only strings. It is written whenever that is enough, so that earlier versions can read it.
 
@@ -29,14 +29,14 @@ const END: u16 = 0xffff;
 const HEAD_BYTES: usize = 18;
 const _: () = assert!(WATCHES < HASH as usize);
 
-/// A picture of a machine, on its way out.
+/// A point-in-time copy of a state machine that is being serialized.
 pub(super) struct Reading {
     buckets: Vec<Arc<Map<Kept>>>,
     now: Time,
-    /// Where to go on: in this bucket, at this position.
+    /// The bucket and position at which to resume.
     bucket: usize,
     position: u32,
-    /// Hashes to write before that, the last one first.
+    /// The hashes to write before resuming, in reverse order.
     hashes: Vec<Hash>,
     piece: Piece,
     /// Whether fields are written with their ranks, which differ between replicas.
@@ -44,7 +44,7 @@ pub(super) struct Reading {
     ended: bool,
 }
 
-/// A hash that may take many pieces.
+/// A hash that may span many chunks.
 struct Hash {
     bucket: u16,
     key: Box<[u8]>,
@@ -55,7 +55,7 @@ struct Hash {
 
 struct Piece {
     bytes: BytesMut,
-    /// Of all pieces so far.
+    /// The number of records in all chunks so far.
     records: u64,
 }
 
@@ -108,7 +108,7 @@ impl Reading {
         });
         self.position = next.unwrap_or(0);
         if next.is_none() {
-            // The machine need not copy this one any more before it changes it.
+            // Release the bucket, so that the state machine no longer has to copy it before a change.
             self.buckets[self.bucket] = Arc::default();
             self.bucket += 1;
         }
@@ -163,7 +163,7 @@ pub(super) fn checksum(keys: &Keys) -> Checksum {
     })
 }
 
-/// A machine that is put together from pieces.
+/// A state machine that is being restored from snapshot chunks.
 pub(super) struct Writing {
     machine: Machine,
     records: u64,
@@ -185,7 +185,7 @@ impl Writing {
         Writing { machine, records: 0, hash: None, rest: BytesMut::new(), stage: Stage::Begin }
     }
 
-    /// Takes the next record out of what came. False: there is not enough of it yet.
+    /// Decodes the next record from the received bytes. Returns false if the record is incomplete.
     fn take(&mut self) -> Result<bool> {
         let Some(mut head) = self.rest.get(..HEAD_BYTES) else { return Ok(false) };
         let keys = &mut self.machine.keys;

@@ -1,4 +1,4 @@
-//! A machine by itself, with times that the tests choose.
+//! Tests a state machine in isolation, with timestamps that the tests choose.
 
 mod memory;
 mod renames;
@@ -57,7 +57,7 @@ impl Machine {
         reply(self.change(&command(1, &["eval", text, "1", "k"]), 0))
     }
 
-    /// As in the log of a version without the meter.
+    /// Runs a script as a version without the meter would have logged it.
     fn eval_unmetered(&mut self, text: &str) -> Reply {
         reply(self.change(&on_k(Operation::Call, 1, &[b"eval", text.as_bytes(), b"1", b"k"]), 0))
     }
@@ -86,7 +86,7 @@ fn commands_of_earlier_versions_keep_their_operations() {
 }
 
 #[test]
-fn the_log_alone_decides_when_a_key_is_gone() {
+fn key_expiry_depends_only_on_the_log() {
     let m = &mut Machine::new();
     m.ask(100, "set k 1 px 100");
     assert_eq!(reply(m.read(&line(150, "pttl k"))), Reply::Integer(50));
@@ -97,9 +97,9 @@ fn the_log_alone_decides_when_a_key_is_gone() {
 }
 
 #[test]
-fn keys_expire_at_once_and_are_taken_out_a_few_at_a_time() {
+fn keys_expire_immediately_and_are_removed_incrementally() {
     let m = &mut Machine::new();
-    // An earlier version whose clock was far ahead does no lasting harm.
+    // A leader of an earlier version whose clock was far ahead causes no lasting harm.
     m.change(&tick(Time::MAX / 2), 0);
     (0..50).for_each(|key| assert_eq!(m.ask(100, &format!("set {key} v px 100")), OK));
     m.change(&tick(200), 0);
@@ -109,7 +109,7 @@ fn keys_expire_at_once_and_are_taken_out_a_few_at_a_time() {
 }
 
 #[test]
-fn no_value_and_no_answer_grows_without_end() {
+fn values_and_answers_have_size_limits() {
     let m = &mut Machine::new();
     assert_eq!(m.ask(1, "setrange k 8388607 x"), Reply::Integer(8 << 20));
     assert_refused(m.ask(1, "append k x"), "maximum allowed size");
@@ -122,7 +122,7 @@ fn no_value_and_no_answer_grows_without_end() {
 }
 
 #[test]
-fn commands_that_give_up_count_towards_the_limits_of_a_transaction() {
+fn failed_commands_count_towards_the_limits_of_a_transaction() {
     let m = &mut Machine::new();
     m.ask(1, "setrange k 8388607 x");
     m.ask(1, &format!("hset {{k}}hash {} 1", "a".repeat(20_000)));
@@ -183,7 +183,7 @@ fn filled() -> Machine {
 }
 
 #[test]
-fn a_snapshot_is_the_machine_as_it_was_whatever_is_changed_meanwhile() {
+fn a_snapshot_is_unaffected_by_later_writes() {
     for bytes_max in [1, 100, 1 << 20] {
         let (mut m, mut same) = (filled(), filled());
         let mut reading = Reading::new(&m.keys);
@@ -222,7 +222,7 @@ fn the_checksum_covers_the_data_but_not_the_ranks_of_fields() {
 }
 
 #[test]
-fn a_snapshot_that_is_cut_or_changed_is_no_machine() {
+fn a_truncated_or_corrupt_snapshot_is_rejected() {
     let mut bytes = filled().bytes();
     for cut in [0, 1, 5, bytes.len() - 1] {
         restored(&bytes[..cut]).expect_err("its end is missing");
@@ -282,7 +282,7 @@ fn an_unmetered_script_is_given_a_limited_number_of_strings() {
 }
 
 #[test]
-fn deep_recursion_is_an_error_and_many_arguments_are_none() {
+fn deep_recursion_fails_but_many_arguments_are_accepted() {
     let m = &mut Machine::new();
     assert_refused(m.eval("local function f() return 1 + f() end f()"), "ERR");
     assert_refused(m.eval("local function f() string.gsub('a', 'a', f) end f()"), "stack overflow");
@@ -315,9 +315,9 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
     }
 }
 
-/// Logs hold scripts, so one that just fits must fit in every later version, and one that doesn't must not.
+/// Logs contain scripts, so every later version must accept and reject exactly the same scripts at the limit.
 #[test]
-fn the_limit_of_steps_stays_where_it_is() {
+fn the_step_limit_is_stable() {
     let body = "redis.call('set', KEYS[1], cjson.encode({(tostring(i):gsub('%d', '%0.'))}))";
     let more = "local t = setmetatable({1}, {}) t.a = ('%s'):format(i):sub(1) .. table.concat(t) pcall(redis.call)";
     for (eval, more, rounds) in [(Machine::eval_unmetered as fn(&mut _, &_) -> _, "", 1645), (Machine::eval, more, 172)]
@@ -349,7 +349,7 @@ fn a_script_pays_for_being_compiled() {
 }
 
 #[test]
-fn tonumber_does_not_take_a_missing_argument_for_nil() {
+fn tonumber_distinguishes_a_missing_argument_from_nil() {
     assert_refused(Machine::new().eval("tonumber((''):byte())"), "bad argument #1 to 'tonumber' (value expected)");
 }
 
@@ -365,9 +365,10 @@ fn ordinary_work_fits_into_a_script() {
     }
 }
 
-/// A replica that is behind stamps a read by its wall clock or an earlier leader's time, and answers when it has caught up.
+/// A lagging replica timestamps a read with its wall clock or an earlier leader's time, and replies after it has caught
+/// up.
 #[test]
-fn a_read_that_waited_for_the_log_goes_by_the_time_of_the_log() {
+fn a_read_that_waited_for_the_log_uses_the_time_of_the_log() {
     let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard::GroupId(1));
     let m = &mut Machine::with_clock(clock.clone());
     m.change(&clock.lock().mark(clock::Moment::now()), 0);

@@ -1,4 +1,4 @@
-//! Expiry times as clients give them and ask for them.
+//! Parses and reports expiry times.
 
 use super::{Context, Words, shown};
 use crate::serve::machine::answer::{Outcome, Refusal, integer};
@@ -7,10 +7,10 @@ use crate::serve::machine::keys::NEVER;
 use crate::serve::machine::number::parse_integer;
 use crate::serve::machine::operations;
 
-/// Milliseconds of the longest duration: added to any date of this century, it still fits into a reply.
+/// The longest duration, in milliseconds. Added to any date in this century, it still fits into a reply.
 const DURATION_MAX: i64 = i64::MAX - (1 << 42);
 
-/// What a number means, by the names of the options of `SET`.
+/// The meaning of a time argument. The variants are named after the options of `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::serve) enum Unit {
     Ex,
@@ -46,7 +46,7 @@ fn invalid(command: &str) -> Refusal {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
-/// `EXPIRE` and its relatives, with conditions.
+/// `EXPIRE` and related commands, with conditions.
 pub(super) fn expire_if(context: &mut Context<'_>, words: Words<'_>, unit: Unit, name: &str) -> Outcome {
     let mut given = [false; 4];
     for option in &words[3..] {
@@ -66,7 +66,7 @@ pub(super) fn expire_if(context: &mut Context<'_>, words: Words<'_>, unit: Unit,
     Ok(integer(!fails && keys.expire(*slot, words[1], new)))
 }
 
-/// When a key expires by the wall clock, in units of so many milliseconds.
+/// Returns a key's wall-clock expiry time, in units of `UNIT` milliseconds.
 pub(super) fn date<const UNIT: u64>(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
     Ok(operations::expiry(context.keys, context.slot, words[1], context.keys.lag(), UNIT))
 }

@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 /// `HSCAN` returns a hash of up to this many fields at once, as Redis does.
 const SMALL_FIELDS_MAX: usize = 128;
-/// Most bytes of a key times the fields that one command changes. Each change looks the key up, and may copy it.
+/// The limit on a key's length multiplied by the number of fields that one command changes. Each change looks up the
+/// key and may copy it.
 const KEY_BYTES_MAX: usize = 64 << 20;
 
 /// A field's rank, name and value. Sorting by rank follows no pointers, which matters for a large hash.

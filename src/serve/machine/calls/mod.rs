@@ -1,7 +1,7 @@
-//! Commands in the words of a client, as transactions and scripts run them too.
+//! Runs commands that are given as a name and arguments, as they are in client requests, transactions and scripts.
 //!
-//! A command that has an [`Operation`] of its own is turned into that, its *short form*, which all versions understand.
-//! Any other goes into the log word for word.
+//! A command that has a dedicated [`Operation`] is converted to that operation. This is its *short form*, which all
+//! versions understand. Any other command is logged verbatim.
 
 mod expiry;
 mod hashes;
@@ -16,14 +16,14 @@ use super::number::parse_integer;
 use super::{operations, script};
 use table::{Action, Spec};
 
-/// A command's name and arguments, as many as its arity asks for.
+/// A command's name and arguments. Their number matches the command's arity.
 pub(in crate::serve) type Words<'a> = &'a [&'a [u8]];
 
-/// What a command works on.
+/// The state on which a command operates.
 pub(in crate::serve) struct Context<'a> {
     pub(super) keys: &'a mut Keys,
     pub(super) slot: u16,
-    /// For all scripts of one entry of the log.
+    /// Shared by all scripts of one log entry.
     pub(super) budget: &'a script::Budget,
 }
 
@@ -61,7 +61,7 @@ pub(in crate::serve) fn short_form(spec: &Spec, slot: u16, words: Words<'_>) -> 
     })
 }
 
-/// Runs a command whose arity and slot are checked.
+/// Runs a command whose arity and slot have already been checked.
 pub(super) fn run(context: &mut Context<'_>, spec: &Spec, words: Words<'_>) -> Outcome {
     if let Some(draft) = short_form(spec, context.slot, words)? {
         return context.run(draft);

@@ -8,7 +8,7 @@ use crate::serve::machine::keys::NEVER;
 use crate::serve::machine::number::{Float, parse_integer};
 use crate::serve::machine::operations::checked_length;
 
-/// The options of `SET` or `GETEX`. One may be repeated, but not contradicted.
+/// The options of `SET` or `GETEX`. An option may be repeated, but options must not conflict.
 #[derive(Default)]
 struct Options<'a> {
     condition: Option<Operation>,
@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
     }
 }
 
-/// The write of a `SET`, and whether the old value has to be read besides.
+/// Returns the write for a `SET`, and whether the old value must also be read.
 pub(super) fn parse_set(slot: u16, words: Words<'_>) -> Result<(Draft, bool), Refusal> {
     let options = Options::parse(&words[3..], true)?;
     let operation = options.condition.unwrap_or(if options.gets { Operation::Exchange } else { Operation::Set });

@@ -17,15 +17,15 @@ pub(in crate::serve) struct Spec {
     pub(in crate::serve) name: &'static str,
     /// The number of arguments, including the name. If it is negative, its absolute value is the minimum.
     pub(in crate::serve) arity: i8,
-    /// The positions of the first and the last key (negative: counted from the end), and the step between keys. Zero:
-    /// it has no keys in fixed places.
+    /// The positions of the first and the last key (negative: counted from the end), and the step between keys. Zero if
+    /// the command has no keys at fixed positions.
     pub(in crate::serve) keys: [i8; 3],
     pub(in crate::serve) writes: bool,
-    /// Whether its reply is put together for it, and may be much larger than the request.
+    /// Whether the reply is built by copying data, and may be much larger than the request.
     pub(in crate::serve) gathers: bool,
     /// Whether it can add data, and is therefore rejected when memory is full.
     pub(in crate::serve) grows: bool,
-    /// The earliest rules under which it exists.
+    /// The earliest rules under which the command exists.
     pub(in crate::serve) since: Rules,
     pub(in crate::serve) action: Action,
     pub(in crate::serve) summary: &'static str,
@@ -38,7 +38,7 @@ pub(in crate::serve) enum Action {
     Plain(Operation),
     /// The operation, with the key and this number.
     With(Operation, u64),
-    /// Adds the amount, or one, times this sign.
+    /// Adds the amount (default 1) multiplied by this sign.
     Add(i64),
     /// `SET` with its options.
     Set,
@@ -47,7 +47,7 @@ pub(in crate::serve) enum Action {
     Expire(Unit),
     /// A command without a short form.
     Run(fn(&mut Context<'_>, Words<'_>) -> Outcome),
-    /// A script. In the log its text stands in the place of a digest.
+    /// A script. The log contains the script's text instead of its digest.
     Eval {
         by_digest: bool,
     },
@@ -55,7 +55,7 @@ pub(in crate::serve) enum Action {
     Node(Topic),
 }
 
-/// Commands about a client's other commands, or about many groups.
+/// Commands that affect a client's other commands, or that span many groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::serve) enum Control {
     Multi,
@@ -88,7 +88,7 @@ pub(in crate::serve) enum Topic {
     Raftyard,
 }
 
-/// All commands by the groups of Redis's manual, the most frequent first.
+/// All commands, grouped as in the Redis manual, with the most frequent first.
 pub(in crate::serve) const GROUPS: [(&str, &[Spec]); 8] = [
     ("string", STRINGS),
     ("generic", GENERIC),
@@ -257,7 +257,7 @@ impl Spec {
         Spec { gathers: true, ..self }
     }
 
-    /// Whether it can have this many words.
+    /// Whether the command accepts this number of words, including its name.
     pub(in crate::serve) fn takes(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         words == arity || (words > arity && self.arity < 0)

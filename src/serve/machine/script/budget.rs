@@ -1,5 +1,5 @@
-//! How much the scripts of one entry of the log may do. All replicas must count alike, so a change of any cost here or
-//! at the callers needs a new [`Operation`](crate::serve::machine::command::Operation).
+//! Limits the work that the scripts of one log entry may do. All replicas must count identically, so changing any cost
+//! here or in the callers requires a new [`Operation`](crate::serve::machine::command::Operation).
 
 use super::meter::{Meter, Seen};
 use crate::serve::machine::answer::{Refusal, TOO_MUCH};
@@ -8,25 +8,26 @@ use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// An instruction of Lua takes at least one step.
+/// The step limit. A Lua instruction costs at least one step.
 const STEPS_MAX: usize = 2_000_000;
 /// Bytes that a script may allocate, garbage included.
 const MEMORY_BYTES_MAX: usize = 32 << 20;
-/// Fields of hashes that a metered script or transaction may go through.
+/// Maximum number of hash fields that a metered script or transaction may visit.
 const FIELDS_MAX: usize = 500_000;
-/// Bytes that are copied for one step.
+/// Copying this many bytes costs one step.
 const STEP_BYTES: usize = 16;
 /// Maximum number of bytes that the scripts of one entry can write.
 pub(in crate::serve::machine) const WRITTEN_BYTES_MAX: usize = STEPS_MAX * STEP_BYTES;
-/// Instructions that are counted together.
+/// The number of instructions that are charged together, as one round.
 const ROUND: usize = 100;
 const METERED_ROUND: usize = 10;
-/// One instruction can join or parse whole strings. So it costs a further step for this many bytes of the largest
-/// object there may be, which is the most that a round has allocated.
+/// One instruction can concatenate or parse whole strings. It therefore costs an extra step per this many bytes of the
+/// largest possible object. The largest allocation of any round bounds the size of that object.
 const OBJECT_BYTES_PER_STEP: usize = 1 << 10;
-/// A meter charges for strings. What is left is to go through a table or a list of arguments.
+/// The meter charges for strings separately. The remaining cost is that of traversing a table or an argument list.
 const METERED_OBJECT_BYTES_PER_STEP: usize = 3 << 10;
-/// Without a meter, a new string counts as compared with all others: this many for a step.
+/// Without a meter, each new string is assumed to be compared with all other strings. This many comparisons cost one
+/// step.
 const STRINGS_PER_STEP: usize = 256;
 
 /// The steps that are left.
@@ -40,9 +41,9 @@ struct Counts {
     /// Bytes that patterns of `HSCAN` have compared.
     compared: Cell<usize>,
     fields: Cell<usize>,
-    /// Bytes of the interpreter's memory that were looked at.
+    /// The interpreter's memory use in bytes, as far as it has been accounted for.
     seen: Cell<usize>,
-    /// Bytes of the largest object there may be.
+    /// An upper bound on the size of the largest object, in bytes.
     largest: Cell<usize>,
     /// How many strings the script was given.
     strings: Cell<usize>,
@@ -68,12 +69,12 @@ impl Budget {
         self.0.meter.as_ref().map(|seen| Meter { lua, budget: self, seen })
     }
 
-    /// Lets the meter charge, if there is one.
+    /// Calls `charge` with the meter, if there is a meter.
     pub(super) fn metered(&self, lua: &Lua, charge: impl FnOnce(Meter<'_>) -> Result<()>) -> Result<()> {
         self.meter(lua).map_or(Ok(()), charge)
     }
 
-    /// Makes a string, and shows it to the meter.
+    /// Creates a string and reports it to the meter.
     pub(super) fn create_string(&self, lua: &Lua, bytes: &[u8]) -> Result<LuaString> {
         let string = lua.create_string(bytes)?;
         self.metered(lua, |meter| meter.made(&string)).map(|()| string)
@@ -93,7 +94,7 @@ impl Budget {
         self.0.compared.get()
     }
 
-    /// Counts fields of a hash that a command goes through. The refusal undoes its script or transaction.
+    /// Counts the hash fields that a command visits. An error rolls back the script or transaction.
     pub(in crate::serve) fn visit(&self, fields: usize) -> std::result::Result<(), Refusal> {
         self.0.fields.set(self.0.fields.get() + fields);
         if self.is_metered() && self.0.fields.get() > FIELDS_MAX { Err(TOO_MUCH.into()) } else { Ok(()) }
@@ -124,7 +125,7 @@ impl Budget {
         })
     }
 
-    /// Makes a string for the script. Its size is known, so many small ones don't count as one large object.
+    /// Creates a string for the script. Its size is known, so many small strings are not mistaken for one large object.
     pub(super) fn string(&self, lua: &Lua, bytes: &[u8]) -> Result<Value> {
         if !self.is_metered() {
             self.charge(self.0.strings.replace(self.0.strings.get() + 1) / STRINGS_PER_STEP)?;
@@ -139,7 +140,7 @@ impl Budget {
         1 + self.0.largest.get() / if self.is_metered() { METERED_OBJECT_BYTES_PER_STEP } else { OBJECT_BYTES_PER_STEP }
     }
 
-    /// Bytes of the largest object there may be.
+    /// Returns an upper bound on the size of the largest object, in bytes.
     pub(super) fn largest(&self, lua: &Lua) -> usize {
         self.note_object(self.growth(lua));
         self.0.largest.get()

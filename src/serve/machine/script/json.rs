@@ -16,7 +16,8 @@ pub(super) fn encode(lua: &Lua, budget: &Budget, value: Value) -> Result<LuaStri
     budget.create_string(lua, &encoder.text)
 }
 
-/// Not serde_json: Lua's strings are bytes, and scripts compare what cjson wrote.
+/// This does not use `serde_json`, because Lua strings are arbitrary bytes and scripts depend on the exact output of
+/// cjson.
 struct Encoder<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
@@ -48,7 +49,7 @@ impl Encoder<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
-        // A table that was emptied is as slow to go through as before.
+        // Traversing a table takes as long after it has been emptied as before.
         self.budget.charge(self.budget.instruction_steps() / if self.budget.is_metered() { 2 } else { 8 })?;
         let (mut count, mut length) = (0, Some(0));
         table.for_each(|key: Value, _: Value| {
@@ -116,7 +117,7 @@ pub(super) fn decode(lua: &Lua, budget: &Budget, text: LuaString) -> Result<Valu
 struct Decoder<'a> {
     lua: &'a Lua,
     budget: &'a Budget,
-    /// The limit that was reached, which the parser's error can't hold.
+    /// The limit that was reached. The parser's error type cannot carry it.
     limit: &'a Cell<Option<Error>>,
 }
 

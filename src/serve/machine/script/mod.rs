@@ -1,10 +1,11 @@
-//! Lua scripts. Every replica runs them, so what they do must depend on the log alone.
+//! Lua scripts. Every replica runs them, so their effects must depend only on the log.
 //!
-//! - Each run gets a new interpreter, with only what `sandbox.lua` lists.
-//! - No address shows: not in `tostring`, and not in the layout of a table, since nothing that is hashed by its address
-//!   can be a key.
+//! - Each run gets a new interpreter, with only the functions that `sandbox.lua` lists.
+//! - Addresses are never observable, either through `tostring` or through the layout of a table. A value that is hashed
+//!   by its address cannot be a key.
 //! - The collector never runs, because its pace depends on addresses. So the memory in use is the same everywhere.
-//! - Limits count steps and bytes, never time. A script that reaches one can't catch that, and its writes are undone.
+//! - Limits count steps and bytes, never time. A script that reaches a limit cannot catch the error, and its writes are
+//!   rolled back.
 
 mod budget;
 mod json;
@@ -27,9 +28,9 @@ use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::LazyLock;
 
-/// Bytes of the longest script.
+/// Maximum size of a script in bytes.
 const TEXT_BYTES_MAX: usize = 64 << 10;
-/// What a new interpreter costs, and an error that is caught.
+/// The cost in steps of a new interpreter, and of a caught error.
 const START_STEPS: usize = 500;
 const ERROR_STEPS: usize = 100;
 /// Frames that are searched for the line of an error.
@@ -48,7 +49,7 @@ pub(in crate::serve) fn digest(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
-/// Refuses a script that can't run. Only what passed may go into the log.
+/// Rejects a script that cannot run. Only scripts that pass this check may be proposed.
 pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
@@ -73,12 +74,12 @@ pub(super) fn eval(context: &mut Context<'_>, words: Words<'_>, writes: bool) ->
     let attempt = context.keys.atomically(|keys| {
         let caller =
             RefCell::new(redis::Caller { context: Context { keys, slot, budget }, writes, unknown: &mut unknown });
-        // mlua panics at limits of its own, which must not stop the group on all its replicas.
+        // mlua panics when it reaches its internal limits. Such a panic must not stop the group on all replicas.
         let ended = catch_unwind(AssertUnwindSafe(|| run(&caller, budget, text, arguments)));
         ended.ok().and_then(Result::ok).ok_or(OVER_LIMIT)
     });
     if attempt.is_err() && budget.is_metered() {
-        // It has not paid for what it did last.
+        // The script has not been charged for its last operation.
         budget.spend(usize::MAX);
     }
     match unknown {
@@ -109,7 +110,7 @@ fn compile(lua: &Lua, text: &[u8]) -> mlua::Result<Function> {
     lua.load(text).set_name(NAME).set_mode(ChunkMode::Text).into_function()
 }
 
-/// The outer error means that a limit was reached, the inner one is the script's own.
+/// The outer error means that a limit was reached. The inner error comes from the script.
 fn run(
     caller: &RefCell<redis::Caller<'_>>,
     budget: &Budget,
@@ -151,7 +152,7 @@ fn run(
         let said = lua.coerce_string(catch(lua, budget, value)?)?.map(|said| said.to_string_lossy());
         let code = if has_code && said.is_some() { "" } else { "ERR " };
         let said = said.as_deref().unwrap_or("unknown error");
-        // Lua names no place if the sandbox has called the function for the script.
+        // Lua reports no source location if the sandbox called the function on behalf of the script.
         let place =
             if said.starts_with("bad argument #") { format!("{}:{}: ", &NAME[1..], line.get()) } else { String::new() };
         Ok(Err(format!("{code}{place}{said} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
@@ -164,12 +165,12 @@ fn sequence(lua: &Lua, budget: &Budget, words: Words<'_>) -> mlua::Result<Table>
     Ok(table)
 }
 
-/// What a script sees of an error that it catches. Fails again if a limit was reached.
+/// Converts a caught error to the value that the script sees. Raises the error again if a limit was reached.
 fn catch(lua: &Lua, budget: &Budget, error: Value) -> mlua::Result<Value> {
     let error = match error {
         Value::Error(error) => Value::String(lua.create_string(message(&error))?),
         Value::Table(table) => Some(table.raw_get("err")?).filter(Value::is_string).unwrap_or(Value::Table(table)),
-        // The sandbox's lines mean nothing to a script, and move when that file is edited.
+        // Line numbers in the sandbox are meaningless to a script, and they change when that file is edited.
         Value::String(text) if text.as_bytes().starts_with(b"sandbox:") => Value::String(
             lua.create_string(text.as_bytes().splitn(2, |byte| *byte == b' ').last().unwrap_or_default())?,
         ),
@@ -181,7 +182,7 @@ fn catch(lua: &Lua, budget: &Budget, error: Value) -> mlua::Result<Value> {
     Ok(error)
 }
 
-/// An error without its trace, and without mlua's words, which its next version may change.
+/// Returns an error's message without the traceback and without text from mlua, which may change between its versions.
 fn message(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } => message(cause),

@@ -1,5 +1,5 @@
-//! Lua's patterns (reference manual 5.1, section 5.4.1). Lua's own matcher can't be interrupted and recurses without a
-//! bound; this one pays for each step, and keeps its alternatives in a list.
+//! Lua's patterns (reference manual 5.1, section 5.4.1). Lua's own matcher cannot be interrupted and recurses without a
+//! bound. This matcher charges for each step and keeps its backtracking state in a list.
 
 use super::Budget;
 use mlua::{Error, Result};
@@ -18,7 +18,7 @@ enum Item<'a> {
     },
     Open(usize),
     Close(usize),
-    /// The text of a capture again.
+    /// A back-reference to a capture.
     Again(usize),
     Balanced(u8, u8),
     Frontier(&'a [u8]),
@@ -36,9 +36,9 @@ pub(super) struct Pattern<'a> {
     budget: &'a Budget,
     items: Vec<Item<'a>>,
     pub(super) anchored: bool,
-    /// Of the last match.
+    /// The captures of the last match.
     pub(super) captures: Vec<Capture>,
-    /// Runs that may end elsewhere: the index of the item, and where it begins and ends now.
+    /// The repetitions that can backtrack, each with its item index and its current start and end.
     alternatives: Vec<(usize, usize, usize)>,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Pattern<'a> {
         Ok(Pattern { budget, items, anchored, captures, alternatives: Vec::new() })
     }
 
-    /// The first match at or behind `from`.
+    /// Finds the first match that starts at or after `from`.
     pub(super) fn find(&mut self, text: &[u8], from: usize) -> Result<Option<Range<usize>>> {
         for begin in (from..=text.len()).take(if self.anchored { 1 } else { usize::MAX }) {
             self.alternatives.clear();
@@ -92,7 +92,7 @@ impl<'a> Pattern<'a> {
         Ok(None)
     }
 
-    /// Where an item ends that begins at `at`, if it matches.
+    /// Matches an item at `at`, and returns the end of the match.
     fn advance(&mut self, text: &[u8], index: usize, at: usize) -> Option<usize> {
         let rest = &text[at..];
         match self.items[index] {
@@ -128,7 +128,8 @@ impl<'a> Pattern<'a> {
         Some(at)
     }
 
-    /// Gives the last run another end, and returns the item and the place behind it.
+    /// Backtracks by changing the end of the last repetition. Returns the item and the text position at which to
+    /// resume.
     fn go_back(&mut self, text: &[u8]) -> Option<(usize, usize)> {
         loop {
             let (index, begin, end) = self.alternatives.pop()?;
@@ -154,7 +155,7 @@ impl<'a> Pattern<'a> {
     }
 }
 
-/// The class at the beginning with its repetition, and their length.
+/// Parses a leading character class with its repetition operator. Also returns the parsed length.
 fn run(text: &[u8]) -> Result<(Item<'_>, usize)> {
     let class = class(text)?;
     let (min, max, lazy) = match text.get(class.len()) {
@@ -166,7 +167,7 @@ fn run(text: &[u8]) -> Result<(Item<'_>, usize)> {
     Ok((Item::Run { class, min, max, lazy }, class.len() + usize::from(min != max)))
 }
 
-/// The class at the beginning: a byte, an escape or a set.
+/// Parses a leading character class: a byte, an escape or a set.
 fn class(text: &[u8]) -> Result<&[u8]> {
     let mut end = match text {
         [b'%', ..] => return text.get(..2).ok_or_else(|| Error::runtime("malformed pattern (ends with '%')")),

@@ -1,4 +1,4 @@
-//! `redis.call`, and how replies and Lua's values turn into each other.
+//! `redis.call`, and the conversions between replies and Lua values.
 
 use super::{Budget, digest};
 use crate::serve::machine::answer::{
@@ -11,14 +11,14 @@ use crate::serve::reply::Reply;
 use bytes::Bytes;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 
-/// What a command costs besides its bytes.
+/// The fixed cost of a command, in addition to the cost of its bytes.
 const CALL_STEPS: usize = 50;
-/// What it costs to hand a value over, besides its bytes.
+/// The fixed cost of converting a value, in addition to the cost of its bytes.
 pub(super) const VALUE_STEPS: usize = 8;
 /// How deep the tables of a reply or of JSON may be nested.
 pub(super) const DEPTH_MAX: usize = 100;
 
-/// The error of a command, which begins with its code.
+/// A command's error, which starts with the error code.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Refused(Refusal);
@@ -30,7 +30,7 @@ pub(super) fn is_refusal(error: &Error) -> bool {
     }
 }
 
-/// A script's way to the keys.
+/// Gives a script access to the keys.
 pub(super) struct Caller<'a> {
     pub(super) context: Context<'a>,
     pub(super) writes: bool,
@@ -39,7 +39,7 @@ pub(super) struct Caller<'a> {
 }
 
 impl Caller<'_> {
-    /// Runs a command. Its error is raised, or else returned as a table.
+    /// Runs a command. An error is raised if `raises` is set, and otherwise returned as a table.
     pub(super) fn call(&mut self, lua: &Lua, values: MultiValue, raises: bool) -> Result<Value> {
         let (budget, before) = (self.context.budget, self.context.keys.written_bytes);
         budget.charge(CALL_STEPS + VALUE_STEPS * values.len())?;
@@ -47,7 +47,7 @@ impl Caller<'_> {
         let answer = self.run(values).unwrap_or_else(refused);
         budget.charge_bytes(answer.len() + self.context.keys.written_bytes.wrapping_sub(before))?;
         match reply(answer) {
-            // It has copied that much before it gave up.
+            // The command copied data up to the limit before it failed.
             Reply::Error(refusal) if refusal == TOO_MUCH => budget.charge(usize::MAX).map(|()| Value::Nil),
             Reply::Error(refusal) if raises => Err(Error::external(Refused(refusal))),
             reply => value(lua, budget, reply),
@@ -120,14 +120,14 @@ fn value(lua: &Lua, budget: &Budget, reply: Reply) -> Result<Value> {
     }
 }
 
-/// What a script returns, as an answer. Fails if it is too large or too deep.
+/// Converts a script's return value to an answer. Fails if the value is too large or too deeply nested.
 pub(super) fn answer(budget: &Budget, value: Value, depth: usize) -> Result<Bytes> {
     budget.charge(if depth > DEPTH_MAX { usize::MAX } else { VALUE_STEPS })?;
     let bytes = match value {
         Value::Boolean(true) => integer(1),
         Value::Integer(number) if number < i64::MAX => integer(number),
         Value::Number(number) if number < i64::MAX as f64 => integer(number as i64),
-        // What Redis makes of a number that doesn't fit.
+        // Redis returns this value for a number that is out of range.
         Value::Integer(_) | Value::Number(_) => integer(i64::MIN),
         Value::String(text) => keep(&[&text.as_bytes()]),
         Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {

@@ -1,16 +1,16 @@
 //! Adds two checks to the text of a script, for which Lua has no hooks.
 //!
-//! - `[key]` becomes `[guard(key)]`. Tables and functions are hashed by their addresses, which would decide the order of
-//!   `pairs`, the length of a table with holes and when a table grows.
-//! - `a < b` becomes `a < meter .. b`, which pays for a string and yields `b`. Comparing is by far the slowest that one
-//!   instruction can do. `..` binds just tighter than `<`, so its operand is all of `b`.
+//! - `[key]` becomes `[guard(key)]`. Tables and functions are hashed by their addresses, which would decide the order
+//!   of `pairs`, the length of a table with holes and when a table grows.
+//! - `a < b` becomes `a < meter .. b`, which pays for a string and yields `b`. A string comparison is by far the
+//!   slowest instruction. `..` binds just tighter than `<`, so its operand is all of `b`.
 
 use mlua::{Error, Result};
 
 const RESERVED: &[u8] = b"__raftyard";
 
-/// Turns a valid script into a chunk that takes guard and meter, and returns the script as a function. Lines keep their
-/// numbers.
+/// Wraps a valid script in a chunk that takes `guard` and `meter` and returns the script as a function. Line numbers
+/// are preserved.
 pub(super) fn guard(mut text: &[u8]) -> Result<Vec<u8>> {
     let mut guarded = b"local __raftyard_guard, __raftyard_meter = ... return function(...) ".to_vec();
     while !text.is_empty() {
@@ -30,7 +30,7 @@ pub(super) fn guard(mut text: &[u8]) -> Result<Vec<u8>> {
     Ok(guarded)
 }
 
-/// The length of the string, comment or comparison at the beginning; otherwise one.
+/// The length of a leading string, comment or comparison operator. Returns 1 for anything else.
 pub(super) fn token_length(text: &[u8]) -> usize {
     match text {
         [b'-', b'-', rest @ ..] => {
@@ -48,7 +48,8 @@ pub(super) fn token_length(text: &[u8]) -> usize {
     }
 }
 
-/// The length of what stands in long brackets at the beginning, such as `[=[this]=]`; all, if they stay open.
+/// The length of a leading token in long brackets, such as `[=[this]=]`. An unclosed bracket extends to the end of the
+/// text.
 fn long_length(text: &[u8]) -> Option<usize> {
     let level = text.strip_prefix(b"[")?.iter().take_while(|byte| **byte == b'=').count();
     text.get(level + 1).filter(|byte| **byte == b'[')?;

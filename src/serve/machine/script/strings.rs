@@ -67,7 +67,7 @@ fn values(lua: &Lua, budget: &Budget, text: &[u8], captures: &[Capture]) -> Resu
     captures.iter().map(value).collect()
 }
 
-/// Appends what stands in the place of one match.
+/// Appends the replacement for one match.
 fn substitute(
     lua: &Lua,
     budget: &Budget,
@@ -81,7 +81,8 @@ fn substitute(
         let text = lua.coerce_string(value.clone())?.ok_or_else(invalid)?;
         budget.metered(lua, |meter| meter.written(&text)).map(|()| text)
     };
-    // The sandbox passes a table as a function, and catches errors: mlua would word them with addresses.
+    // The sandbox wraps a table in a function. It also catches errors, because mlua would include addresses in their
+    // messages.
     if let Value::Function(function) = by {
         return match function.call(captures)? {
             (false, error) => Err(Error::runtime(text(&error)?.to_string_lossy())),

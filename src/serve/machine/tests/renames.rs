@@ -23,7 +23,7 @@ fn the_destination_gets_the_ttl_of_the_source() {
 #[test]
 fn an_expired_key_is_neither_a_source_nor_an_obstacle() {
     let m = &mut Machine::new();
-    // So many keys expire first that `k` is still in memory.
+    // Enough other keys expire first that `k` is still in memory.
     (0..100).for_each(|n| drop(m.ask(1, &format!("set {n} v px 1"))));
     m.ask(1, "set k old px 2");
     m.ask(1, "set {k}live new");

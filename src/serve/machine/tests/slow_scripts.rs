@@ -1,12 +1,12 @@
-//! Scripts that make Lua work long for few instructions.
+//! Scripts that make Lua do a lot of work in few instructions.
 
-/// Numbers that Lua hashes alike: the halves of their bits have the same sum.
+/// Numbers that have the same hash in Lua, because the two halves of their bit patterns have the same sum.
 const ALIKE: &str = "local function alike(i) return 1 + i / 2 ^ 20 + (2 ^ 20 - i) / 2 ^ 52 end";
 const FULL: &str = "local t = {} for i = 1, 1023 do t[i + 0.5] = 1 end";
 /// Lua does not hash the bytes that `i` fills.
 const COLLIDING: &str = "s .. (100000 + i) .. 'x'";
 
-/// What each tries, how many rounds are too many, what it does first, and what in each round.
+/// For each script: its description, a number of iterations that exceeds the limit, its setup code, and its loop body.
 pub(super) fn all() -> Vec<(&'static str, usize, String, String)> {
     let crowded = |count| format!("{ALIKE} local t = {{}} for i = 1, {count} do t[alike(i)] = 1 end");
     let letters = |count| format!("local s = ('x'):rep({count})");

@@ -1,16 +1,18 @@
-//! What Lua's hash tables can cost, given all that a script has put into them.
+//! Bounds the cost of Lua's hash tables, given everything that a script has inserted.
 //!
-//! Lua 5.1 has no secret in its hashes and skips most bytes of a long string, so a script can make its chains as long as
-//! it likes. Lua does not tell how long they are. These types hash as it does, and count.
+//! Lua 5.1 uses unseeded hashes and skips most bytes of a long string, so a script can create arbitrarily long
+//! collision chains. Lua does not expose the chain lengths. These types therefore compute the same hashes as Lua and
+//! count the collisions.
 
 use rustc_hash::FxHashMap;
 
-/// Links of a chain that are followed for one step, and bytes that are compared.
+/// The number of chain links followed, and of bytes compared, that cost one step.
 pub(super) const STEP_LINKS: usize = 24;
 const STEP_COMPARED_BYTES: usize = 1 << 10;
-/// Chains of the table of strings in a new interpreter. When it grows they only split.
+/// The number of chains in a new interpreter's string table. When the table grows, chains only split.
 const CHAINS: usize = 256;
-/// Tables have 32, 64, .. nodes. Smaller ones are quick, and no script can pay for the keys of a larger one.
+/// The smallest table size that is tracked. Sizes double from here. Smaller tables are fast, and no script has the
+/// budget to fill a table above the largest tracked size.
 const NODES_MIN: usize = 32;
 const SIZES: usize = 12;
 /// Moving a node to a new table takes as long as following this many links.
@@ -28,7 +30,7 @@ struct Chain {
     bytes: usize,
 }
 
-/// The table in which Lua looks up each string that it makes.
+/// A model of the table in which Lua interns every string that it creates.
 #[derive(Debug, Default)]
 pub(super) struct Strings {
     chains: FxHashMap<usize, Chain>,
@@ -39,7 +41,7 @@ pub(super) struct Strings {
 }
 
 impl Strings {
-    /// The steps for making a string.
+    /// Returns the cost in steps of creating a string.
     pub(super) fn make(&mut self, text: &[u8], is_new: bool) -> usize {
         let chain = self.chains.entry(hash(text) % CHAINS).or_default();
         if is_new {
@@ -50,7 +52,7 @@ impl Strings {
         search(*chain, self.unseen, text.len())
     }
 
-    /// The steps for making a string of at most `bytes`, in an interpreter that holds `memory` bytes.
+    /// Returns the cost in steps of creating a string of at most `bytes`, in an interpreter that uses `memory` bytes.
     pub(super) fn make_unseen(&mut self, bytes: usize, memory: usize) -> usize {
         self.unseen = Chain { links: self.unseen.links + 1, bytes: memory.min(self.unseen.bytes + bytes) };
         search(self.longest, self.unseen, bytes)
@@ -62,11 +64,11 @@ fn search(seen: Chain, unseen: Chain, bytes: usize) -> usize {
     links / STEP_LINKS + (links * bytes).min(seen.bytes + unseen.bytes) / STEP_COMPARED_BYTES
 }
 
-/// The worst table that can be made of a script's keys.
+/// A model of the slowest table that could be built from a script's keys.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
     keys: usize,
-    /// The links of each chain, by the size of its table plus its place there.
+    /// The length of each chain, keyed by the table size plus the chain's index in the table.
     chains: FxHashMap<usize, usize>,
     /// The links of the longest chain at each size.
     longest: [usize; SIZES],
@@ -83,12 +85,12 @@ impl Tables {
         self.add(|nodes| hash as usize % (nodes - 1));
     }
 
-    /// The links that a search may follow.
+    /// The maximum number of links that a lookup may follow.
     pub(super) fn links(&self) -> usize {
         self.sizes().map(|(_, links)| links).max().unwrap_or(0)
     }
 
-    /// The steps for an assignment. Each can make Lua build a full table anew, even one that assigns nil.
+    /// The cost in steps of an assignment. Any assignment, even of nil, can make Lua rehash a full table.
     pub(super) fn store_steps(&self) -> usize {
         self.sizes().map(|(keys, links)| keys * (NODE_LINKS + links / 2)).max().unwrap_or(0) / STEP_LINKS
     }
@@ -103,7 +105,7 @@ impl Tables {
         }
     }
 
-    /// For each size, the most keys in a table and in one of its chains.
+    /// For each table size, the maximum number of keys in the table and in one of its chains.
     fn sizes(&self) -> impl Iterator<Item = (usize, usize)> {
         self.longest.iter().enumerate().map(|(size, links)| (self.keys.min(NODES_MIN << size), *links))
     }
@@ -113,9 +115,9 @@ impl Tables {
 mod tests {
     use super::*;
 
-    /// `next` goes through a table by its nodes, so it shows the places of keys that don't collide.
+    /// `next` traverses a table in node order, so it reveals the positions of keys that do not collide.
     #[test]
-    fn keys_have_the_places_that_lua_gives_them() {
+    fn computed_key_positions_match_those_in_lua() {
         let lua = mlua::Lua::new();
         let (table, mut places) = (lua.create_table_with_capacity(0, NODES_MIN).unwrap(), Vec::new());
         for n in 0..40 {

@@ -1,4 +1,4 @@
-//! The functions by which `library.lua` and a [marked](super::marks) script pay.
+//! The functions through which `library.lua` and a [marked](super::marks) script are charged.
 
 use super::{Meter, NUMBER_STEPS, marks};
 use crate::serve::machine::script::{Budget, compile, precompile};
@@ -6,13 +6,13 @@ use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Nil, Result, Table, Value};
 use std::sync::LazyLock;
 
-/// Bytes that `string.format` can make of one number, and the steps for that.
+/// The maximum output size of `string.format` for one number, and the cost of that in steps.
 const FORMATTED_BYTES_MAX: usize = 512;
 const FORMATTED_STEPS: usize = 2 * NUMBER_STEPS;
 
 static LIBRARY: LazyLock<Vec<u8>> = LazyLock::new(|| precompile(include_str!("library.lua")));
 
-/// Compiles a guarded script, and makes it and the interpreter's libraries pay.
+/// Compiles a guarded script, and enables metering for the script and for the interpreter's libraries.
 pub(in crate::serve::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &[u8]) -> Result<Function> {
     let exports = Exports { lua, budget, table: lua.create_table()? };
     exports.add("charge", |meter, steps: f64| meter.budget.charge(steps as usize))?;
@@ -39,7 +39,8 @@ pub(in crate::serve::machine::script) fn install(lua: &Lua, budget: &Budget, gua
     compile(lua, &marks::mark(guarded))?.call((exports.table.raw_get::<Function>("store")?, join))
 }
 
-/// Call it when the sandbox has taken the libraries. For each error mlua would search them, and a script can fill them.
+/// Call this after the sandbox has captured the libraries. Otherwise mlua would search them on every error, and a
+/// script can make them large.
 pub(super) fn hide(lua: &Lua) -> Result<()> {
     lua.named_registry_value::<Table>("_LOADED")?.clear()?;
     ["_G", "math", "string", "table"].into_iter().try_for_each(|name| lua.globals().raw_set(name, Nil))
@@ -63,7 +64,7 @@ impl Exports<'_> {
     }
 }
 
-/// `string.format` and `table.concat` pay beforehand, because they can fail when the work is done.
+/// `string.format` and `table.concat` are charged in advance, because they can fail after doing their work.
 fn format(meter: Meter<'_>, values: MultiValue) -> Result<()> {
     meter.parsed(values.len())?;
     let mut bytes = 0;
@@ -84,7 +85,8 @@ fn concat(meter: Meter<'_>, (list, separator, first, last): (Value, Value, Value
     meter.pieces(bytes)
 }
 
-/// `table.insert` and `table.remove` assign to all places from a position on. Those that are empty are new keys.
+/// `table.insert` and `table.remove` assign to every index from a given position on. An index that was empty becomes a
+/// new key.
 fn shift(meter: Meter<'_>, (list, position): (Value, Value)) -> Result<()> {
     let (Value::Table(list), Some(position)) = (list, index(meter, position)?) else { return Ok(()) };
     for index in position..=position.max(list.raw_len() as i64) {
@@ -100,7 +102,7 @@ fn index(meter: Meter<'_>, value: Value) -> Result<Option<i64>> {
     Ok(meter.lua.coerce_number(value)?.map(|number| number as i64))
 }
 
-/// Bytes of a string or a number.
+/// The length in bytes of a string or a number.
 fn length(meter: Meter<'_>, value: Value) -> Result<Option<usize>> {
     let is_string = value.is_string();
     let Some(text) = meter.lua.coerce_string(value)? else { return Ok(None) };

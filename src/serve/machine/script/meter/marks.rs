@@ -1,29 +1,32 @@
-//! Makes a [guarded](crate::serve::machine::script::source) script tell the meter what it assigns and joins.
+//! Makes a [guarded](crate::serve::machine::script::source) script report its assignments and concatenations to the
+//! meter.
 //!
 //! - `t[key] = ` becomes `t[store(key)] = `, and `t.name = ` becomes `t[store("name")] = `.
-//! - `a .. b .. c` becomes `join(2) .. a .. b .. c`. `..` binds to the right, so what `join` returns gets the result.
+//! - `a .. b .. c` becomes `join(2) .. a .. b .. c`. `..` binds to the right, so the value from `join` receives the
+//!   result.
 
 use super::skip;
 use crate::serve::machine::script::source::token_length;
 use std::borrow::Cow;
 
 struct Token<'a> {
-    /// Blanks and comments before it.
+    /// The whitespace and comments before the token.
     space: &'a [u8],
     text: Cow<'a, [u8]>,
-    /// How many `..` the expression has that begins here.
+    /// The number of `..` operators in the expression that starts here.
     joins: usize,
 }
 
-/// A bracket or block that is open. Both are indexes of tokens.
+/// An open bracket or block. Both fields are token indexes.
 #[derive(Clone, Copy, Default)]
 struct Scope {
     opener: usize,
-    /// Where the first operand of a `..` would begin.
+    /// Where the first operand of a `..` would start.
     operand: usize,
 }
 
-/// Turns a valid chunk into one that takes `store` and `join`, and returns it as a function. Lines keep their numbers.
+/// Wraps a valid chunk in a chunk that takes `store` and `join` and returns the original as a function. Line numbers
+/// are preserved.
 pub(super) fn mark(chunk: &[u8]) -> Vec<u8> {
     let (mut marked, words): (Vec<_>, Vec<_>) =
         tokens(chunk).map(|(space, word)| (Token { space, text: word.into(), joins: 0 }, word)).unzip();
@@ -64,7 +67,7 @@ pub(super) fn is_name(token: &[u8]) -> bool {
     matches!(token, [b'a'..=b'z' | b'A'..=b'Z' | b'_', ..])
 }
 
-/// The tokens of any text, each after the blanks and comments before it.
+/// Splits any text into tokens, each with the whitespace and comments that precede it.
 pub(super) fn tokens(mut text: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || {
         let mut begin = 0;
@@ -95,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_assignments_and_joins_are_marked_and_nothing_else() {
+    fn only_assignments_and_concatenations_are_marked() {
         for (text, marked) in [
             ("t.a, t[t[1]], b = f(t.c, ...), t.d == 1", "t[store('a')], t[store(t[1])], b = f(t.c, ...), t.d == 1"),
             ("f(function() t. --.\n a, b = 1 end, t.c, 2)", "f(function() t[store( --.\n 'a')], b = 1 end, t.c, 2)"),

@@ -1,8 +1,8 @@
-//! Charges for the work that Lua does within one instruction: it looks up each string that it makes, rebuilds tables,
-//! follows metatables, and turns strings into numbers and back.
+//! Charges for the work that Lua does within a single instruction: interning strings, rehashing tables, following
+//! metatables, and converting between strings and numbers.
 //!
-//! Lua reports none of that. So the meter is shown the strings and keys of a script, and charges for the worst that can be
-//! done with them. The costs are chosen so that no step takes much more than 100 ns.
+//! Lua reports none of this work. The meter therefore observes a script's strings and keys, and charges for the worst
+//! case that they allow. The costs are chosen so that no step takes much more than 100 ns.
 
 mod hashing;
 mod library;
@@ -17,46 +17,48 @@ use rustc_hash::FxHashSet;
 use std::cell::RefCell;
 use std::collections::HashSet;
 
-/// Steps on top of those that a script pays without a meter.
+/// The startup cost in steps, in addition to the cost of an unmetered script.
 const START_STEPS: usize = 1000;
 const TOKEN_STEPS: usize = 4;
 const INSTRUCTION_STEPS: usize = 3;
 const STRING_STEPS: usize = 4;
 const KEY_STEPS: usize = 8;
 const ERROR_STEPS: usize = 400;
-/// What it costs to write a number, and how long it gets.
+/// The cost of formatting a number, and the maximum length of the result.
 const NUMBER_STEPS: usize = 24;
 const NUMBER_BYTES_MAX: usize = 24;
-/// For one step: bytes of a new string, of a string that is read as a number, and of the memory at an error.
+/// The bytes that cost one step: of a new string, of a string that is parsed as a number, and of the memory in use when
+/// an error occurs.
 const STEP_STRING_BYTES: usize = 64;
 const STEP_DIGITS: usize = 32;
 const STEP_ERROR_BYTES: usize = 128;
-/// The first digits of a number take much longer, if it is hard to round.
+/// The first digits of a number take much longer to parse if the number is hard to round.
 const HARD_DIGITS: usize = 400;
 const STEP_HARD_DIGITS: usize = 3;
-/// What the compiler makes of a byte of text.
+/// The bytes of code that the compiler generates per byte of source text.
 const CODE_BYTES: usize = 4;
-/// The compiler searches lists of jumps and of names. It gets a step for this many pairs of them.
+/// The compiler searches lists of jumps and of names. This many pairs of list items cost one step.
 const STEP_JUMP_PAIRS: usize = 24;
 const STEP_WORD_PAIRS: usize = 128;
-/// Lua follows this many metatables for one key. Each takes as long as so many links.
+/// The maximum number of metatables that Lua follows for one key, and the cost of each in chain links.
 const METATABLES_MAX: usize = 100;
 const METATABLE_LINKS: usize = 4;
-/// The libraries put a long string together from strings of this size.
+/// The libraries build a long string from chunks of this size.
 const PIECE_BYTES: usize = 8 << 10;
 
-/// What a script has made so far.
+/// The strings and keys that a script has created so far.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     strings: Strings,
     tables: Tables,
-    /// Addresses. Nothing is collected, so equal strings have the same one, and others never.
+    /// The addresses of the strings. Nothing is garbage collected, so two strings have the same address exactly if they
+    /// are equal.
     known_strings: FxHashSet<usize>,
     string_keys: FxHashSet<usize>,
     number_keys: HashSet<u64>,
-    /// The most bytes of a string that Lua reads to find out whether it is a number.
+    /// The maximum number of bytes that Lua reads from any string to determine whether it is a number.
     digits: usize,
-    /// How often it has reached for a metatable.
+    /// How often the script has accessed a metatable.
     metatables: usize,
     code_bytes: usize,
     /// The memory of the interpreter itself, which may differ between builds.
@@ -72,7 +74,7 @@ pub(super) struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    /// A new interpreter is about to compile this text, which need not be valid.
+    /// Charges for compiling this text in a new interpreter. The text need not be valid.
     pub(super) fn compile(self, text: &[u8]) -> Result<()> {
         self.seen.replace(Seen { code_bytes: CODE_BYTES * text.len(), ..Seen::default() });
         let (mut jumps, mut words) = (0, 0);
@@ -84,7 +86,7 @@ impl Meter<'_> {
                 [b'"' | b'\'', plain @ .., _] if !plain.contains(&b'\\') => self.lua.create_string(plain)?,
                 [b'"' | b'\'' | b'[', _, ..] => {
                     self.budget.charge(NUMBER_STEPS)?;
-                    // The compiler gets no further than to an invalid string.
+                    // The compiler stops at the first invalid string.
                     let Ok(chunk) = compile(self.lua, &[b"return ", token].concat()) else { break };
                     chunk.call(())?
                 }
@@ -105,13 +107,13 @@ impl Meter<'_> {
         Ok(())
     }
 
-    /// Any instruction may read a string as a number, or look for a key in a chain of tables.
+    /// Any instruction may parse a string as a number, or look up a key in a chain of tables.
     pub(super) fn instructions(self, count: usize) -> Result<()> {
         self.parsed(count)?;
         self.searched(count * METATABLES_MAX.min(1 + self.seen.borrow().metatables))
     }
 
-    /// A string was made, or made again.
+    /// Charges for creating a string, which may already be interned.
     pub(super) fn made(self, string: &LuaString) -> Result<()> {
         let (mut seen, text) = (self.seen.borrow_mut(), string.as_bytes());
         let is_new = seen.known_strings.insert(string.to_pointer().addr());
@@ -121,7 +123,7 @@ impl Meter<'_> {
         self.budget.charge(STRING_STEPS + text.len() / STEP_STRING_BYTES + seen.strings.make(&text, is_new))
     }
 
-    /// A string may have been made of a number.
+    /// Charges for a string that may have been formatted from a number.
     pub(super) fn written(self, string: &LuaString) -> Result<()> {
         let text = string.as_bytes();
         if text.len() > NUMBER_BYTES_MAX || digits(&text) < text.len() {
@@ -131,7 +133,7 @@ impl Meter<'_> {
         self.made(string)
     }
 
-    /// A key goes into a table that only grows.
+    /// Charges for inserting a key into a table that only grows.
     pub(super) fn key(self, key: &Value) -> Result<()> {
         let mut seen = self.seen.borrow_mut();
         match (key, key.as_number().or(key.as_integer().map(|integer| integer as f64))) {
@@ -144,12 +146,12 @@ impl Meter<'_> {
             }
             _ => {}
         }
-        // It is searched for when it is added, and again when the table grows.
+        // The key is looked up when it is inserted, and again when the table grows.
         self.budget.charge(KEY_STEPS + 3 * seen.tables.links() / STEP_LINKS)
     }
 
-    /// To word an error, Lua goes through the stack and the code. What failed may have left a string behind, or gone
-    /// round a circle of metatables.
+    /// To format an error, Lua scans the stack and the code. The failed operation may also have created a string or
+    /// followed a cycle of metatables.
     pub(super) fn error(self, error: &Value) -> Result<()> {
         self.budget.charge(ERROR_STEPS + self.memory() / STEP_ERROR_BYTES)?;
         self.searched(METATABLES_MAX)?;
@@ -162,7 +164,7 @@ impl Meter<'_> {
         self.budget.charge(self.seen.borrow().tables.store_steps())
     }
 
-    /// Each operand of `..` may be a number. With `__concat` the script gets hold of a part of the result.
+    /// Each operand of `..` may be a number. Through `__concat`, the script can obtain a partial result.
     fn join(self, count: usize) -> Result<()> {
         self.budget.charge(count * NUMBER_STEPS)?;
         if self.seen.borrow().metatables == 0 {
@@ -196,13 +198,13 @@ impl Meter<'_> {
         seen.code_bytes + self.lua.used_memory().saturating_sub(seen.start_bytes)
     }
 
-    /// A key was looked for in so many tables.
+    /// Charges for looking up a key in this many tables.
     pub(super) fn searched(self, tables: usize) -> Result<()> {
         self.budget.charge(tables * (METATABLE_LINKS + self.seen.borrow().tables.links()) / STEP_LINKS)
     }
 }
 
-/// At least as many bytes as Lua reads when it takes a string for a number.
+/// An upper bound on the bytes that Lua reads when it converts a string to a number.
 fn digits(text: &[u8]) -> usize {
     let blanks = |from| skip(text, from, |byte| matches!(byte, b' ' | b'\t'..=b'\r'));
     let end = skip(text, blanks(0), |byte| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E'));
@@ -215,7 +217,7 @@ fn digits(text: &[u8]) -> usize {
     }
 }
 
-/// Where the bytes that fit end.
+/// Returns the end of the run of bytes that satisfy `fits`.
 fn skip(text: &[u8], from: usize, fits: impl Fn(&u8) -> bool) -> usize {
     from + text[from..].iter().take_while(|byte| fits(byte)).count()
 }
