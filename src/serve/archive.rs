@@ -63,7 +63,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Notices damage and mix-ups. It is no signature.
+/// Detects corruption and mixed-up files. It is not a cryptographic signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Sum {
     pub(super) bytes: u64,
@@ -79,7 +79,7 @@ pub(super) fn place_of(name: &str) -> Option<usize> {
     name.strip_prefix("group-")?.strip_suffix(".state")?.parse().ok()
 }
 
-/// Where a backup waits in a data directory for the node's first start.
+/// The location in a data directory where a backup is staged until the node's first start.
 pub(super) fn staged(data_dir: &Path) -> PathBuf {
     data_dir.join("restore.tmp")
 }

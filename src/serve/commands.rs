@@ -1,4 +1,4 @@
-//! The way of a command from a connection to the groups. What it does there is in [`machine`](super::machine).
+//! Routes commands from a connection to the groups. Their effects are implemented in [`machine`](super::machine).
 
 mod admission;
 pub(super) mod client;

@@ -1,16 +1,16 @@
-//! Changes of files and directories that outlive a power cut.
+//! Durable changes to files and directories.
 
 use crate::durable::{private_file, sync_name};
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Whether a directory is missing, or holds no more than a new filesystem does.
+/// Whether a directory is missing, or contains only what a newly created filesystem contains.
 pub(super) fn is_empty(path: &Path) -> bool {
     path.read_dir().into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
 }
 
-/// Writes a file whole, or leaves it as it was.
+/// Replaces a file atomically.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let unfinished = path.with_extension("part");
     let mut file = private_file().create(true).truncate(true).open(&unfinished)?;

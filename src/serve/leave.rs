@@ -1,5 +1,6 @@
-//! Hands all leaderships over before the node ends, so that clients need not wait until the other nodes notice that it
-//! is gone. Clients are served meanwhile. When the node is back, the library returns the leaderships to it.
+//! Transfers the leadership of all groups before the node shuts down, so that clients do not have to wait for election
+//! timeouts. The node keeps serving clients during the transfers. After a restart, the library moves the leadership
+//! back.
 
 use super::membership::{Membership, View};
 use raftyard::{GroupStatus, Node, NodeId, PeerStatus};
@@ -35,7 +36,7 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     }
 }
 
-/// Whether this node leads a group that has a majority without it, and without the nodes that are `ending` too.
+/// Whether this node leads a group that still has a majority without this node and without the nodes in `ending`.
 fn can_hand_over(statuses: &[GroupStatus], ending: &[NodeId]) -> bool {
     let stays = |peer: &PeerStatus| peer.is_healthy() && !ending.contains(&peer.node);
     statuses.iter().any(|GroupStatus { configuration, peers, .. }| {

@@ -1,7 +1,8 @@
 //! `raftyard serve`: a replicated key-value node that speaks the Redis Cluster protocol.
 //!
-//! A single thread with an executor of its own serves the clients. It uses the groups like any other user of the
-//! library, and keeps no data itself: everything about keys comes from the groups.
+//! A dedicated thread with a separate executor serves the node's client port, and each core serves its own port if
+//! per-core ports are enabled. This code uses the groups like any other user of the library. All key data lives in the
+//! groups.
 
 pub(crate) mod admin;
 mod archive;

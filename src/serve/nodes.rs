@@ -11,22 +11,22 @@ use std::net::SocketAddr;
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The address of a node in the notation of Redis: `host:port@port`. The first port is for clients, the one after the
-/// `@` for other nodes.
+/// The address of a node in Redis notation: `host:port@port`. The first port is the client port, and the second is the
+/// replication port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Ports {
     /// The address for clients.
     pub(super) clients: Address,
-    /// The port of the node's first core, for other nodes.
+    /// The replication port of the node's first core.
     pub(super) replication: u16,
 }
 
 impl Ports {
-    /// The default distance from the port for clients up to the port for other nodes, as in Redis.
+    /// The default offset of the replication port from the client port, as in Redis.
     const REPLICATION_OFFSET: u16 = 10_000;
 
-    /// An address with the default port for other nodes; `None` if that port would be too high.
+    /// Creates an address with the default replication port. Returns `None` if that port would be out of range.
     pub(super) fn new(clients: Address) -> Option<Ports> {
         let replication = clients.port().checked_add(Ports::REPLICATION_OFFSET)?;
         Some(Ports { clients, replication })
@@ -71,7 +71,7 @@ impl From<Ports> for String {
     }
 }
 
-/// A node's address for clients as people write it: also as a URL, with the port for other nodes, or without a port.
+/// Parses a client address leniently. It may be a URL, include the replication port, or have no port.
 pub(super) fn client_address(text: &str) -> Result<Address, AddressError> {
     let text = text.trim().trim_start_matches("redis://").trim_end_matches('/');
     let text =
@@ -82,13 +82,14 @@ pub(super) fn client_address(text: &str) -> Result<Address, AddressError> {
     }
 }
 
-/// What the settings say of this node and the others.
+/// This node and its peers, according to the settings.
 #[derive(Debug)]
 pub(super) struct Nodes {
     /// The id in the settings.
     pub(super) asked: Option<u64>,
     pub(super) ports: Ports,
-    /// The nodes that found the cluster if none of them knows one. Empty for a node that only joins.
+    /// The initial members, which bootstrap the cluster if none of them belongs to one. Empty for a node that only
+    /// joins.
     pub(super) founders: BTreeSet<u64>,
     pub(super) seeds: Vec<Address>,
     /// The other nodes in the list.
@@ -101,7 +102,7 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Starts the beacon, if there is one. It keeps its votes in the data directory too.
+    /// Starts the beacon, if one is configured. The beacon also stores its votes in the data directory.
     pub(super) fn find(options: &Options, cluster: Cluster) -> Result<Nodes, ServeError> {
         let (asked, ports) = (cluster.own().map(|own| own.0), cluster.own_ports().clone());
         let (mut beacon_listen, mut beacon_tls) = (None, None);
@@ -135,25 +136,25 @@ impl Nodes {
         })
     }
 
-    /// Where the list has another node.
+    /// The address of another node in the peer list.
     pub(super) fn listed(&self, node: u64) -> Option<Ports> {
         self.peers.get(&NodeId(node)).cloned()
     }
 
-    /// Where the beacon has found a node.
+    /// The address that the beacon has discovered for a node.
     pub(super) fn found(&self, node: u64) -> Option<Ports> {
         let place = self.beacon().as_ref()?.1.place(NodeId(node))?;
         Some(Ports { clients: place.clients?, replication: place.address.port() })
     }
 
-    /// Ends the beacon.
+    /// Shuts down the beacon.
     pub(super) fn shutdown(&self) -> Result<(), BeaconLost> {
-        // If an address is being looked up at this moment, the beacon ends right after that.
+        // If an address lookup is in progress, the beacon shuts down as soon as the lookup completes.
         let beacon = self.beacon().take().and_then(|(beacon, _)| Arc::into_inner(beacon));
         beacon.map_or(Ok(()), Beacon::shutdown)
     }
 
-    /// Whether the beacon has ended by itself.
+    /// Whether the beacon has stopped unexpectedly.
     pub(super) fn has_ended(&self) -> bool {
         self.beacon().as_ref().is_some_and(|(beacon, _)| beacon.has_ended())
     }
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_written_as_redis_does() {
+    fn ports_use_the_redis_notation() {
         for (text, means) in [("a:1@2", "a:1@2"), ("a:6379", "a:6379@16379"), ("[::1]:7@8", "[::1]:7@8")] {
             assert_eq!(text.parse::<Ports>().expect(text).to_string(), means);
         }

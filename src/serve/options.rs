@@ -1,5 +1,5 @@
 //! The options of `raftyard serve`, from flags, `RAFTYARD_` variables and a TOML file. All three use the same names,
-//! and earlier ones take precedence.
+//! and they take precedence in that order.
 
 mod cluster;
 mod keys;
@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tracing::level_filters::LevelFilter;
 
-/// Bytes of the largest request, chosen so that its command fits into a log entry.
+/// Maximum size of a request, chosen so that its command fits into a log entry.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 pub(super) const GROUPS: u16 = 64;
 pub(super) const PORT: u16 = 6379;
@@ -50,12 +50,12 @@ pub(super) struct Options {
     address: Option<Ports>,
     client_port: Option<u16>,
     listen: Option<IpAddr>,
-    /// Nodes of the cluster that this one is to join.
+    /// Nodes of the cluster that this node should join.
     pub(super) join: Vec<Address>,
     pub(super) replicas: Option<usize>,
     /// Empty if none is named.
     pub(super) zone: String,
-    /// The first core's own port for clients.
+    /// The client port of the first core.
     pub(super) core_port: Option<u16>,
     pub(super) admin: AdminPort,
     pub(super) credentials: Credentials,
@@ -164,13 +164,13 @@ fn text(variable: impl Fn(&str) -> Option<OsString>, name: &str) -> Result<Optio
     text.map_err(|_| OptionError::NotText(name.to_owned()))
 }
 
-/// Reads the first line of a file, which may be empty. The error says what is allowed.
+/// Reads the first line of a file, which may be empty. The error describes the allowed values.
 fn read_optional_password(path: &Path) -> Result<Option<Password>, String> {
     let line = password::read(path).map_err(|error| format!("a readable text file ({error})"))?;
     Ok(Password::new(&line))
 }
 
-/// Reads the first line of a file. The error says what is allowed.
+/// Reads the first line of a file. The error describes the allowed values.
 pub(super) fn read_password(path: &Path) -> Result<Password, String> {
     read_optional_password(path)?.ok_or_else(|| "a file with the password on its first line".to_owned())
 }
@@ -352,7 +352,7 @@ impl Default for Options {
                 in_flight_bytes_max: 256 << 20,
                 client_timeout: Duration::from_secs(30),
             },
-            // Pinning is off by default, because several nodes on one machine would all use its first CPUs.
+            // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
             node: NodeConfig { pin: false, ..NodeConfig::default() },
         }
     }
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_variables_and_these_over_the_file() {
+    fn flags_override_variables_and_variables_override_the_file() {
         let file = "cores = 2\ngroups = 3\nnode = 2\npin = true\n[peers]\n1 = \"a:1@2\"\n2 = \"b:1\"\n";
         let variables = [("RAFTYARD_CORES", "3"), ("RAFTYARD_GROUPS", "4")];
         let options = read(&["--cores", "4"], &variables, Some(file)).expect("valid");
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_named_with_what_is_allowed() {
+    fn an_invalid_setting_is_reported_with_the_allowed_values() {
         for (flags, variables, file, words) in [
             (&["--groups", "0"][..], &[][..], None, "--groups = \"0\": expected a number from 1 to 16384"),
             (&[], &[("RAFTYARD_PIN", "maybe")], None, "RAFTYARD_PIN = \"maybe\": expected true or false"),

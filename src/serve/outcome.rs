@@ -1,8 +1,9 @@
 //! Translates the failure of an operation into a reply.
 //!
 //! Clients act on the first word of an error. After `MOVED` they try the other node, and after `TRYAGAIN` and
-//! `CLUSTERDOWN` many repeat the request automatically. So these words are only used if nothing was done. If the
-//! operation may have been done, or may still be, the error is `UNKNOWN`, which no client repeats by itself.
+//! `CLUSTERDOWN` many retry automatically. These prefixes are therefore used only if the request had no effect. If the
+//! operation may have been applied, or may still be applied, the error is `UNKNOWN`, which no client retries
+//! automatically.
 
 use super::cluster::bare_host;
 use super::commands::client::Failure;
@@ -18,12 +19,12 @@ use raftyard::{NodeId, NotProposed, ProposeError, ReadError, Unavailable};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a request waits for its group to have a leader, and how often it looks.
+/// How long a request waits for its group to have a leader, and how often it checks.
 pub(super) const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whether a request was certainly not done, because its group is between two leaders. A node without a replica
-/// treats every request in this way, unless it knows a leader that is up.
+/// Whether a request definitely had no effect because its group is changing leaders. A node without a replica treats
+/// every request in this way, unless it knows a leader that is up.
 pub(super) fn is_between_leaders(failure: &Failure, membership: &Membership, slots: Slots) -> bool {
     use NotProposed::{NoSuchGroup, NotLeader, Superseded, Transferring};
     let own = membership.own();
@@ -39,8 +40,8 @@ pub(super) fn is_between_leaders(failure: &Failure, membership: &Membership, slo
     }
 }
 
-/// Redirects such a request to the next leader, or fails if none comes. That may be this node: repeating the request
-/// here could put it behind later ones of its pipeline without the client knowing.
+/// Redirects such a request to the next leader, or fails if no leader is elected. The redirect may point to this node,
+/// because a local retry could silently reorder the request after later requests of its pipeline.
 pub(super) fn await_leader(
     membership: Arc<Membership>,
     groups: &Groups,
@@ -125,7 +126,7 @@ struct Route<'a> {
 }
 
 impl Route<'_> {
-    /// To the leader that this node's replica knows.
+    /// Redirects to the leader that this node's replica knows.
     fn to(&self, leader: Option<NodeId>) -> Reply {
         let slot = self.slot;
         let Some(leader) = leader else {
@@ -145,15 +146,15 @@ impl Route<'_> {
         })
     }
 
-    /// To another node that is known to lead, when this one has no replica that could tell.
+    /// Redirects to another node that is known to be the leader, if this node has no replica that knows the leader.
     fn elsewhere(&self) -> Option<Reply> {
         let view = self.membership.view();
         let serves = |node: &NodeId| *node != self.membership.own() && view.nodes.get(node).is_some_and(|node| node.up);
         view.groups.get(self.place)?.leader.filter(serves).map(|leader| self.moved(leader))
     }
 
-    /// From a node without a replica: to the leader, or else to a replica that is up. That replica learns the result of
-    /// an election first.
+    /// Redirects from a node without a replica to the leader, or otherwise to a replica that is up. That replica learns
+    /// the result of an election first.
     fn to_replica(&self) -> Reply {
         let (view, own) = (self.membership.view(), self.membership.own());
         let mut members =

@@ -1,4 +1,5 @@
-//! The life of the process: it is admitted to a cluster, opens its node, serves, hands over, and ends.
+//! The lifecycle of the process: admission to a cluster, opening the node, serving, transferring leadership, and
+//! exiting.
 
 use super::admin::{self, Admin};
 use super::commands::client::Store;
@@ -20,7 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a node checks whether it can go on, or should end.
+/// How often a node checks whether it can proceed or should shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Open files of each core's executor and port.
 const DESCRIPTORS_PER_CORE: u64 = 16;
@@ -39,7 +40,7 @@ fn variable(name: &str) -> Option<OsString> {
     std::env::var_os(name)
 }
 
-/// Runs a node until it is asked to end, or is removed from its cluster.
+/// Runs a node until it is asked to shut down or is removed from its cluster.
 pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
     let process = Process::start(args)?;
     while process.wait_for(|| process.membership.admit())? {
@@ -83,7 +84,7 @@ impl Process<'_> {
         Ok(Process { args, options, signals, tls, membership, server, admin })
     }
 
-    /// Acts on signals. Returns whether the process is to go on.
+    /// Handles signals. Returns whether the process should keep running.
     fn poll(&self) -> bool {
         if self.signals.take_reload()
             && let Err(error) = self.reload()
@@ -94,7 +95,8 @@ impl Process<'_> {
         !(self.signals.should_end() || self.membership.is_removed() || has_failed)
     }
 
-    /// The phase while the node is closed. One that is opened again must not tell systemd that it stops.
+    /// The phase to report while the node is being closed. A node that will be reopened must not notify systemd that it
+    /// is stopping.
     fn closing_phase(&self) -> Phase {
         if self.poll() { Phase::Loading } else { Phase::Leaving }
     }
@@ -111,8 +113,8 @@ impl Process<'_> {
         Ok(())
     }
 
-    /// Repeats a step of the start. Returns whether it was done. A node that waits answers on its port, and says why; one
-    /// that only reads its logs opens the port when it serves.
+    /// Retries a startup step, and returns whether it completed. A node that has to wait opens its client port and
+    /// reports the reason there. A node that is only reading its logs opens the port when it is ready to serve.
     fn wait_for(&self, mut step: impl FnMut() -> Result<Progress, ServeError>) -> Result<bool, ServeError> {
         while self.poll() {
             match step()? {
@@ -131,7 +133,7 @@ impl Process<'_> {
 
     fn run_node(&self) -> Result<(), ServeError> {
         let (config, mut further) = self.membership.node_config(&self.options);
-        // A node that was given another id than it asked for needs a certificate for that.
+        // A node that was assigned a different id than it requested needs a certificate for the assigned id.
         let certify = || {
             let Some(tls) = &self.tls else { return Ok(Progress::Done) };
             match tls.reload().and_then(|()| tls.for_node(config.cluster, config.node, self.options.tls_peers)) {
@@ -155,7 +157,7 @@ impl Process<'_> {
         self.server.detach();
         loop {
             match Arc::try_unwrap(node) {
-                // What ended a core is the reason for whatever failed after it.
+                // If a core has failed, its error is the root cause of any later failure.
                 Ok(node) => return node.shutdown().map_err(ServeError::from).and(served),
                 Err(shared) => node = shared,
             }
@@ -200,13 +202,13 @@ impl Process<'_> {
     }
 }
 
-/// How this node reaches the others' ports for clients: they are set up like its own.
+/// The settings for connecting to the client ports of other nodes, which are configured like this node's port.
 fn access(options: &Options, tls_clients: bool, tls: Option<&Tls>) -> Access {
     let tls = tls.filter(|_| tls_clients).map(Tls::client_config);
     Access { credentials: options.credentials.for_peers(), tls, ..Access::default() }
 }
 
-/// Raises the limit for open files, so that every client connection can have one beside those of the node.
+/// Raises the limit on open files, so that it covers every client connection in addition to the node's files.
 fn allow_clients(options: &Options, of_node: u64) -> Result<(), ServeError> {
     let limit = getrlimit(Resource::Nofile);
     let wanted = options.limits.connections_max;
@@ -215,7 +217,7 @@ fn allow_clients(options: &Options, of_node: u64) -> Result<(), ServeError> {
     if let Some(limit) = limit.maximum.filter(|limit| *limit < needed) {
         return Err(ServeError::Descriptors { wanted, needed, limit });
     }
-    // As far as it goes: nodes may be added.
+    // Raise the limit as far as possible, because nodes may be added later.
     let raised = Rlimit { current: limit.maximum.or(limit.current.map(|current| current.max(needed))), ..limit };
     setrlimit(Resource::Nofile, raised).map_err(|error| ServeError::System(error.into()))
 }

@@ -12,7 +12,7 @@ pub(super) enum Reply {
     Word(&'static str),
     /// A status line of a script.
     Status(Bytes),
-    /// A single line that begins with a code in capitals, on which clients act.
+    /// A single line that starts with an upper-case code, on which clients act.
     Error(Cow<'static, str>),
     Integer(i64),
     Value(Bytes),
@@ -22,7 +22,7 @@ pub(super) enum Reply {
     Set(Vec<Reply>),
     /// Names and their values. Written as a flat list in version 2.
     Map(Vec<(&'static str, Reply)>),
-    /// The same with any names.
+    /// Like `Map`, but with arbitrary names.
     Pairs(Vec<(Reply, Reply)>),
     /// A large list or map in the encoding of the state machine. Its items are decoded only while they are written.
     Packed(Bytes),
@@ -40,7 +40,7 @@ pub(super) enum Version {
 pub(super) trait Sink {
     fn put(&mut self, bytes: &[u8]);
 
-    /// The same for a value, which a sink may keep instead of copying it.
+    /// Writes a value. A sink may keep the value instead of copying it.
     fn put_value(&mut self, value: Bytes) {
         self.put(&value);
     }
@@ -140,7 +140,7 @@ fn number(kind: u8, number: i64, out: &mut impl Sink) {
     out.put(&line.get_ref()[..line.position() as usize]);
 }
 
-/// Writes control characters as spaces. A line may quote a client's input, and a break in it would begin another reply.
+/// Writes control characters as spaces. A line may quote a client's input, and a line break would start another reply.
 fn line(kind: u8, text: &[u8], out: &mut impl Sink) {
     for (index, part) in text.split(u8::is_ascii_control).enumerate() {
         out.put(&[if index == 0 { kind } else { b' ' }]);
@@ -157,7 +157,7 @@ mod tests {
         let mut out = BytesMut::from("+before\r\n");
         reply.write(version, &mut out);
         let text = String::from_utf8(out.to_vec()).expect("text");
-        text.strip_prefix("+before\r\n").expect("what was there stays").to_owned()
+        text.strip_prefix("+before\r\n").expect("existing bytes are kept").to_owned()
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Slots {
         (place <= u64::from(self.groups)).then_some(place as usize)
     }
 
-    /// The group with an index. The one after the last with slots holds the topology.
+    /// The id of the group at an index. The index after the last group with slots belongs to the topology group.
     pub(super) fn group(self, place: usize) -> GroupId {
         GroupId(u64::from(self.groups) << 32 | (place as u64 + 1))
     }

@@ -26,7 +26,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(50);
 const STATUS_BYTES_MAX: usize = 4 << 20;
 
-/// Switches a terminal to its second screen, without a cursor and without wrapping lines.
+/// Switches a terminal to its alternate screen, hides the cursor, and disables line wrapping.
 const ENTER_SCREEN: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
 const LEAVE_SCREEN: &str = "\x1b[?7h\x1b[?25h\x1b[?1049l";
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
@@ -118,7 +118,7 @@ impl Client<'_> {
         }
     }
 
-    /// Goes on while the node is away, until the output takes no more.
+    /// Keeps refreshing, even while the node is unreachable, until writing the output fails.
     async fn repeat(&self, on_screen: bool) -> io::Result<()> {
         let mut out = io::stdout();
         loop {
@@ -137,7 +137,7 @@ impl Client<'_> {
         }
     }
 
-    /// What to print, and whether the node is ready.
+    /// Returns the text to print, and whether the node is ready.
     async fn look(&self) -> Result<(String, bool), StatusError> {
         let admin = || self.args.admin.clone();
         let timed_out = |_| StatusError::Unreachable(admin(), io::ErrorKind::TimedOut.into());
@@ -157,7 +157,7 @@ impl Client<'_> {
     }
 }
 
-/// `None` if the answer is not JSON over HTTP.
+/// Returns `None` if the response is not JSON over HTTP.
 async fn get_status(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, host: &Address) -> Option<Value> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
     tokio::spawn(timeout(TIMEOUT, connection));

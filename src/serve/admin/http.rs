@@ -1,4 +1,4 @@
-//! The admin port: one request on each connection, and nothing that changes the node.
+//! The admin port. It is read-only and serves one request per connection.
 
 use super::monitor::Monitor;
 use super::{metrics, page};
@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// One more connection closes the oldest, so that idle ones can't keep a probe out.
+/// A connection beyond this limit closes the oldest connection, so that idle connections cannot block a probe.
 const CONNECTIONS_MAX: usize = 32;
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(10);
 const REQUEST_BYTES_MAX: usize = 32 << 10;
@@ -38,7 +38,8 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, monitor: Arc<
                 open.retain(|task| !task.is_finished());
                 open.push_back(tokio::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, served)));
                 open.drain(..open.len().saturating_sub(CONNECTIONS_MAX)).for_each(|oldest| oldest.abort());
-                // In a burst, a request that has arrived is answered before its connection is the oldest.
+                // During a burst of connections, this lets a request that has arrived be served before its connection
+                // is evicted.
                 tokio::task::yield_now().await;
             }
             Err(error) => {

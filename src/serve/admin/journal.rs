@@ -1,5 +1,5 @@
-//! Logs when a problem begins, once a minute while it lasts, and when it ends. A problem that comes and goes is logged
-//! less often, but the last line about it is always brought up to date.
+//! Logs a problem when it starts, once per minute while it lasts, and when it is resolved. A flapping problem is logged
+//! less often, but its final state is always logged eventually.
 
 use super::problems::{KINDS, Kind};
 use super::status::{Phase, Status, printable};
@@ -7,7 +7,7 @@ use super::tables::duration;
 use std::time::{Duration, Instant};
 
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
-/// The least time from a warning to the next line about the same problem.
+/// The minimum time from a warning to the next line about the same problem.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl Journal {
             });
             lines.extend(self.open[place].warn(&problem.message, now));
         }
-        // Only a node that serves can tell that a problem is over.
+        // Only a serving node can determine that a problem is resolved.
         let is_over = |entry: &mut Entry| {
             let may_log = |(at, _): &(Instant, String)| status.phase == Phase::Serving && now - *at >= PAUSE_MIN;
             entry.seen < now && entry.logged.as_ref().is_none_or(may_log)
@@ -92,7 +92,7 @@ impl Entry {
     }
 }
 
-/// A message without its numbers: another reason is news, another count is not.
+/// Returns a message without its numbers. A changed reason is worth logging, but a changed count is not.
 fn words(message: &str) -> impl Iterator<Item = char> {
     message.chars().filter(|letter| letter.is_alphabetic())
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::super::status::{CoreRow, NodeRow};
     use super::*;
 
-    /// The lines of 200 seconds, in each of which `change` makes a healthy status what it is then.
+    /// Returns the lines logged over 200 seconds. For each second, `change` modifies a healthy status.
     fn lines(change: impl Fn(u64, &mut Status)) -> Vec<String> {
         let (mut journal, start) = (Journal::default(), Instant::now());
         let lines = (0..200).flat_map(|second| {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_problem_is_logged_at_its_beginning_every_minute_and_at_its_end() {
+    fn a_problem_is_logged_when_it_starts_every_minute_and_when_it_is_resolved() {
         let down = "node 3 is down or unreachable (c:1)";
         assert_eq!(
             lines(|second, status| status.nodes[0].up = second >= 100),
@@ -127,19 +127,19 @@ mod tests {
     }
 
     #[test]
-    fn an_election_is_no_news() {
+    fn a_brief_election_is_not_logged() {
         assert!(lines(|second, status| status.groups.leaderless = u64::from(second % 10 < 3)).is_empty());
     }
 
     #[test]
-    fn a_flapping_problem_is_logged_seldom_and_its_end_is_not_left_out() {
+    fn a_flapping_problem_is_logged_rarely_and_its_resolution_is_logged() {
         let lines = lines(|second, status| status.cores[0].disk_full = second < 60 && second % 2 == 0);
         assert_eq!(lines.len(), 20);
         assert!(lines[19].contains("has free space again"), "{lines:?}");
     }
 
     #[test]
-    fn a_dead_node_is_never_said_to_be_back() {
+    fn a_dead_node_is_never_reported_as_back() {
         let after = |then: fn(&mut Status)| {
             lines(|second, status| if second < 10 { status.nodes[0].up = false } else { then(status) })
         };

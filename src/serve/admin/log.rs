@@ -1,4 +1,4 @@
-//! The log of a node: for people or as JSON, with a level and a format that can change while it runs.
+//! A node's log output, in human-readable form or as JSON. The level and the format can change at run time.
 
 mod limit;
 
@@ -18,20 +18,21 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Registry, reload};
 
-/// The target of the line that says why the process ends. No level hides it.
+/// The target of the line that explains why the process exits. No level hides it.
 const EXIT: &str = "raftyard::exit";
 /// The target of the lines about admin operations. Only the level `off` hides them.
 pub(in crate::serve) const AUDIT: &str = "raftyard::audit";
-/// Its `info` lines are shown by default. Those of the library are about single groups, and are not.
+/// The target whose `info` lines are shown by default. The library's `info` lines concern individual groups and are
+/// hidden by default.
 const SERVER: &str = "raftyard::serve";
-/// Targets that answer an operator's action, or limit their lines themselves.
+/// Targets that are not rate-limited, because they respond to an operator's action or limit their own output.
 const UNLIMITED: [&str; 4] = [EXIT, "raftyard::serve::process", "raftyard::serve::admin::journal", module_path!()];
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static JSON: AtomicBool = AtomicBool::new(false);
 static LIMITER: LazyLock<Mutex<Limiter>> = LazyLock::new(Mutex::default);
 
-/// Makes this the log of the process.
+/// Installs the global logger.
 pub(crate) fn start(voice: Voice) {
     let (filter, handle) = reload::Layer::new(filter(None));
     FILTER.get_or_init(|| handle);
@@ -39,16 +40,17 @@ pub(crate) fn start(voice: Voice) {
     tracing_subscriber::registry().with(filter).with(lines).init();
 }
 
-/// Takes over the level and the format.
+/// Applies the configured level and format.
 pub(in crate::serve) fn configure(options: &Options) {
     JSON.store(options.log_json, Ordering::Relaxed);
     if let Some(handle) = FILTER.get() {
-        // It fails only when the log is gone.
+        // This fails only if the logger has been dropped.
         let _ = handle.reload(filter(options.log_level));
     }
 }
 
-/// Logs why the process ends if the log is JSON, in which a plain line has no place. Returns whether it did.
+/// Logs why the process exits if the format is JSON, where a plain-text line would be invalid. Returns whether it
+/// logged.
 pub(crate) fn exit_as_json(error: &dyn fmt::Display) -> bool {
     let json = JSON.load(Ordering::Relaxed);
     if json {
@@ -57,7 +59,7 @@ pub(crate) fn exit_as_json(error: &dyn fmt::Display) -> bool {
     json
 }
 
-/// Says how many lines were left out in the windows that are over.
+/// Logs how many lines were suppressed in the windows that have expired.
 pub(super) fn end_windows() {
     let ended = limiter().end_windows(Instant::now());
     for (lines, last) in ended {

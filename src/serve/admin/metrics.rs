@@ -231,7 +231,7 @@ impl Value<'_> {
 
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         match self {
-            // The encoder refuses larger ones, and a filesystem may claim any size.
+            // The encoder rejects larger values, and a filesystem may report any size.
             Gauge(value) => encoder.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
             Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Histogram(counts, bounds_micros, sum) => {

@@ -1,7 +1,8 @@
-//! Tells operators and their tools how a node is doing: log lines, metrics, probes, a page, and systemd's notifications.
+//! Reports a node's health to operators and their tools: log lines, metrics, probes, a status page, and systemd
+//! notifications.
 //!
-//! It has a thread of its own, so it answers while the node loads, waits or is overloaded. It only looks: nothing here
-//! changes the node.
+//! This module runs on a dedicated thread, so it responds while the node is loading, waiting or overloaded. It only
+//! observes the node and never changes it.
 
 mod certificates;
 pub(crate) mod command;
@@ -33,11 +34,11 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// The default distance from the port for clients up to the admin port.
+/// The default offset of the admin port from the client port.
 const PORT_OFFSET: u16 = 20_000;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Why a node can't start, or must end.
+/// Why a node cannot start, or must shut down.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
     #[error("admin = {address}: {error}; choose another address, or set admin to off")]
@@ -48,11 +49,11 @@ pub(crate) enum AdminError {
     LogFailed { core: u16, reason: String },
 }
 
-/// Watches a node until it is dropped.
+/// Monitors a node until this value is dropped.
 pub(super) struct Admin {
     monitor: Arc<Monitor>,
     runtime: Handle,
-    /// The thread ends when this is dropped.
+    /// The thread exits when this is dropped.
     _running: oneshot::Sender<()>,
 }
 
@@ -113,13 +114,13 @@ impl Admin {
         self.monitor.set_node(Default::default());
     }
 
-    /// Takes over the level and the format of the log.
+    /// Applies the configured log level and format.
     pub(super) fn reload(&self, options: &Options) {
         log::configure(options);
         tracing::info!("reloaded the password, certificates and log settings; other settings need a restart");
     }
 
-    /// Fails, from a moment after a core's log has failed. Only a new start helps then.
+    /// Fails shortly after a core's log has failed. Only a restart can recover from that.
     pub(super) fn check(&self) -> Result<(), AdminError> {
         self.monitor.failed_log().map_or(Ok(()), |(core, reason)| Err(AdminError::LogFailed { core, reason }))
     }
@@ -131,7 +132,7 @@ impl Drop for Admin {
     }
 }
 
-/// Nobody asked for this port, so it must not keep this node from starting, nor a peer on the same machine.
+/// The operator did not request this port, so it must not prevent this node or a peer on the same host from starting.
 fn bind_default(options: &Options, ports: &[Ports]) -> Result<TcpListener, String> {
     let port = ports.first().and_then(|own| own.clients.port().checked_add(PORT_OFFSET));
     let port = port.ok_or_else(|| format!("the client port + {PORT_OFFSET} is not a valid port"))?;

@@ -1,5 +1,5 @@
-//! Looks at the node once a second, and keeps what it saw. Requests to the admin port are answered from that, so no
-//! number of them costs the cores anything.
+//! Samples the node once per second and caches the result. Requests to the admin port are served from the cache, so
+//! they put no load on the cores.
 
 use super::certificates::Certificates;
 use super::journal::Journal;
@@ -20,35 +20,36 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A core that has not answered for so long hangs, and the process should be killed.
+/// A core that has not responded for this long is considered hung, and the process should be killed.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// A start that is refused says nothing but why. So the start is logged when the node is open, or after this time.
+/// A failed startup should log only its error. The startup is therefore logged once the node is open, or after this
+/// delay.
 const QUIET_START: Duration = Duration::from_secs(5);
 
 pub(super) struct Monitor {
     membership: Arc<Membership>,
     counters: Arc<Counters>,
     data_dir: PathBuf,
-    /// Where the admin port is, or why there is none.
+    /// The URL of the admin port, or the reason why the port is off.
     url: String,
     /// The security warnings, which are logged with the start.
     warnings: Vec<String>,
     started: Instant,
     start_logged: Once,
-    /// Asks for a look ahead of time.
+    /// Triggers a sample before the next one is due.
     changed: Notify,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// Invariant: upgraded only under the lock, so that whoever has replaced it is the node's only owner.
+    /// Invariant: upgraded only under the lock, so that the caller that replaces it is then the node's only owner.
     node: Weak<Node>,
     /// Whether the client ports are open and send their requests to this node.
     accepts_clients: bool,
     /// The cores' last answer; empty before the first.
     health: Arc<Health>,
-    /// When the cores were asked the question that they have not answered yet.
+    /// When the pending health query was sent to the cores.
     asked: Option<Instant>,
     leader_changes: u64,
     samples: Samples,
@@ -108,7 +109,7 @@ impl Monitor {
         }
     }
 
-    /// Returns when the node has ended.
+    /// Returns when the node has shut down.
     pub(super) async fn count_events(self: Arc<Self>, mut events: Events) {
         while let Some(event) = events.next().await {
             match event {
@@ -120,7 +121,7 @@ impl Monitor {
         }
     }
 
-    /// A question that is not answered in time is kept for the next call, so that none pile up before a core that hangs.
+    /// A query that times out is kept for the next call, so that queries do not pile up at a hung core.
     async fn ask_cores(&self, query: &mut Option<HealthQuery>) {
         if query.is_none() {
             let mut state = self.state();
@@ -139,7 +140,7 @@ impl Monitor {
         }
     }
 
-    /// The counters as of now, with the cores' last answer.
+    /// The current counters, with the cores' last response.
     pub(super) fn sample(&self) -> Sample {
         let state = self.state();
         let (health, leader_changes) = (Arc::clone(&state.health), state.leader_changes);
@@ -174,7 +175,8 @@ impl Monitor {
             && self.silence() <= problems::ANSWER_MAX
     }
 
-    /// Fails only if a new start would help: not while the node loads, nor for what is wrong with other nodes.
+    /// Fails only if a restart would help. It does not fail while the node is loading, or because of problems on other
+    /// nodes.
     pub(super) fn check_live(&self) -> Result<(), &'static str> {
         match self.failed_log() {
             Some(_) => Err("a write-ahead log has failed"),
@@ -224,7 +226,7 @@ impl Monitor {
     }
 }
 
-/// Nodes of the first release don't create the group of the topology. That it lacks them is no trouble.
+/// Nodes of the first release do not create the topology group, so their absence from that group is not a problem.
 fn discount_topology(health: &mut Health) {
     let is_topology = |group| Slots::found(group).is_some_and(|slots| slots.group(slots.groups().into()) == group);
     let Some(index) = health.unhealthy.iter().position(|found| is_topology(found.group)) else { return };

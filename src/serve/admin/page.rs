@@ -1,4 +1,4 @@
-//! The status page. It is complete without its script, which only fetches it again, and loads nothing from elsewhere.
+//! The status page. It loads no external resources and works without its script, which only refreshes the page.
 
 use super::sample::HISTORY_MAX;
 use super::status::{Moment, Status};
@@ -81,7 +81,7 @@ fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], series: &[Serie
     writeln!(f, r#"<svg viewBox="0 0 {HISTORY_MAX} 100" preserveAspectRatio="none" role="img" aria-label="{title}">"#)?;
     for (class, value) in series {
         write!(f, r#"<path class="{class}" d=""#)?;
-        // From now into the past. A moment without a value leaves a gap, and `h0` makes a dot of one that stands alone.
+        // Draw from the present backwards. A missing value leaves a gap, and `h0` draws an isolated value as a dot.
         let mut pen = 'M';
         for (x, value) in (0..=HISTORY_MAX).rev().zip(history.iter().rev().map(value)) {
             if let Some(value) = value {

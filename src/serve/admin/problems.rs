@@ -1,4 +1,4 @@
-//! What counts as a problem, and the words for its beginning and its end.
+//! Defines the problems that a node reports, and the messages for their start and their resolution.
 
 use super::sample::SLOW_WRITE;
 use super::status::{Phase, Problem, Status};
@@ -11,9 +11,10 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A kind of problem.
 pub(super) struct Kind {
     pub(super) name: &'static str,
-    /// For how many seconds it may last without a line in the log: elections and restarts are no news.
+    /// How many seconds the problem may last before it is logged, so that routine elections and restarts stay out of
+    /// the log.
     pub(super) grace_seconds: u64,
-    /// The words for its end, given the node or core that it was about.
+    /// Builds the message for the problem's resolution, given the affected node or core.
     pub(super) ended: fn(u64, &Status) -> String,
 }
 
@@ -61,7 +62,7 @@ pub(super) static KINDS: [Kind; 14] = [
     CERTIFICATE_EXPIRING,
 ];
 
-/// The problems that a status shows, worst first. `silence` is for how long the cores have owed an answer.
+/// The problems that a status shows, worst first. `silence` is how long the cores' health query has been pending.
 pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
     let mut found = Vec::new();
     let mut add = |kind: Kind, subject, message| found.push(Problem { kind: kind.name.to_owned(), subject, message });

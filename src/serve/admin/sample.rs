@@ -1,4 +1,4 @@
-//! Turns counters that only rise into rates and quantiles, by comparing them with those of a few seconds ago.
+//! Turns monotonic counters into rates and quantiles, by comparing them with their values from a few seconds ago.
 
 use super::VERSION;
 use super::status::{BusyGroup, CoreRow, Groups, Moment, NodeRow, Requests, Status, Traffic, UnhealthyGroup};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Samples over which rates are taken.
 const WINDOW_MAX: usize = 10;
-/// Moments in the charts.
+/// Maximum number of points in a chart.
 pub(super) const HISTORY_MAX: usize = 120;
 const BUSIEST_MAX: usize = 10;
 /// A disk is slow if a write in the window took longer. It is one of the histogram's bounds.
@@ -80,7 +80,7 @@ impl Samples {
     }
 }
 
-/// All nodes, and the number of groups of which no majority is up.
+/// Returns all nodes, and the number of groups without a live majority.
 fn cluster(own: NodeId, view: &View, health: &Health) -> (Vec<NodeRow>, u64) {
     let mut rows = BTreeMap::new();
     for (&id, node) in &view.nodes {
@@ -95,14 +95,14 @@ fn cluster(own: NodeId, view: &View, health: &Health) -> (Vec<NodeRow>, u64) {
         let Some(row) = rows.get_mut(&peer.node) else { continue };
         (row.replicas_down, row.replicas_lagging) = (peer.replicas_down, peer.replicas_lagging);
         (row.replicas_stalled, row.apply_lag_entries) = (peer.replicas_stalled, peer.apply_lag_entries_max);
-        // A node may answer clients while replication does not reach it.
+        // A node may respond to clients while it is unreachable for replication.
         row.up &= peer.connected;
     }
     let mut without_majority = 0;
     for group in &view.groups {
         let mut up = 0;
         for &(member, _) in &group.members {
-            // No address is known of a member that has not been seen since the start.
+            // A member that has not been seen since startup has no known address.
             let row = rows.entry(member).or_insert_with(|| NodeRow { node: member.0, ..NodeRow::default() });
             row.groups += 1;
             row.leads += u64::from(group.leader == Some(member));
@@ -139,7 +139,7 @@ fn groups(GroupCounts { led, followed, leaderless, failed, .. }: GroupCounts) ->
 fn busiest(health: &Health) -> Vec<BusyGroup> {
     let loads = health.cores.iter().flat_map(|core| core.load.busiest.iter().map(|load| (core.load.core, load)));
     let mut loads: Vec<_> = loads.collect();
-    // The cores' own weight: a byte counts as a nanosecond.
+    // Use the same weighting as the cores: one byte counts as one nanosecond.
     loads.sort_by_key(|(_, load)| Reverse(load.apply_time + Duration::from_nanos(load.bytes)));
     let groups = loads.into_iter().take(BUSIEST_MAX).map(|(core, load)| BusyGroup {
         group: load.group.0,
@@ -173,7 +173,7 @@ fn requests_between(before: &Sample, now: &Sample) -> Moment {
     }
 }
 
-/// The cores' counters begin anew when the node is opened again.
+/// The cores' counters restart from zero when the node is reopened.
 fn increase<const N: usize>(before: &[u64; N], now: &[u64; N]) -> [u64; N] {
     std::array::from_fn(|bucket| now[bucket].saturating_sub(before[bucket]))
 }
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_forget_what_is_older_than_the_window() {
+    fn rates_ignore_samples_older_than_the_window() {
         let (mut samples, mut sample) = (Samples::default(), Sample::default());
         for second in 0..200 {
             sample.uptime = Duration::from_secs(second);

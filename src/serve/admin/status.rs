@@ -1,5 +1,5 @@
-//! The document at `/status.json`, from which the page and `raftyard status` are made too. Its size does not depend on
-//! the number of groups. Fields may be added; a reader of another version takes what it knows.
+//! The document at `/status.json`, which is also the source of the status page and of `raftyard status`. Its size does
+//! not depend on the number of groups. Fields may be added, and readers ignore the fields that they do not know.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,7 @@ pub(super) struct Status {
     pub(super) problems: Vec<Problem>,
     pub(super) nodes: Vec<NodeRow>,
     pub(super) groups: Groups,
-    /// Of all groups that hold slots, hosted here or not.
+    /// Counts all groups that hold slots, including those that this node does not host.
     pub(super) groups_without_majority: u64,
     /// Of the same groups, the number that have fewer copies than they should have.
     pub(super) groups_under_replicated: u64,
@@ -25,7 +25,7 @@ pub(super) struct Status {
     pub(super) reads: Requests,
     pub(super) writes: Requests,
     pub(super) cores: Vec<CoreRow>,
-    /// That of the data directory.
+    /// The filesystem of the data directory.
     pub(super) filesystem: Option<Space>,
     pub(super) memory: Option<crate::serve::memory::Summary>,
     pub(super) certificates: Vec<CertificateRow>,
@@ -49,7 +49,7 @@ pub(super) enum Phase {
 #[serde(default)]
 pub(super) struct Problem {
     pub(super) kind: String,
-    /// The node or core that it is about.
+    /// The affected node or core.
     pub(super) subject: Option<u64>,
     pub(super) message: String,
 }
@@ -64,10 +64,10 @@ pub(super) struct NodeRow {
     pub(super) up: bool,
     pub(super) starting: bool,
     pub(super) cores: u16,
-    /// Groups with slots in which it votes.
+    /// The number of groups with slots in which the node is a voter.
     pub(super) groups: u64,
     pub(super) leads: u64,
-    /// Its replicas that are down, of the groups led by the node that answers.
+    /// The node's replicas that are down, in the groups that the reporting node leads.
     pub(super) replicas_down: u64,
     pub(super) replicas_lagging: u64,
     /// Its replicas whose state machines are stalled, in the same groups.
@@ -192,7 +192,7 @@ impl Status {
     }
 }
 
-/// Text from elsewhere, on one line and without commands for a terminal.
+/// Sanitizes untrusted text, so that it has no line breaks or terminal control sequences.
 pub(super) fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
 }

@@ -1,4 +1,4 @@
-//! Tells systemd when the node is ready, how it is, and that it lives. Without `NOTIFY_SOCKET` nothing is sent.
+//! Sends readiness, status and watchdog notifications to systemd. Nothing is sent without `NOTIFY_SOCKET`.
 
 use super::notify_socket::NotifySocket;
 use super::status::{Phase, Status};
@@ -6,7 +6,7 @@ use sd_notify::NotifyState;
 
 #[derive(Default)]
 pub(super) struct Systemd {
-    /// What it was told last. It changes whenever the phase or the readiness does.
+    /// The last status that was sent. It changes whenever the phase or the readiness changes.
     summary: String,
 }
 

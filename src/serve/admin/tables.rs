@@ -10,7 +10,7 @@ use std::fmt;
 /// A table with a title.
 pub(super) struct Section {
     pub(super) title: &'static str,
-    /// The head, then the rows.
+    /// The header, then the rows.
     pub(super) lines: Vec<Vec<String>>,
     /// For each row, whether it shows a failure. Missing entries are false.
     pub(super) failures: Vec<bool>,
@@ -66,7 +66,7 @@ impl fmt::Display for Status {
     }
 }
 
-/// What stands under the heading.
+/// The summary lines below the heading.
 pub(super) fn facts(status: &Status) -> Vec<String> {
     let Groups { led, followed, leaderless, failed } = status.groups;
     let groups = [led, followed, leaderless, failed].into_iter().fold(0, u64::saturating_add);

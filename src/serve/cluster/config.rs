@@ -9,7 +9,7 @@ use crate::serve::session::{help, unknown_subcommand};
 use raftyard::Durability;
 
 const SUBCOMMANDS: &[&str] = &["GET", "HELP"];
-/// Bytes of the largest request. Each pattern in it is matched with every name.
+/// Maximum size of a request. Each pattern in the request is matched against every name.
 const REQUEST_BYTES_MAX: usize = 4096;
 
 pub(in crate::serve) fn config(front: &Front, client: &Client, request: Request<'_>) -> Reply {

@@ -11,7 +11,7 @@ use futures_lite::future::Boxed;
 use std::fmt::Display;
 use std::sync::Arc;
 
-/// Client libraries conclude from this which commands exist.
+/// Client libraries infer from this version which commands exist.
 const REDIS_VERSION: &str = "7.0.0";
 
 type Section = (&'static str, fn(&Facts) -> String);

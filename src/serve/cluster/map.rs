@@ -1,8 +1,8 @@
 //! The cluster in the terms of Redis: masters with their slots, and replicas.
 //!
 //! A node leads some groups and follows others, but client libraries give each address one role. So an address is a
-//! master if any group is led there, and only the other addresses are listed as replicas. If the cores have ports of
-//! their own, these are the masters, and the node's port is a replica of all groups that the node follows.
+//! master if any group is led there, and only the other addresses are listed as replicas. If per-core ports are
+//! enabled, those ports are the masters, and the node's port is a replica of all groups that the node follows.
 
 use crate::serve::membership::{NodeView, View};
 use crate::serve::reply::Reply;
@@ -11,7 +11,7 @@ use raftyard::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-/// What clients take for a node: the port of a node, or that of one of its cores.
+/// The unit that clients treat as a node: a node's port, or the port of one of its cores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Endpoint {
     pub(super) node: NodeId,
@@ -36,12 +36,12 @@ pub(super) struct Map<'a> {
     view: &'a View,
     ranges: Vec<Range>,
     masters: BTreeSet<Endpoint>,
-    /// A master for each replica: `NODES` and `SHARDS` can name only one.
+    /// One master for each replica, because `NODES` and `SHARDS` can list only one.
     master_of: BTreeMap<Endpoint, Endpoint>,
     slots_led: usize,
 }
 
-/// Where a group is led, or was last.
+/// The endpoint of a group's current or last leader.
 fn master(view: &View, place: usize) -> Option<Endpoint> {
     let group = view.groups.get(place)?;
     let mut candidates = group.last_leader.into_iter().chain(group.members.iter().map(|(node, _)| *node));
@@ -63,7 +63,8 @@ impl<'a> Map<'a> {
             map.slots_led += group.leader.map_or(0, |_| slots.range(place).len());
             map.add(Range { slots: slots.range(place), master, replicas });
         }
-        // As a master, the port of a node that follows nothing would have tools count its cores' keys twice.
+        // If the port of a node that follows no group were listed as a master, tools would count the keys of its cores
+        // twice.
         for master in &map.masters {
             let port = Endpoint { core: None, ..*master };
             if !map.masters.contains(&port) {

@@ -1,4 +1,4 @@
-//! Answers clients' questions about the cluster and the node: `CLUSTER`, `INFO` and `CONFIG`.
+//! Handles the commands that describe the cluster and the node: `CLUSTER`, `INFO` and `CONFIG`.
 
 mod config;
 mod info;
@@ -47,7 +47,7 @@ pub(super) fn plan(front: Arc<Front>, core: Option<u16>, request: Request<'_>) -
     }
 }
 
-/// A view from before the request is not used, because some clients ask once when a node has gone, and never again.
+/// Uses a view that is newer than the request, because some clients query the cluster only once after a node fails.
 fn describe(front: Arc<Front>, reply: impl FnOnce(&Map<'_>) -> Reply + Send + 'static) -> Work {
     Work::Question(Box::pin(async move {
         let view = front.membership.fresh_view().await;

@@ -19,22 +19,22 @@ use crate::serve::reply::{OK, Reply};
 use crate::serve::request::Request;
 use raftyard::ReadMode;
 
-/// The words of a request up to this length are listed on the stack.
+/// A request with up to this many words keeps its word list on the stack.
 const FEW_WORDS: usize = 8;
-/// What Redis shows in the place of a command that it does not know.
+/// The name that Redis shows for an unknown command.
 const NO_COMMAND: &str = "NULL";
 
 /// How to process a request.
 pub(in crate::serve) enum Plan {
     Reply(Reply),
-    /// The connection answers it.
+    /// The connection handles the request itself.
     Topic(Topic),
     Job(Job),
     Failed(Failure),
 }
 
 impl Plan {
-    /// Sends a command to its group. One without keys needs no group, and runs on this thread.
+    /// Sends a command to its group. A command without keys needs no group and runs on this thread.
     pub(super) fn run(store: &Store, draft: Draft, route: Route, gathers: bool) -> Plan {
         let run = |draft: Draft| reply(Machine::new().change(&draft.stamp(wall(), 0), 0));
         match draft.slot {
@@ -47,19 +47,19 @@ impl Plan {
     }
 }
 
-/// What a connection's earlier commands mean for its next ones.
+/// The state that a connection's earlier commands leave for its later commands.
 #[derive(Debug)]
 pub(in crate::serve) struct Client {
-    /// The core whose own port it uses.
+    /// The core whose port the client has connected to.
     core: Option<u16>,
     bytes_max: usize,
     mode: ReadMode,
     transaction: Option<Transaction>,
     watches: Watches,
     last_command: &'static str,
-    /// It has asked for another database, so its commands are not meant for this one.
+    /// Whether the client has tried to select another database. If so, its commands must not run on database 0.
     other_database: bool,
-    /// Whether it may have asked for a string since it last changed a part of one.
+    /// Whether the client may have read a string since it last modified part of a string.
     has_read: bool,
 }
 
@@ -89,7 +89,8 @@ impl Client {
         };
         plan.unwrap_or_else(|refusal| {
             match &mut self.transaction {
-                // It has arguments. As in Redis, what follows is still part of the transaction.
+                // The `DISCARD` had arguments and is invalid. As in Redis, the following commands still belong to the
+                // transaction.
                 Some(transaction) if self.last_command == "discard" => transaction.abort(),
                 _ => self.refuse(request.name()),
             }
@@ -97,8 +98,8 @@ impl Client {
         })
     }
 
-    /// Notes that a request was refused. A transaction to which it belongs does nothing, whatever the client has sent
-    /// behind it.
+    /// Records that a request was rejected. This aborts the request's transaction, regardless of what the client has
+    /// pipelined after the request.
     pub(in crate::serve) fn refuse(&mut self, name: &[u8]) {
         let action = find(name).map(|spec| spec.action);
         if matches!(action, Some(Action::Client(Control::Watch))) {
@@ -112,17 +113,17 @@ impl Client {
         }
     }
 
-    /// The bytes that it holds for a transaction.
+    /// The bytes that the connection holds for a transaction.
     pub(in crate::serve) fn bytes(&self) -> usize {
         self.watches.bytes() + self.transaction.as_ref().map_or(0, Transaction::bytes)
     }
 
-    /// How many commands its transaction has, if one is open.
+    /// The number of queued commands, if a transaction is open.
     pub(in crate::serve) fn queued(&self) -> Option<usize> {
         self.transaction.as_ref().map(Transaction::len)
     }
 
-    /// Whether any replica may answer its reads, not only the leader.
+    /// Whether followers may serve the client's reads.
     pub(in crate::serve) fn reads_anywhere(&self) -> bool {
         self.mode == ReadMode::Follower
     }
@@ -186,8 +187,8 @@ impl Client {
         Ok(Plan::run(store, draft, route, spec.gathers || self.copies_reply(spec)))
     }
 
-    /// Whether a command may copy a string that an unread reply holds. However short it is, it then takes as much
-    /// memory as one that gathers its reply.
+    /// Whether a command may copy a string that an unread reply still references. Even a short command then uses as
+    /// much memory as a command that builds a large reply.
     fn copies_reply(&mut self, spec: &Spec) -> bool {
         match spec.name {
             "append" | "setrange" => return std::mem::take(&mut self.has_read),
@@ -240,9 +241,9 @@ impl Client {
 mod tests {
     use super::*;
 
-    /// Libraries don't repeat it, and would take `QUEUED` for the replies to their next commands.
+    /// Client libraries do not retry `DISCARD`, and would mistake `QUEUED` for the replies to their next commands.
     #[test]
-    fn a_discard_that_finds_no_room_ends_the_transaction() {
+    fn a_discard_rejected_for_overload_still_closes_the_transaction() {
         let mut client = Client { transaction: Some(Transaction::default()), ..Client::new(None, 0) };
         client.refuse(b"discard");
         assert_eq!(client.queued(), None);

@@ -7,12 +7,12 @@ use crate::serve::machine::glob::Glob;
 use crate::serve::reply::Reply;
 use bytes::Bytes;
 
-/// Most commands that one request asks about. A description is much larger than a name.
+/// Maximum number of command names in one request. A description is much larger than a name.
 const NAMES_MAX: usize = 1024;
-/// Most arguments that an error quotes.
+/// Maximum number of arguments that an error quotes.
 const QUOTED_MAX: usize = 4;
 
-/// What Redis has and this node leaves out, with the usual commands.
+/// The Redis features that this server does not support, with their common commands.
 const LEFT_OUT: [(&str, &str); 5] = [
     (
         "lists",
@@ -67,7 +67,7 @@ fn all() -> impl Iterator<Item = Entry> {
     GROUPS.into_iter().flat_map(|(group, specs)| specs.iter().map(move |spec| Entry { group, spec }))
 }
 
-/// The commands of these names; all if there is no name.
+/// Looks up commands by name. Returns all commands if no name is given.
 fn named(names: Words<'_>) -> Result<impl Iterator<Item = Option<Entry>>, Refusal> {
     if names.len() > NAMES_MAX {
         return Err(format!("ERR at most {NAMES_MAX} command names are allowed per request").into());
@@ -155,7 +155,7 @@ impl Entry {
         access.map(|(_, name)| name).into_iter().chain([subject, if has("fast") { "@fast" } else { "@slow" }]).collect()
     }
 
-    /// To which nodes a cluster client sends it, and how it joins their replies.
+    /// Specifies to which nodes a cluster client sends the command, and how the client merges their replies.
     fn tips(self) -> &'static [&'static str] {
         match self.spec.name {
             "dbsize" => &["request_policy:all_shards", "response_policy:agg_sum"],

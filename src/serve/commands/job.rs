@@ -1,4 +1,4 @@
-//! A request on its way to a group and back, on any executor. Plain reads and writes allocate nothing here.
+//! Carries a request to a group and the result back, on any executor. Plain reads and writes do not allocate here.
 
 use super::admission::Reservation;
 use super::store::{Store, is_brief};
@@ -15,14 +15,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-/// How often a replica looks whether its leader has expired a key, and how many times before it trusts its own clock.
+/// How often a replica checks whether its leader has expired a key, and how many checks it makes before it trusts its
+/// own clock.
 const LATE_INTERVAL: Duration = Duration::from_millis(20);
 const LATE_READS_MAX: usize = 50;
 
 type Outcome = Result<Reply, Failure>;
 type Task = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
-/// Why the group of a slot gave no answer.
+/// Why the group of a slot returned no result.
 #[derive(Debug)]
 pub(in crate::serve) enum Failure {
     Write(u16, ProposeError),
@@ -34,7 +35,7 @@ impl Failure {
         Failure::Write(slot, ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(leader) }))
     }
 
-    /// The failure of a proposal that changes no key, so that the client may always ask again.
+    /// The failure of a proposal that changes no key, so the client can always retry.
     pub(super) fn harmless(slot: u16, error: ProposeError) -> Failure {
         match error {
             ProposeError::Unknown(_) => Failure::Read(slot, ReadError::LeaderChanged),
@@ -43,17 +44,17 @@ impl Failure {
     }
 }
 
-/// What a job touches, which decides for which others of its connection it waits.
+/// The data that a job accesses. This determines which other jobs of the connection it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::serve) enum Access {
     Read(u16),
     /// Writes enter the log in the order in which they are started.
     Write(u16),
-    /// It starts when all earlier jobs have ended, and no request is planned until it has ended.
+    /// The job starts after all earlier jobs have finished, and no further request is planned until it has finished.
     Alone,
 }
 
-/// How a command gets to its machine.
+/// How a command reaches its state machine.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Route {
     Write,
@@ -62,7 +63,7 @@ pub(super) enum Route {
     Logged,
 }
 
-/// A request that has not begun. Dropping it has no effect.
+/// A request that has not started. Dropping it has no effect.
 pub(in crate::serve) struct Job {
     work: Work,
     bytes: usize,
@@ -115,7 +116,7 @@ impl Job {
         Job { work: Work::Alone(Box::new(|store| Box::pin(work(store)))), bytes, gathers: true, writes: false }
     }
 
-    /// Lists up to `count` keys of a slot; without it, counts them.
+    /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
     pub(in crate::serve) fn keys_in_slot(slot: u16, count: Option<usize>) -> Job {
         let count = count.map(|count| Tail::Number(count as u64));
         let draft = Draft::new(Operation::SlotKeys, slot, std::iter::empty(), count);
@@ -136,7 +137,7 @@ impl Job {
         self.bytes
     }
 
-    /// Whether its reply is put together for it, and may be much larger than the request.
+    /// Whether the reply is built by copying data, and may be much larger than the request.
     pub(in crate::serve) fn gathers(&self) -> bool {
         self.gathers
     }
@@ -150,7 +151,7 @@ impl Job {
         }
     }
 
-    /// Turns a read into a write if it can, so that it need not wait for the writes before it.
+    /// Routes a read through the log if possible, so that it does not have to wait for earlier writes.
     pub(in crate::serve) fn through_log(&mut self) -> bool {
         match &mut self.work {
             Work::Direct { draft, route: route @ Route::Read(_), leads: true, .. }
@@ -172,7 +173,7 @@ impl Job {
     }
 }
 
-/// A request under way.
+/// A request in flight.
 pub(in crate::serve) struct Running(State);
 
 enum State {
@@ -209,12 +210,12 @@ impl Running {
         })
     }
 
-    /// Whether a read that has ended was repeated. It may then have seen more than reads that were started after it.
+    /// Whether a completed read was retried. If so, it may have seen a newer state than reads that started after it.
     pub(in crate::serve) fn was_repeated(&self) -> bool {
         matches!(self.0, State::Task(_))
     }
 
-    /// Starts a read again, so that it sees all that any other has seen.
+    /// Restarts a read, so that it sees every write that any other read has seen.
     pub(in crate::serve) fn repeat(&mut self, store: &Store) {
         if let State::Read { slot, answer, mode, query } = &mut self.0 {
             *answer = store.group(*slot).handle.read(*mode, query.clone());
@@ -248,7 +249,7 @@ impl Running {
 pub(super) async fn run(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome {
     let (group, mut reservation) = (store.group(draft.slot), Reservation::default());
     let ready = group.take_over(draft.slot, store.membership.all_upgraded()).await;
-    // Reads go on at followers, and when the disk is full.
+    // Reads can proceed on followers, and when the disk is full.
     if !matches!(route, Route::Read(_)) {
         ready?;
         reservation = match store.admission.admit(group, &mut draft, store.rules() >= Rules::Restricted).await {
@@ -260,7 +261,8 @@ pub(super) async fn run(store: Arc<Store>, mut draft: Draft, route: Route) -> Ou
     poll_fn(|context| running.poll(&store, context)).await
 }
 
-/// Repeats a read. If it meets an expired key, the log first has to come to that time, so that the key is gone for all.
+/// Retries a read. If the read finds an expired key, the log must first reach the expiry time, so that the key is gone
+/// on all replicas.
 async fn read_again(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
     let group = store.group(slot);
     let mut reads = 0;

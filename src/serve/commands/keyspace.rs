@@ -1,4 +1,4 @@
-//! Commands over all groups that this node leads; on a core's own port, over those of that core.
+//! Commands that span all groups that this node leads. On a per-core port, they span only that core's groups.
 
 use super::job::{self, Job, Route};
 use super::store::{Group, Store};
@@ -15,11 +15,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How often `WAIT` looks at the replicas, and for how long at most.
+/// How often `WAIT` checks the replicas, and the maximum time that it waits.
 const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A job that gets the indexes of the groups that are led here. It fails rather than leave out one without a leader.
+/// Creates a job that receives the indexes of the locally led groups. The job fails instead of silently skipping a
+/// group that has no leader.
 fn over_groups<F>(
     core: Option<u16>,
     bytes: usize,
@@ -89,14 +90,14 @@ pub(super) fn scan(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> 
 
 #[derive(Default)]
 struct Scan {
-    /// The index of a group, above the cursor within it.
+    /// The upper bits are the group's index, and the lower bits are the cursor within the group.
     cursor: u64,
     found: Vec<Reply>,
     bytes: usize,
 }
 
 impl Scan {
-    /// Asks the next group for some keys. False, and cursor zero, if no group is left.
+    /// Fetches some keys from the next group. If no group is left, resets the cursor to zero and returns false.
     async fn step(&mut self, store: &Store, led: &[usize], options: &[Vec<u8>]) -> Result<bool, Refusal> {
         let Some(&place) = led.iter().find(|place| **place as u64 >= self.cursor >> CURSOR_BITS) else {
             self.cursor = 0;
@@ -122,7 +123,7 @@ impl Scan {
     }
 }
 
-/// Whether these can be the options of a command that flushes.
+/// Whether these are valid options for a flush command.
 pub(super) fn is_flush_mode(options: Words<'_>) -> bool {
     options.len() <= 1 && options.iter().all(|mode| matches!(&mode.to_ascii_lowercase()[..], b"sync" | b"async"))
 }
@@ -164,7 +165,8 @@ pub(super) fn wait(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> 
     }))
 }
 
-/// How many other replicas have all that is committed now, once they are as many as wanted or the time is over.
+/// Waits until `wanted` other replicas have all currently committed entries, or until the deadline. Returns how many
+/// replicas have them.
 async fn wait_for_replicas(group: &Group, wanted: i64, deadline: Instant) -> Result<i64, Refusal> {
     let mut committed: Option<LogIndex> = None;
     loop {

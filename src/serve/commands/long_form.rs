@@ -1,4 +1,4 @@
-//! Commands that are logged word for word, and the choice of the rules under which they run.
+//! Commands that are logged verbatim, and the choice of the rules under which they run.
 //!
 //! An earlier release cannot replay an entry with newer rules. An entry therefore gets the extended rules only if it
 //! needs them, so that a cluster that does not use the newer commands can still be downgraded.
@@ -17,7 +17,7 @@ static EXTENDED: LazyLock<Vec<&str>> = LazyLock::new(|| {
     specs.filter(|spec| spec.since == Rules::Extended).map(|spec| spec.name).collect()
 });
 
-/// A command word for word, but with the text of a script instead of its digest.
+/// A verbatim command, except that a script's text replaces its digest.
 pub(super) struct LongForm<'a> {
     words: Words<'a>,
     script: Option<Bytes>,

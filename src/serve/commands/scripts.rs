@@ -1,5 +1,5 @@
-//! The scripts that a node knows by their digests, and the command `SCRIPT`. They are not replicated: the log gets the
-//! text of a script with each call.
+//! The node's script cache, and the command `SCRIPT`. The cache is not replicated. Instead, each logged call contains
+//! the script's text.
 
 use super::describe::{help, unknown_subcommand};
 use super::keyspace::is_flush_mode;
@@ -14,9 +14,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Beyond this many scripts the oldest is forgotten. Clients load it again after `NOSCRIPT`.
+/// Beyond this many scripts, the oldest is evicted. Clients load it again after `NOSCRIPT`.
 const SCRIPTS_MAX: usize = 1000;
-/// After a script that took longer than this, its thread runs none for as long as it took.
+/// After a script that took longer than this, the thread runs no scripts for the same duration.
 const QUICK_MAX: Duration = Duration::from_millis(2);
 
 #[derive(Debug, Default)]
@@ -83,7 +83,8 @@ impl Scripts {
     }
 }
 
-/// Runs a script on this thread, which does its other work between slow ones, however many connections send them.
+/// Runs a script on this thread. The thread gets time for other work between slow scripts, however many connections
+/// send them.
 pub(super) async fn in_turn<T>(script: impl FnOnce() -> T) -> T {
     thread_local!(static RESTS_UNTIL: Cell<Instant> = Cell::new(Instant::now()));
     tokio::task::yield_now().await;

@@ -1,4 +1,4 @@
-//! The groups of a node as its clients use them, and the work that keeps their time going.
+//! Gives clients access to a node's groups, and runs the background work that advances the groups' time.
 
 use super::admission::{self, Account, Admission};
 use super::job::Failure;
@@ -19,17 +19,18 @@ use tokio::task::JoinHandle;
 
 /// How often leaders look for expired keys.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-/// Ticks that are proposed together while expired keys are left. Each takes a few of them out.
+/// Maximum number of ticks that are proposed together while expired keys remain. Each tick removes a few of those keys.
 const TICKS_MAX: usize = 64;
-/// While keys wait to expire, an idle group logs the time this often: a replica that restarts knows no later one.
+/// While any key has a TTL, an idle group logs the time at this interval, because a restarted replica knows only the
+/// last logged time.
 const IDLE_INTERVAL_MIN: Time = 1000;
-/// With many groups it is this much for each, so that a cluster logs 100 such ticks a second at most.
+/// With many groups, the interval is this much per group, so that a cluster logs at most 100 idle ticks per second.
 const IDLE_INTERVAL_PER_GROUP: Time = 10;
-/// How often, and how many times, a read is repeated while leaders change. Some clients repeat nothing themselves.
+/// The interval and the number of read retries during a leader change. Some clients never retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const RETRIES_MAX: usize = 200;
 
-/// What the connections of a node share.
+/// The state that a node's connections share.
 #[derive(Debug)]
 pub(in crate::serve) struct Store {
     pub(in crate::serve) slots: Slots,
@@ -37,7 +38,7 @@ pub(in crate::serve) struct Store {
     pub(super) membership: Arc<Membership>,
     pub(super) scripts: Scripts,
     pub(super) admission: Admission,
-    /// Whether leaders answer reads on their lease.
+    /// Whether leaders serve reads under a lease.
     pub(super) leases: bool,
 }
 
@@ -64,7 +65,7 @@ impl Store {
         Store { slots, groups, membership, admission, leases: config.leases, scripts: Scripts::default() }
     }
 
-    /// How many keys the groups have that this node leads, or one of its cores; and how many of them expire.
+    /// The number of keys, and of keys with a TTL, in the groups that this node or the given core leads.
     pub(in crate::serve) fn keyspace(&self, core: Option<u16>) -> (u64, u64) {
         let clocks = self.hosted(core).map(|(_, group)| group.clock.lock());
         let counts = clocks.filter(|clock| clock.role.leads()).map(|clock| clock.count);
@@ -107,7 +108,7 @@ impl Store {
             let member = view.groups.get(*place).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
             match member {
                 Some((_, host)) => core.is_none_or(|core| core == *host),
-                // The view is a moment old.
+                // The view may be slightly stale.
                 None => core.is_none() && group.role().leads(),
             }
         })
@@ -122,7 +123,7 @@ impl Store {
         }
     }
 
-    /// Refuses what would stop a node of an earlier version when it reads its log.
+    /// Rejects a command that a node of an earlier version could not apply from its log.
     pub(super) fn require_upgrade(&self, name: &str) -> Result<(), Refusal> {
         self.require_rules(name, Rules::Unmetered)
     }
@@ -136,7 +137,7 @@ impl Store {
     }
 }
 
-/// Whether a read that relies on no lease may succeed in a moment.
+/// Whether the error is transient, so that a read without a lease may succeed shortly.
 pub(super) fn is_brief(error: ReadError) -> bool {
     matches!(error, ReadError::NoCommitYet | ReadError::LeaderChanged | ReadError::NoLease)
 }
@@ -157,7 +158,7 @@ impl Group {
         }
     }
 
-    /// Makes the clock of a new leader ready, or finds out why this node can't write to `slot`.
+    /// Initializes the clock of a new leader, or returns the reason why this node cannot write to `slot`.
     pub(super) async fn take_over(&self, slot: u16, all_upgraded: bool) -> Result<(), Failure> {
         let term = loop {
             let term = match &*self.clock.lock() {
@@ -183,7 +184,7 @@ impl Group {
         Ok(())
     }
 
-    /// Logs the time `count` times, if this node keeps it. Returns the time once it is applied.
+    /// Logs the time `count` times, if this node controls the group's clock. Returns the time once it has been applied.
     pub(super) async fn tick(&self, count: usize) -> Option<Time> {
         let now = Some(self.clock.lock()).filter(|clock| clock.role == Role::Leader)?.now();
         for _ in 1..count {
@@ -203,7 +204,7 @@ impl Group {
         }
     }
 
-    /// Brings the log up to the present. What fails is tried again in the next round.
+    /// Advances the log's time to the present. Failures are retried in the next round.
     async fn expire(self, all_upgraded: bool) -> Option<()> {
         self.take_over(0, all_upgraded).await.ok()?;
         let mark = {

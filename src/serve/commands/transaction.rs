@@ -1,4 +1,4 @@
-//! `MULTI` and `WATCH`. The connection collects the commands, and `EXEC` makes one entry of the log of them.
+//! `MULTI` and `WATCH`. The connection queues the commands, and `EXEC` proposes them as one log entry.
 
 use super::client::Plan;
 use super::job::{self, Failure, Job, Route};
@@ -15,7 +15,7 @@ use raftyard::ReadMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
-/// What a queued command or a watched key counts besides its own bytes.
+/// The overhead that is counted for each queued command and each watched key.
 const OVERHEAD_BYTES: usize = 64;
 const TOO_LARGE: &str = "ERR the transaction is larger than request_bytes_max: split it";
 
@@ -30,7 +30,7 @@ pub(super) struct Transaction {
     wanted: Rules,
     required: Rules,
     aborted: bool,
-    /// Its `MULTI` was refused, so the client may not know of it.
+    /// Whether the `MULTI` was rejected. If so, the client may not know that a transaction is open.
     refused: bool,
 }
 
@@ -128,14 +128,14 @@ impl Transaction {
 pub(super) struct Watches {
     keys: BTreeMap<Box<[u8]>, Watch>,
     bytes: usize,
-    /// A `WATCH` was refused, so the next transaction must not run.
+    /// Whether a `WATCH` was rejected. If so, the next transaction must not run.
     failed: bool,
 }
 
 #[derive(Debug)]
 struct Watch {
     slot: u16,
-    /// Stays empty if the group did not answer.
+    /// Stays empty if the group did not reply.
     token: Arc<OnceLock<Box<[u8]>>>,
 }
 
@@ -185,8 +185,8 @@ impl Watches {
         }))
     }
 
-    /// The watched keys of a slot with their tokens; `None` if one could not be watched. A `WATCH` of another slot that
-    /// was redirected does not count: its transaction has gone to the other node.
+    /// Returns the watched keys of a slot with their tokens, or `None` if a key could not be watched. A redirected
+    /// `WATCH` of another slot is ignored, because the client has sent that transaction to the other node.
     fn tokens(&self, slot: u16) -> Option<Vec<[&[u8]; 2]>> {
         let watched = self.keys.iter().filter(|(_, watch)| watch.slot == slot);
         watched.map(|(key, watch)| Some([&**key, watch.token()?])).collect::<Option<_>>().filter(|_| !self.failed)

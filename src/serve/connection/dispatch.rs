@@ -1,4 +1,4 @@
-//! Decides whether a client may make a request, and what answers it.
+//! Decides whether a client may make a request, and which component handles the request.
 
 use super::pipeline::Work;
 use crate::serve::commands::client::{Client, Plan, Topic};
@@ -11,7 +11,7 @@ use crate::serve::{cluster, outcome};
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// The commands that are answered while no node is attached.
+/// The commands that are served while no node is attached.
 const WITHOUT_NODE: [(&[u8], Topic); 4] =
     [(b"auth", Topic::Auth), (b"hello", Topic::Hello), (b"quit", Topic::Quit), (b"raftyard", Topic::Raftyard)];
 
@@ -20,11 +20,11 @@ pub(super) struct Dispatch {
     pub(super) permit: Permit,
     pub(super) session: Session,
     pub(super) commands: Client,
-    /// Whether it has sent anything but `AUTH` and `RAFTYARD`.
+    /// Whether the connection has sent any command other than `AUTH` and `RAFTYARD`.
     is_client: bool,
 }
 
-/// Whether a request is a line of HTTP. A web page can have a browser send that to any port, with commands in the body.
+/// Whether a request is a line of HTTP. A web page can make a browser send HTTP to any port, with commands in the body.
 pub(super) fn is_http(request: Request<'_>) -> bool {
     let name = request.name();
     name.eq_ignore_ascii_case(b"post") || name.get(..5).is_some_and(|name| name.eq_ignore_ascii_case(b"host:"))
@@ -67,7 +67,7 @@ impl Dispatch {
         }
     }
 
-    /// Refuses a request, and with it the transaction that it begins or belongs to.
+    /// Rejects a request, and also the transaction that the request starts or belongs to.
     pub(super) fn refuse(&mut self, request: Request<'_>, reply: Reply) -> Work {
         self.commands.refuse(request.name());
         Work::Done(reply)

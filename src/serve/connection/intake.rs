@@ -1,4 +1,4 @@
-//! Takes requests from the received bytes, as far as the connection has room for them.
+//! Takes requests from the received bytes, as far as the connection's limits allow.
 
 use super::dispatch::{is_http, topic_without_node};
 use super::{Connection, Input, TURN_MAX, Work};
@@ -9,12 +9,12 @@ use crate::serve::request::Incoming;
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
-/// How long room is kept for the announced length of a request. After that it only has room for what has arrived, so
-/// that slow uploads don't keep quick ones out.
+/// How long memory stays reserved for the declared length of a request. After that, only the received bytes are
+/// reserved, so that slow uploads do not block fast uploads.
 const RESERVATION: Duration = Duration::from_secs(2);
 /// How long a request waits for a node that is reading its logs.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Bytes of the largest request before authentication.
+/// Maximum size of a request before authentication.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 
 impl Connection {
@@ -51,13 +51,13 @@ impl Connection {
         }
     }
 
-    /// Sends a last reply after those that are owed.
+    /// Sends a final reply after all pending replies.
     pub(super) fn end_with(&mut self, reply: Reply, now: Instant) -> Input {
         self.pipeline.push(Work::Done(reply), self.dispatch.session.version, now);
         Input::Ended
     }
 
-    /// Counts the replies that the client has not read. Returns whether there is room for more.
+    /// Accounts for the replies that the client has not read. Returns whether there is capacity for more.
     pub(super) fn count_replies(&mut self) -> bool {
         let bytes = self.output.bytes() + self.pipeline.reply_bytes();
         self.budget.set_replies(bytes) && (self.dispatch.session.is_authenticated() || bytes < ALLOWANCE_BYTES / 2)
@@ -101,7 +101,7 @@ impl Connection {
         }
     }
 
-    /// Switches to the node that is attached now. False while requests to the previous one are under way.
+    /// Switches to the currently attached node. Returns false while requests to the previous node are in flight.
     fn follow_node(&mut self) -> bool {
         match &self.pipeline.groups {
             Some(groups) if !groups.is_detached() => return true,
@@ -113,7 +113,7 @@ impl Connection {
         true
     }
 
-    /// Finds room for the rest of an incomplete request.
+    /// Reserves memory for the rest of an incomplete request.
     fn make_room(&mut self, now: Instant) -> Input {
         let expected = self.incoming.expected();
         if !self.dispatch.session.is_authenticated() && expected > UNAUTHENTICATED_BYTES_MAX {

@@ -1,6 +1,7 @@
-//! The connection of one client: one task, on any executor, that moves bytes and watches the time.
+//! A client connection. One task, on any executor, performs its I/O and enforces its timeouts.
 //!
-//! It keeps reading while replies wait for the client, because libraries send a whole pipeline before they read.
+//! The task keeps reading while the client has unread replies, because client libraries send a whole pipeline before
+//! they read.
 
 mod dispatch;
 mod intake;
@@ -30,20 +31,21 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Size of a single read.
 const READ_BYTES: usize = 32 << 10;
-/// How long a connection works before other tasks have their turn. On a core, heartbeats wait for it too.
+/// How long a connection runs before it yields to other tasks. On a core, it also delays heartbeats for this long.
 const TURN_MAX: Duration = Duration::from_millis(1);
-/// How often a connection that waits for its client looks at the time.
+/// How often a connection that is waiting for its client checks its timeouts.
 const TICK: Duration = Duration::from_millis(100);
-/// How long a connection without room has for showing that it is no client.
+/// How long a connection beyond the client limit has to identify itself as a node or an operator command.
 const EXCESS_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Replaces a longer `client_timeout` after the last reply, and while unread replies exceed their pool.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most bytes that are read and dropped after the last request. Closing a socket with unread bytes resets it, and the
-/// client would never see why.
+/// Maximum number of bytes that are read and discarded after the last request. Closing a socket with unread bytes
+/// resets the connection, and the client would never receive the error.
 const DISCARDED_BYTES_MAX: usize = 512 << 20;
 
 thread_local! {
-    /// All connections of a thread read through this, so that each needs only as much memory as it receives.
+    /// The read buffer that all connections of a thread share, so that each connection needs memory only for the bytes
+    /// that it receives.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
@@ -52,9 +54,9 @@ thread_local! {
 enum Input {
     /// The next request is incomplete.
     Wanted,
-    /// Not until earlier requests have ended, the client has read replies, or others have had their turn.
+    /// Paused until earlier requests finish, the client reads its replies, or other tasks have run.
     Paused,
-    /// Not until a node is attached.
+    /// Paused until a node is attached.
     Loading,
     Ended,
 }
@@ -67,14 +69,14 @@ pub(super) struct Connection {
     pipeline: Pipeline,
     output: Output,
     budget: Budget,
-    /// When the incomplete request began to arrive.
+    /// When the first bytes of the incomplete request arrived.
     announced: Option<Instant>,
     loading_since: Option<Instant>,
-    /// Since when the client has not done what the connection waits for, and how much it has sent meanwhile.
+    /// When the client stalled, and how many bytes it has sent since then.
     stalled: Option<(Instant, usize)>,
     tick: Option<Delay>,
     discarded_bytes: usize,
-    /// Whether the socket, which may have a buffer for TLS, has passed on all that it was given.
+    /// Whether the socket, which may have a TLS buffer, has flushed all written bytes.
     flushed: bool,
     /// Whether the client has closed its side, and whether this side is closed.
     all_read: bool,
@@ -135,7 +137,7 @@ impl Connection {
             client.busy.store(!self.pipeline.is_empty() || self.is_sending(), Ordering::Release);
             client.active_age.store((now - client.connected).as_secs(), Ordering::Relaxed);
             if now.elapsed() >= TURN_MAX {
-                // Unlike a plain wake, this has tokio look at the other sockets first. It works on any executor.
+                // Unlike a plain wake, this makes tokio poll the other sockets first. It works on any executor.
                 ready!(pin!(tokio::task::yield_now()).poll(context));
             }
         }
@@ -150,7 +152,8 @@ impl Connection {
             let mut buffer = ReadBuf::new(buffer);
             match socket.poll_read(context, &mut buffer) {
                 Poll::Pending => return Ok(false),
-                // Many TLS clients close without notice. That hides nothing: an incomplete request is never done.
+                // Many TLS clients close without `close_notify`. Truncation is harmless, because an incomplete request
+                // is never executed.
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                 Poll::Ready(read) => read?,
             }
@@ -161,7 +164,8 @@ impl Connection {
                 self.incoming.bytes.extend_from_slice(bytes);
             }
             self.all_read = bytes.is_empty() || self.discarded_bytes > DISCARDED_BYTES_MAX;
-            // A client that should be reading is excused while it sends in bulk, but not by a request now and then.
+            // A client that is not reading its replies does not time out while it sends in bulk. An occasional request
+            // does not reset the timeout.
             let enough = if ended || self.is_sending() { READ_BYTES } else { 0 };
             self.stalled =
                 self.stalled.map(|(since, sent)| (since, sent + bytes.len())).filter(|(_, sent)| *sent < enough);
@@ -209,7 +213,7 @@ impl Connection {
     fn watch_time(&mut self, context: &mut Context<'_>, now: Instant) -> io::Result<()> {
         let owes_input = match self.input {
             Input::Wanted => {
-                // An open transaction may rest, unless it takes room from others.
+                // An open transaction may be idle, unless it uses memory from the shared pool.
                 let holds_room = self.dispatch.commands.bytes() > ALLOWANCE_BYTES;
                 holds_room || !self.incoming.bytes.is_empty() || !self.dispatch.session.is_authenticated()
             }

@@ -15,7 +15,7 @@ pub(super) enum Kind {
     Logged,
 }
 
-/// The slots that have requests under way.
+/// The slots that have requests in flight.
 pub(super) struct Order<T> {
     slots: FxHashMap<u16, Slot<T>>,
 }
@@ -24,9 +24,9 @@ struct Slot<T> {
     running: usize,
     /// Whether the running requests write.
     writes: bool,
-    /// How many reads have come since the latest write. The requests of a slot end in their order.
+    /// The number of reads since the latest write. The requests of a slot complete in order.
     reads_since_write: usize,
-    /// Each with whether it writes.
+    /// The waiting requests, each with a flag that is true for a write.
     waiting: VecDeque<(bool, T)>,
 }
 
@@ -35,8 +35,8 @@ impl<T> Order<T> {
         Order { slots: FxHashMap::default() }
     }
 
-    /// Whether a read would follow a write that has not ended, with only logged reads between them. These alone don't
-    /// count, or reads that overlap would follow each other into the log for ever.
+    /// Whether a new read would follow an unfinished write, with only logged reads between them. Logged reads without
+    /// such a write do not count. Otherwise, overlapping reads would keep forcing each other through the log.
     pub(super) fn ends_with_write(&self, slot: u16) -> bool {
         self.slots.get(&slot).is_some_and(|slot| {
             slot.running + slot.waiting.len() > slot.reads_since_write
@@ -62,7 +62,7 @@ impl<T> Order<T> {
         Some(request)
     }
 
-    /// Notes that a request has ended. Returns those that may start now.
+    /// Records that a request has completed. Returns the requests that may start now.
     pub(super) fn end(&mut self, number: u16) -> Vec<T> {
         let slot = self.slots.get_mut(&number).expect("it was added");
         slot.running -= 1;
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_and_a_write_of_one_slot_wait_for_each_other_and_nothing_else_does() {
+    fn only_a_read_and_a_write_of_the_same_slot_wait_for_each_other() {
         let mut order = Order::new();
         let requests = [(1, Write), (1, Write), (1, Read), (1, Read), (1, Write), (2, Read), (3, Write)];
         let started = (0..).zip(requests).filter_map(|(number, (slot, kind))| order.push(slot, kind, number));
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_leave_the_log_when_the_write_before_them_has_ended() {
+    fn reads_stop_using_the_log_once_the_preceding_write_completes() {
         let mut order = Order::new();
         assert_eq!([Write, Logged, Logged].map(|kind| order.push(1, kind, ())), [Some(()); 3]);
         assert!(order.ends_with_write(1));

@@ -4,7 +4,8 @@ use crate::serve::reply::Sink;
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 
-/// A value of this size is not copied, so that a thousand clients that read it cost no more memory than one.
+/// A value of at least this size is shared instead of copied, so that its memory cost does not grow with the number of
+/// clients that read it.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 /// A buffer of this size is complete, and is freed when it has been sent.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -12,7 +13,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Output {
     chunks: VecDeque<Bytes>,
-    /// What follows the chunks.
+    /// The buffer that follows the complete chunks.
     tail: BytesMut,
     bytes: usize,
 }

@@ -1,4 +1,4 @@
-//! The requests of a connection that are under way. They end in any order, and are replied to in their own.
+//! The in-flight requests of a connection. They complete in any order, but their replies are sent in request order.
 
 use super::order::{Kind, Order};
 use super::output::Output;
@@ -13,16 +13,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-/// No further request starts while this many bytes are under way, so that one client can't fill a core's mailbox.
+/// No further request starts while this many bytes are in flight, so that one client cannot fill a core's request
+/// queue.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// Most requests under way whose replies are built for them, and may be far larger than the requests.
+/// Maximum number of in-flight requests whose replies are built by copying data and may be far larger than the
+/// requests.
 const GATHERING_MAX: usize = 4;
 
-/// What answers a request.
+/// The work that produces the reply to a request.
 pub(in crate::serve) enum Work {
     Done(Reply),
     Job(Job),
-    /// A question about the node or the cluster. It runs alone.
+    /// A query about the node or the cluster. No other request of the connection runs concurrently.
     Question(Boxed<Reply>),
 }
 
@@ -34,7 +36,7 @@ enum Stage {
 }
 
 struct Task {
-    /// The request's position among all of the connection.
+    /// The request's sequence number on the connection.
     number: u64,
     access: Access,
     /// Whether it counts as a write. A read that goes through the log does not.
@@ -48,18 +50,19 @@ struct Task {
 pub(super) struct Pipeline {
     front: Arc<Front>,
     core: Option<u16>,
-    /// Invariant: set while a job is under way, and not replaced then.
+    /// Invariant: while a job is in flight, this is set and is not replaced.
     pub(super) groups: Option<Arc<Groups>>,
-    /// A place for each reply that is owed, with the protocol version at the time of its request.
+    /// An entry for each pending reply, with the protocol version at the time of its request.
     replies: VecDeque<(Version, Option<Reply>)>,
-    /// The number of the first of them.
+    /// The sequence number of the first pending reply.
     first: u64,
     /// In the order in which they started. Only the oldest is polled.
     running: VecDeque<Task>,
     order: Order<Task>,
-    /// The latest request, if it starts when all others have ended.
+    /// The latest request, if it must wait until all other requests have completed.
     alone: Option<Task>,
-    /// When a request last waited for a leader in vain. The next ones fail at once, or a pipeline would take minutes.
+    /// When a request last timed out waiting for a leader. The next requests fail immediately, because otherwise a
+    /// pipeline could take minutes.
     gave_up: Option<Instant>,
     gathering: usize,
     request_bytes: usize,
@@ -100,7 +103,7 @@ impl Pipeline {
         self.request_bytes
     }
 
-    /// Bytes of the replies that wait for earlier ones.
+    /// The size of the replies that are waiting for earlier replies.
     pub(super) fn reply_bytes(&self) -> usize {
         self.reply_bytes
     }
@@ -135,7 +138,7 @@ impl Pipeline {
         self.start(ready);
     }
 
-    /// Writes the replies that are due. Returns whether any request has ended.
+    /// Writes the replies that are due. Returns whether any request has completed.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, output: &mut Output, now: Instant) -> bool {
         let mut ended = false;
         while let Poll::Ready(reply) = self.poll_oldest(context, now) {
@@ -154,7 +157,7 @@ impl Pipeline {
     fn start(&mut self, tasks: impl IntoIterator<Item = Task>) {
         for mut task in tasks {
             if let Stage::Planned(job) = task.stage {
-                task.stage = Stage::Running(job.start(&self.groups.as_ref().expect("a job is under way").store));
+                task.stage = Stage::Running(job.start(&self.groups.as_ref().expect("a job is in flight").store));
             }
             self.running.push_back(task);
         }
@@ -162,7 +165,7 @@ impl Pipeline {
 
     fn poll_oldest(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<Reply> {
         let Some(task) = self.running.front_mut() else { return Poll::Pending };
-        let (membership, groups) = (&self.front.membership, || self.groups.as_ref().expect("a job is under way"));
+        let (membership, groups) = (&self.front.membership, || self.groups.as_ref().expect("a job is in flight"));
         let result = match &mut task.stage {
             Stage::Planned(_) => unreachable!("it has started"),
             Stage::Question(answer) => return answer.as_mut().poll(context),
@@ -195,7 +198,7 @@ impl Pipeline {
             // Later reads of the slot must not show an older state.
             for later in self.running.iter_mut().filter(|later| later.access == task.access) {
                 if let Stage::Running(read) = &mut later.stage {
-                    read.repeat(&self.groups.as_ref().expect("a job is under way").store);
+                    read.repeat(&self.groups.as_ref().expect("a job is in flight").store);
                 }
             }
         }

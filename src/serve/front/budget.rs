@@ -1,14 +1,14 @@
-//! The memory that connections may use.
+//! Limits the memory that connections use.
 //!
-//! Each connection has an allowance for requests and one for replies, whatever the others do. A connection that needs
-//! more counts against a pool that all share: `in_flight_bytes_max` for requests, and as much again for replies.
+//! Each connection has a guaranteed allowance for requests and another for replies. A connection that needs more draws
+//! from a shared pool. There is one pool for requests and one for replies, and each has the size `in_flight_bytes_max`.
 
 use super::counters::Counters;
 use crate::serve::reply::Reply;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What a connection may always use, in each direction.
+/// The bytes that a connection may always use, in each direction.
 pub(in crate::serve) const ALLOWANCE_BYTES: usize = 64 << 10;
 
 /// One connection's part of the pools, returned when this is dropped.
@@ -25,7 +25,7 @@ impl Budget {
         Budget { pools, pool_bytes, request_bytes: 0, reply_bytes: 0 }
     }
 
-    /// Sets the bytes of the connection's requests. False, and nothing changes, if the pool has no room for them.
+    /// Sets the size of the connection's requests. Returns false and changes nothing if the pool lacks the capacity.
     pub(in crate::serve) fn set_requests(&mut self, bytes: usize) -> bool {
         let (old, new) = (self.request_bytes, pooled(bytes));
         let update = |used: usize| Some(used - old + new).filter(|used| *used <= self.pool_bytes);
@@ -36,10 +36,11 @@ impl Budget {
         fits
     }
 
-    /// Sets the bytes of the replies that the client has not read. They exist already, so they can't be refused.
-    /// Returns whether there is room for more.
+    /// Sets the size of the replies that the client has not read. This cannot fail, because the replies already exist.
+    /// Returns whether there is capacity for more.
     pub(in crate::serve) fn set_replies(&mut self, bytes: usize) -> bool {
-        // What exceeds the share was under way when it was reached, and is mostly values that the groups hold anyway.
+        // Replies beyond the share were already in flight when the share was reached. They consist mostly of values
+        // that the groups hold anyway.
         let share = self.pool_bytes / 2;
         let new = pooled(bytes).min(share);
         if new != self.reply_bytes {
@@ -54,7 +55,7 @@ impl Budget {
         self.reply_bytes > 0 && self.pools.reply_bytes.load(Relaxed) > self.pool_bytes
     }
 
-    /// The reply to a request that finds no room.
+    /// The reply to a request for which the pool has no capacity.
     pub(in crate::serve) fn refusal(&self) -> Reply {
         let max = self.pool_bytes;
         Reply::error(format!(

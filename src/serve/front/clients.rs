@@ -1,7 +1,8 @@
-//! The open connections, and whether there is room for another.
+//! Tracks the open connections and enforces their limits.
 //!
-//! Other nodes and `raftyard cluster` use the clients' port too, and must get through when clients have taken all of
-//! `connections_max`. So a connection that finds no room is only refused when its first command shows it to be a client.
+//! Other nodes and `raftyard cluster` also use the client port, and must be able to connect when clients have used up
+//! `connections_max`. A connection beyond the limit is therefore rejected only when its first command shows that it is
+//! a client.
 
 use super::counters::Counters;
 use crate::serve::reply::{Reply, Version};
@@ -13,20 +14,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
-/// Most connections of nodes and operators beside those of clients.
+/// Maximum number of connections from nodes and operators, in addition to client connections.
 const CONTROL_MAX: usize = 128;
-/// Most connections that wait for their first command without room. A further one ends the oldest.
+/// Maximum number of connections beyond the limit that are waiting for their first command. A further connection closes
+/// the oldest.
 const EXCESS_MAX: usize = 64;
-/// Most connections beyond `connections_max`.
+/// Maximum number of connections beyond `connections_max`.
 pub(in crate::serve) const RESERVE: usize = CONTROL_MAX + EXCESS_MAX;
 
 /// Which limit a connection counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::serve) enum Class {
     Client,
-    /// It has only sent `AUTH` and `RAFTYARD`.
+    /// The connection has sent only `AUTH` and `RAFTYARD`.
     Control,
-    /// It came when there was no room for clients.
+    /// The connection arrived when the client limit had been reached.
     Excess,
 }
 
@@ -45,24 +47,24 @@ struct Open {
     excess: BTreeSet<u64>,
 }
 
-/// What other threads see of a connection.
+/// The state of a connection that other threads can see.
 #[derive(Debug)]
 pub(in crate::serve) struct Client {
     pub(in crate::serve) id: u64,
     pub(in crate::serve) address: SocketAddr,
     pub(in crate::serve) local_address: SocketAddr,
-    /// The core to whose port it came.
+    /// The core whose port accepted the connection.
     pub(in crate::serve) core: Option<u16>,
     pub(in crate::serve) connected: Instant,
-    /// Its age in seconds when it last sent or received.
+    /// The connection's age in seconds when it last sent or received data.
     pub(in crate::serve) active_age: AtomicU64,
-    /// Whether it is owed a reply.
+    /// Whether a reply is pending.
     pub(in crate::serve) busy: AtomicBool,
     killed: AtomicBool,
     details: Mutex<Details>,
 }
 
-/// What changes seldom.
+/// The properties of a connection that rarely change.
 #[derive(Debug, Default)]
 pub(in crate::serve) struct Details {
     pub(in crate::serve) name: String,
@@ -120,7 +122,7 @@ impl Clients {
         open.all.values().filter(|client| is_client(client.id) && !client.is_killed()).cloned().collect()
     }
 
-    /// Counts a client that finds no room, and returns what it is told.
+    /// Counts a client that exceeds the connection limit, and returns the error for it.
     pub(in crate::serve) fn reject(&self) -> Reply {
         self.counters.rejected.fetch_add(1, Relaxed);
         Reply::error(format!("ERR max number of clients reached: {} (connections_max)", self.connections_max))
@@ -162,7 +164,7 @@ impl Client {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the connection without waiting for its requests.
+    /// Closes the connection without waiting for its requests.
     pub(in crate::serve) fn kill(&self) {
         self.killed.store(true, SeqCst);
         let waker = self.details().waker.take();
@@ -179,7 +181,7 @@ impl Permit {
         self.class
     }
 
-    /// Moves the connection to a class. False if that is full.
+    /// Moves the connection to a class. Returns false if that class is full.
     pub(in crate::serve) fn move_to(&mut self, class: Class) -> bool {
         if class != self.class {
             let mut open = self.clients.open();

@@ -1,4 +1,4 @@
-//! Counts connections and requests, for `INFO` and the metrics. Each thread that serves clients has counters of its own.
+//! Counts connections and requests, for `INFO` and the metrics. Each thread that serves clients has separate counters.
 
 use crate::serve::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// How a request can end.
 pub(in crate::serve) const OUTCOMES: [&str; 5] = ["ok", "moved", "unavailable", "unknown", "error"];
-/// The upper bounds of the latency buckets, in microseconds: those of the log's writes.
+/// The upper bounds of the latency buckets, in microseconds. They are the same as for log writes.
 pub(in crate::serve) const LATENCY_BOUNDS_US: [u64; 15] = raftyard::health::WriteLatency::BOUNDS_MICROS;
 /// Threads beyond this number share their counters.
 const SHARDS: usize = 32;
@@ -38,7 +38,7 @@ pub(in crate::serve) struct Totals {
     pub(in crate::serve) accepted: u64,
     /// Connections that were refused because of `connections_max`.
     pub(in crate::serve) rejected: u64,
-    /// Bytes of requests under way, on connections that exceed their own allowance.
+    /// The size of in-flight requests on connections that exceed their allowance.
     pub(in crate::serve) in_flight_bytes: u64,
     /// The same for replies that clients have not read.
     pub(in crate::serve) reply_bytes: u64,
@@ -62,7 +62,7 @@ impl Counters {
         self.reply_bytes.load(Relaxed)
     }
 
-    /// Counts a request that was answered on a core's port, or else on the node's.
+    /// Counts a completed request. `core` is `None` for the node's port.
     pub(in crate::serve) fn record(&self, core: Option<u16>, writes: bool, reply: &Reply, latency: Duration) {
         let shard = &self.shards[core.map_or(0, |core| usize::from(core) + 1) % SHARDS][usize::from(writes)];
         let latency_us = latency.as_micros() as u64;

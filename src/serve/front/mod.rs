@@ -23,13 +23,13 @@ use tokio::task::JoinHandle;
 /// Limits for clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// Most connections. A further one gets an error and is closed.
+    /// Maximum number of connections. A further connection gets an error and is closed.
     pub(super) connections_max: usize,
-    /// Bytes of the largest request.
+    /// Maximum size of a request.
     pub(super) request_bytes_max: usize,
-    /// Most requests of one connection that are under way. Further ones wait in the socket's buffer.
+    /// Maximum number of in-flight requests per connection. Further requests wait in the socket's buffer.
     pub(super) pipeline_max: usize,
-    /// Most bytes of requests that are under way, over all connections. Further large ones are refused.
+    /// Maximum total size of in-flight requests on all connections. Further large requests are rejected.
     pub(super) in_flight_bytes_max: usize,
     /// A connection is closed if the client pauses for this long within a request or while replies wait for it.
     pub(super) client_timeout: Duration,
@@ -98,7 +98,7 @@ impl Front {
 }
 
 impl Groups {
-    /// Whether the node is about to end, and takes no further requests.
+    /// Whether the node is shutting down and accepts no further requests.
     pub(super) fn is_detached(&self) -> bool {
         self.detached.load(Ordering::SeqCst)
     }

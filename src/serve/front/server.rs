@@ -1,4 +1,4 @@
-//! The ports for clients. They outlive the node, which is attached when it has read its logs.
+//! The client ports. They outlive the node, which is attached after it has read its logs.
 
 use super::counters::Counters;
 use super::{Front, Groups};
@@ -16,11 +16,11 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle};
 
-/// How long `detach` waits for the replies that clients are owed.
+/// How long `detach` waits for pending replies.
 const DETACH_MAX: Duration = Duration::from_secs(1);
 const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Serves clients, on a thread of its own and on the cores, until the process ends.
+/// Serves clients on a dedicated thread and on the cores, until the process exits.
 pub(in crate::serve) struct Server {
     front: Arc<Front>,
     /// The node's port, then those of its cores.
@@ -70,8 +70,8 @@ impl Server {
         self.front.set_groups(Some(Arc::new(Groups { store, expiry, detached: AtomicBool::new(false) })));
     }
 
-    /// Sends no further requests to the node, and blocks until those under way are answered, for a second at most.
-    /// Connections to the cores' ports are closed then.
+    /// Stops sending requests to the node, and blocks for up to one second until the in-flight requests have completed.
+    /// Then closes the connections to the per-core ports.
     pub(in crate::serve) fn detach(&self) {
         self.front.set_groups(None);
         let (began, mut owed) = (Instant::now(), self.front.clients.list());

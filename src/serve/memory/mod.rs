@@ -67,7 +67,7 @@ pub(super) struct Report {
 pub(super) struct Summary {
     /// The estimated size of all keys in this node's replicas.
     pub(super) used_bytes: u64,
-    /// The most that the keys could use while the node replays its logs after a restart.
+    /// The maximum memory that the keys could use while the node replays its logs after a restart.
     pub(super) replay_bytes: u64,
     /// Zero if the node has no limit.
     pub(super) limit_bytes: u64,

@@ -12,7 +12,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
-/// How often a group is begun anew when its leader goes away.
+/// Maximum number of attempts to export a group. The export restarts when the group's leader fails.
 const ATTEMPTS_MAX: usize = 5;
 /// The files hold all keys, so only their owner may read them when the archive is unpacked.
 const MODE: u32 = 0o600;
@@ -94,7 +94,7 @@ fn to_stdout(target: &mut Target, groups: u16, origin: Origin) -> Result<Manifes
     Ok(manifest)
 }
 
-/// A group is held in memory until it is complete, since a pipe can't take a failed attempt back.
+/// A group is buffered in memory until it is complete, because a failed attempt cannot be removed from a pipe.
 fn each_group(
     target: &mut Target,
     groups: u16,

@@ -1,4 +1,4 @@
-//! `raftyard cluster`: asks for a change, and watches until the cluster has made it.
+//! `raftyard cluster`: requests a change, and waits until the cluster has completed it.
 
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
@@ -130,7 +130,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
     watch(target, epoch, timeout)
 }
 
-/// Waits until all groups are where an epoch, or a later one, wants them.
+/// Waits until all groups are placed as `epoch` or a later epoch specifies.
 fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), OperatorError> {
     let (mut progress, mut most, mut fewest, mut advanced) = (Progress::new(), 0, usize::MAX, Instant::now());
     loop {

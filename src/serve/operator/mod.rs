@@ -1,4 +1,4 @@
-//! The commands with which an operator changes a cluster, and copies it.
+//! The operator commands that change, back up and restore a cluster.
 
 mod backup;
 mod cluster;
@@ -16,7 +16,7 @@ use raftyard::beacon::Address;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What an operator asks of a cluster.
+/// An operator command.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum OperatorCommand {
     /// Show the nodes of a running cluster, or add, remove and replace nodes.
@@ -27,7 +27,7 @@ pub(crate) enum OperatorCommand {
     Restore(restore::RestoreArgs),
 }
 
-/// Why that was not done.
+/// Why an operator command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OperatorError {
     #[error("{0}")]
@@ -38,7 +38,7 @@ pub(crate) enum OperatorError {
     File { path: PathBuf, error: io::Error },
     #[error("{0} is corrupt or missing: this backup cannot be restored")]
     Damaged(String),
-    /// The cluster is not whole, or a change is still under way.
+    /// The cluster is degraded, or a change is still in progress.
     #[error("{0}")]
     Unsettled(String),
     /// The replicas of a group hold different data.

@@ -1,7 +1,8 @@
-//! `raftyard cluster recover`: groups that have lost their majority go on from their best replica that is left.
+//! `raftyard cluster recover`: groups that have lost their majority continue from their most up-to-date surviving
+//! replica.
 //!
-//! The group of the topology comes first, so that the lost nodes are removed, and shut out by all survivors, before a group
-//! with data is forced. If the command is cut short, it can be run again.
+//! The topology group is recovered first. This ensures that the lost nodes are removed, and that all survivors reject
+//! them, before any group with data is forced. An interrupted command can be run again.
 
 use super::OperatorError;
 use super::target::Target;

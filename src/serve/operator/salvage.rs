@@ -1,9 +1,9 @@
 //! `raftyard backup --data-dir`: backs up stopped nodes whose groups have lost their majority.
 //!
-//! A replica without a leader cannot tell which of its entries are committed. It does not apply the end of its log, and
-//! after a restart it applies nothing, so its state machine lacks acknowledged writes. This module therefore performs
-//! a recovery on a temporary copy of the data directory, and exports the result. It never writes to the original, and
-//! the node that it opens has no peers.
+//! A replica without a leader cannot determine which of its entries are committed. It does not apply the end of its
+//! log, and after a restart it applies nothing, so its state machine lacks acknowledged writes. This module therefore
+//! performs a recovery on a temporary copy of the data directory, and exports the result. It never writes to the
+//! original, and the node that it opens has no peers.
 
 use super::{OperatorError, recover};
 use crate::cli::progress::Progress;

@@ -63,7 +63,7 @@ fn state(node: &NodeStatus) -> String {
     }
 }
 
-/// Empty if the cluster is whole and at rest.
+/// Empty if the cluster is healthy and no change is in progress.
 pub(super) fn troubles(status: &ClusterStatus) -> Vec<String> {
     let groups = [(status.without_leader, "without a leader"), (status.moving, "to move")];
     let groups =

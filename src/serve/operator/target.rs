@@ -97,7 +97,7 @@ impl Target {
             };
             let next = match &failure {
                 Failure::Unreachable(_) | Failure::Older => {
-                    // Waiting for it may have used up the time that the others need to take over.
+                    // Waiting for the failed node may have used up the time that the other nodes need to take over.
                     if !std::mem::replace(&mut has_lost_node, true) {
                         began = Instant::now();
                     }
@@ -117,7 +117,7 @@ impl Target {
         }
     }
 
-    /// Asks this node and no other.
+    /// Sends a request to the given node only.
     pub(super) fn ask_node<T: DeserializeOwned>(
         &mut self,
         node: &Address,
@@ -133,7 +133,7 @@ impl Target {
         }
     }
 
-    /// Asks the node that answered last.
+    /// Sends a request to the node that replied last.
     pub(super) fn ask_for_bytes(&mut self, request: &Request) -> Result<Vec<u8>, OperatorError> {
         let answer = self.runtime.block_on(self.client.ask_for_bytes(request, ANSWER_MAX));
         answer.map_err(|failure| OperatorError::at(&self.client.address, &failure))

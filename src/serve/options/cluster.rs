@@ -1,4 +1,4 @@
-//! Who this node is, and with whom it founds a cluster or which one it joins.
+//! Determines this node's identity, and which cluster it bootstraps or joins.
 
 use super::{OptionError, Options, PORT, text};
 use crate::cli::beacon::file;
@@ -9,7 +9,7 @@ use raftyard::beacon::{Address, BeaconConfig, MemberId, Setting};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 
-/// The default distance from the beacon's port up to the port for clients.
+/// The default offset of the client port from the beacon's port.
 const BEACON_OFFSET: u16 = 1000;
 
 /// The nodes that the settings name.
@@ -19,7 +19,7 @@ pub(in crate::serve) enum Cluster {
     Listed { own: NodeId, nodes: BTreeMap<NodeId, Ports> },
     /// All nodes are known by their ids, and the beacon finds their addresses.
     Beacon { own: NodeId, ports: Ports, all: BTreeSet<NodeId>, config: Box<BeaconConfig> },
-    /// This node is no founder.
+    /// This node is not an initial member.
     Joining { own: Option<NodeId>, ports: Ports },
 }
 
@@ -71,7 +71,7 @@ impl Options {
         }
     }
 
-    /// Refuses settings from which a node without data would have to guess who it is.
+    /// Rejects settings that would force a node without data to guess its identity.
     pub(in crate::serve) fn check_identity(&self, cluster: &Cluster) -> Result<(), OptionError> {
         match cluster {
             Cluster::Listed { nodes, .. } if nodes.len() > 1 && self.id.is_none() && self.address.is_none() => {
@@ -123,7 +123,7 @@ impl Options {
             Some(address) => address.clone(),
             None => self.ports(config.address.host(), config.address.port().saturating_add(BEACON_OFFSET))?,
         };
-        // A pod beyond those in the list: the founders' beacons would not believe it.
+        // This pod is not in the member list, so the beacons of the initial members would reject it.
         let is_own = |member: &str| member.split('=').next().map(str::trim) == Some(config.id.as_str());
         if !self.join.is_empty() && (all.len() == 1 || members.is_some_and(|members| !members.split(',').any(is_own))) {
             return Ok(Cluster::Joining { own: Some(node(&config.id)?), ports });

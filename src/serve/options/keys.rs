@@ -1,4 +1,4 @@
-//! Every setting of `raftyard serve`: its names, its help, and what it takes.
+//! Every setting of `raftyard serve`, with its names, its help text and its parser.
 
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
 use crate::serve::credentials::Password;
@@ -10,13 +10,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// Something that can be set.
+/// A setting.
 pub(super) struct Key {
-    /// As a flag. In a file with underscores, and as a variable in capitals besides.
+    /// The flag name. The key in a file has underscores instead of hyphens, and the variable name is also in upper
+    /// case.
     pub(super) flag: &'static str,
     pub(super) value: &'static str,
     pub(super) help: &'static str,
-    /// Takes the value, or says what would be one.
+    /// Applies a value. The error describes the allowed values.
     pub(super) set: fn(&mut Options, &str) -> Result<(), String>,
 }
 
@@ -444,7 +445,7 @@ fn boolean(value: &str) -> Result<bool, String> {
     value.to_ascii_lowercase().parse().map_err(|_| "true or false".to_owned())
 }
 
-/// The entries of a list. A comma too many does no harm.
+/// The entries of a comma-separated list. Extra commas are ignored.
 fn entries(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|entry| !entry.is_empty())
 }

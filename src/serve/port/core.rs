@@ -18,12 +18,12 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc::Receiver;
 
-/// After this many writes in a row have found no room, each further one follows a pause. Once a client has closed its
-/// side, io_uring ends every wait for its socket at once, and the core would spin.
+/// After this many consecutive writes have found the socket's buffer full, each further write is delayed. Once a client
+/// has closed its side, io_uring completes every wait on its socket immediately, and the core would spin.
 const BLOCKED_WRITES_MAX: usize = 64;
 const BLOCKED_PAUSE: Duration = Duration::from_millis(10);
 
-/// Accepts and serves connections until the channel is closed, and then ends them.
+/// Accepts and serves connections until the channel is closed, and then closes them.
 pub(super) async fn serve(port: Arc<Port>, mut attached: Receiver<Infallible>) {
     let open = Rc::new(RefCell::new(HashMap::new()));
     loop {
@@ -33,9 +33,9 @@ pub(super) async fn serve(port: Arc<Port>, mut attached: Receiver<Infallible>) {
         let stream = Stream { socket: Socket::from(socket).into(), blocked_writes: 0, pause: None };
         let served = Box::pin(Arc::clone(&port).serve(stream, permit));
         let task = glommio::spawn_local(async move {
-            // A new task runs at once, and must not end before it is listed.
+            // A new task runs immediately, and must not finish before it has been registered.
             futures_lite::future::yield_now().await;
-            // A panic would end the core otherwise.
+            // Otherwise, a panic would stop the core.
             drop(AssertUnwindSafe(served).catch_unwind().await);
             others.borrow_mut().remove(&id);
         });
@@ -48,14 +48,14 @@ pub(super) async fn serve(port: Arc<Port>, mut attached: Receiver<Infallible>) {
     }
 }
 
-/// A listener of glommio would accept a client, and lose it if the wait is given up. A new stream only waits until it can
-/// be read, and then the read fails.
+/// A glommio listener would accept a client and then lose it if the wait is cancelled. Wrapping the listener in a
+/// stream only waits until it is readable. The read itself then fails.
 async fn readable(listener: Socket) -> io::Result<()> {
     drop(TcpStream::from(listener).read(&mut [0]).await);
     Ok(())
 }
 
-/// A socket of glommio with the traits of tokio, which TLS and the connection use.
+/// Adapts a glommio socket to tokio's I/O traits, which TLS and the connection use.
 struct Stream {
     socket: TcpStream,
     blocked_writes: usize,

@@ -27,7 +27,7 @@ use tokio_rustls::TlsAcceptor;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How often the kernel probes an idle client.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// Most connections that wait in the kernel to be accepted.
+/// Maximum number of connections that wait in the kernel to be accepted.
 const BACKLOG: i32 = 4096;
 
 /// The port of the node, or that of one core.
@@ -37,7 +37,8 @@ pub(super) struct Port {
     pub(super) core: Option<u16>,
     tls: Option<Tls>,
     listener: SetOnce<TcpListener>,
-    /// Set while the core serves the port, which it does until this is dropped. Otherwise the clients' thread does.
+    /// Set while the core serves the port. Dropping the sender stops the core, and the shared client thread then serves
+    /// the port.
     on_core: watch::Sender<Option<mpsc::Sender<Infallible>>>,
 }
 
@@ -70,7 +71,7 @@ impl Port {
         Ok(())
     }
 
-    /// Has the port's core accept and serve connections from now on.
+    /// Makes the port's core accept and serve connections from now on.
     pub(super) fn attach(self: &Arc<Port>, node: &Node) {
         let Some(id) = self.core else { return };
         let (port, (sender, attached)) = (Arc::clone(self), mpsc::channel(1));

@@ -1,4 +1,5 @@
-//! Serves a port on the thread that all clients share: the node's port, and that of a core which does not run.
+//! Serves a port on the shared client thread. This is used for the node's port, and for the port of a core that is not
+//! running.
 
 use super::Port;
 use futures_lite::FutureExt;
@@ -18,7 +19,7 @@ pub(super) async fn serve(port: Arc<Port>) {
         let core = on_core.borrow_and_update().clone();
         let served = async {
             if let Some(core) = core {
-                // Its task may end early, or never start.
+                // The core's task may exit early, or never start.
                 core.closed().await;
             }
             loop {
@@ -37,10 +38,10 @@ async fn readable(listener: Socket) -> io::Result<()> {
     TcpStream::from_std(listener.into())?.readable().await
 }
 
-/// A socket of tokio that writes whenever there is room.
+/// A tokio socket that writes whenever the send buffer has any free space.
 ///
-/// The kernel reports room only when a third of its buffer is free, which can be more than a megabyte. Until then a client
-/// that reads slowly would look like one that has stopped.
+/// The kernel reports a socket as writable only when a third of its buffer is free, which can be more than a megabyte.
+/// Until then, a slow reader would look like a stalled client.
 struct Stream(TcpStream);
 
 impl AsyncRead for Stream {

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-/// Removes quotes and escapes in place, and notes where each word is then. `None` if the quotes are unbalanced.
+/// Removes quotes and escapes in place, and records the resulting range of each word. Returns `None` if the quotes are
+/// unbalanced.
 pub(super) fn split(line: &mut [u8], words: &mut Vec<Range<usize>>) -> Option<()> {
     let mut position = 0;
     while let Some(spaces) = line[position..].iter().position(|byte| !byte.is_ascii_whitespace()) {

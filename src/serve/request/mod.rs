@@ -1,21 +1,21 @@
 //! Parses requests: arrays of strings (RESP), or a line of words as a person types it.
 //!
 //! The decoder of `redis-protocol` is meant for replies from a trusted server: it recurses as deep as its input
-//! demands, and starts over with each piece that arrives. Requests are flat, so this parser reads each byte once.
+//! demands, and starts over with each chunk that arrives. Requests are flat, so this parser reads each byte once.
 
 mod inline;
 
 use bytes::{Buf, BytesMut};
 use std::ops::Range;
 
-/// Bytes of the longest line, typed by a person or containing a length.
+/// Maximum length of a line, either an inline request or a length header.
 const LINE_BYTES_MAX: usize = 16 << 10;
 const LENGTH_LINE_BYTES_MAX: usize = 32;
-/// Most arguments of a request. A core does nothing else while it processes their keys.
+/// Maximum number of arguments in a request. A core is blocked while it processes their keys.
 const ARGUMENTS_MAX: usize = 65_536;
 /// Capacity for arguments that is kept for the next request.
 const ARGUMENTS_KEPT: usize = 1024;
-/// The buffer of a larger request is freed with it.
+/// A buffer above this size is freed together with its request.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
 /// Received bytes, and how far the first request in them is parsed.
@@ -25,7 +25,7 @@ pub(super) struct Incoming {
     request_bytes_max: usize,
     /// Everything before this position is parsed.
     position: usize,
-    /// The number of missing arguments; `None` if no request has begun.
+    /// The number of missing arguments, or `None` if no request has started.
     missing: Option<usize>,
     /// Length of the argument that is being read, in bytes.
     length: Option<usize>,
@@ -39,7 +39,7 @@ pub(super) struct Request<'a> {
     arguments: &'a [Range<usize>],
 }
 
-/// Why a connection is closed: the input is invalid, so the beginning of the next request can't be found.
+/// Why a connection is closed: the input is invalid, so the start of the next request cannot be found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("ERR Protocol error: invalid multibulk length")]
@@ -72,7 +72,8 @@ impl Incoming {
         }
     }
 
-    /// The first request, if it is complete. [`done`](Incoming::done) removes it to make room for the next.
+    /// The first request, if it is complete. [`done`](Incoming::done) removes it so that the next request can be
+    /// parsed.
     pub(super) fn request(&mut self) -> Result<Option<Request<'_>>, Malformed> {
         if !self.read()? {
             return Ok(None);
@@ -224,7 +225,7 @@ impl<'a> Request<'a> {
 mod tests {
     use super::*;
 
-    /// Parses `bytes` in pieces of the given size. Returns all requests and the final error.
+    /// Parses `bytes` in chunks of the given size. Returns all requests and the final error.
     fn read(bytes: &[u8], piece: usize) -> (Vec<Vec<String>>, Option<Malformed>) {
         let (mut incoming, mut requests) = (Incoming::new(1000), Vec::new());
         for piece in bytes.chunks(piece) {
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_wherever_they_are_cut() {
+    fn requests_are_parsed_regardless_of_chunk_boundaries() {
         let bytes =
             b"*2\r\n$3\r\nGET\r\n$4\r\na\r\nb\r\nPING  you \r\n\r\n*0\r\n*-1\r\n*1\r\n$0\r\n\r\n*1\r\n$4\r\nPING\r\n";
         for piece in [1, 2, 3, 7, 1000] {
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_request_is_named() {
+    fn malformed_requests_get_specific_errors() {
         for (bytes, malformed) in [
             (&b"*x\r\n"[..], Malformed::Count),
             (b"*99999999999999999999\r\n", Malformed::Count),
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_requests_or_an_error() {
+    fn arbitrary_bytes_yield_requests_or_an_error() {
         let mut state = 1u32;
         for _ in 0..20_000 {
             let bytes: Vec<u8> = (0..40)

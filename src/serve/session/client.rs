@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 const SUBCOMMANDS: &[&str] = &["ID", "GETNAME", "SETNAME", "SETINFO", "INFO", "LIST", "KILL", "NO-EVICT", "NO-TOUCH"];
-/// Most filters of one request. Each is applied to every connection.
+/// Maximum number of filters in one request. Each filter is applied to every connection.
 const FILTERS_MAX: usize = 8;
 
 impl Session {
@@ -42,7 +42,7 @@ impl Session {
             (b"KILL", filters @ [_, ..]) => self.kill(filters, true).map(Reply::Integer),
             (b"REPLY", [mode]) if is(mode, "on") => Ok(OK),
             (b"REPLY", _) => {
-                // The client would take the replies to its next requests for those to later ones.
+                // Close the connection, because the client would otherwise match later replies to the wrong requests.
                 self.leaves = true;
                 Err("ERR CLIENT REPLY is not supported: every request gets a reply".into())
             }

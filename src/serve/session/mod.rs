@@ -14,7 +14,7 @@ use login::Login;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Bytes of the longest name that a client may give to its connection.
+/// Maximum length of a connection's name, in bytes.
 const NAME_BYTES_MAX: usize = 256;
 /// The only user.
 const USER: &[u8] = b"default";
@@ -27,7 +27,7 @@ pub(super) struct Session {
     login: Login,
     /// When it was opened or reset.
     began: Instant,
-    /// Whether the latest request is the last one.
+    /// Whether the connection closes after the current request.
     pub(super) leaves: bool,
 }
 
@@ -47,7 +47,7 @@ impl Session {
         self.login.role.is_some()
     }
 
-    /// Whether the client has had its time for giving the password.
+    /// Whether the time for authentication has expired.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         !self.is_authenticated() && now - self.began >= self.front.limits.client_timeout
     }

@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime};
 const AUTHORITY_KEY_FILE: &str = "ca.key";
 const AUTHORITY_DAYS: u32 = 3650;
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Every certificate is valid for these, so that tools and probes can reach a node from its own machine.
+/// Every certificate is valid for these, so that tools and probes can reach a node from the same host.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// The arguments of `raftyard certs`.
@@ -117,7 +117,7 @@ impl Authority {
         let foreign = || CertsError::Foreign(directory.to_owned());
         let key = KeyPair::from_pem(&read(directory.join(AUTHORITY_KEY_FILE))?).map_err(|_| foreign())?;
         let authority = Authority { certificate: read(directory.join(AUTHORITY_FILE))?, key };
-        // Only a trial shows whether what the key signs is valid under that certificate.
+        // Sign a test certificate to check that the key matches the CA certificate.
         authority.for_all_nodes(0).map_err(|_| foreign())?;
         Ok(authority)
     }
@@ -151,7 +151,7 @@ fn params(subject: &str, names: Vec<String>, days: u32) -> Result<CertificatePar
     let mut params = CertificateParams::new(names)?;
     params.distinguished_name.push(DnType::CommonName, subject);
     let now = SystemTime::now();
-    // The clock of another machine may be behind.
+    // The clock of another host may be behind.
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)

@@ -64,7 +64,8 @@ impl Tls {
         Ok(Tls { directory: directory.to_owned(), peers, configs: Arc::new(RwLock::new(configs)) })
     }
 
-    /// For the connections between cores. From now on a reload takes only a certificate for this node, also after an error.
+    /// Returns the TLS settings for replication. After this call, even if it fails, a reload accepts only a certificate
+    /// for this node.
     pub(crate) fn for_node(&self, cluster: u64, node: NodeId, mode: TlsMode) -> Result<NodeTls, TlsError> {
         let other_node = |_| TlsError::OtherNode { directory: self.directory.clone(), cluster, node };
         self.peers.bind(cluster, node).map_err(other_node)?;
@@ -84,19 +85,21 @@ impl Tls {
         self.configs.read().unwrap_or_else(PoisonError::into_inner).expiry
     }
 
-    /// For the client and admin ports, whose users need no certificate. Ask again for each connection.
+    /// For the client and admin ports, whose users need no certificate. Call this for each connection, so that reloads
+    /// take effect.
     pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.configs.read().unwrap_or_else(PoisonError::into_inner).server)
     }
 
-    /// For connections to those ports of other nodes. Ask again for each connection.
+    /// For connections to the client and admin ports of other nodes. Call this for each connection, so that reloads
+    /// take effect.
     pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.configs.read().unwrap_or_else(PoisonError::into_inner).client)
     }
 }
 
-/// Reads each file once, so that all ports get the same ones while they are being replaced. `for_peers` is given the
-/// authorities, the certificate and the key, and is the last step that can fail.
+/// Reads each file once, so that all ports get the same certificates even while the files are being replaced.
+/// `for_peers` receives the CAs, the certificate and the key, and is the last step that can fail.
 fn read<T>(
     directory: &Path,
     for_peers: impl FnOnce(&[u8], &[u8], &[u8]) -> Result<T, CertificateError>,
@@ -120,7 +123,7 @@ pub(crate) fn files(directory: &Path) -> TlsFiles {
     TlsFiles { certificate, key, authority }
 }
 
-/// Reads the setting `tls_peers`. The error says what is allowed.
+/// Reads the setting `tls_peers`. The error lists the allowed values.
 pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
     match text {
         "allow" => Ok(TlsMode::Allow),
@@ -167,7 +170,7 @@ impl Pem {
     }
 
     fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
-        // The parser's own errors quote the key.
+        // Discard the parser's error, because it quotes the key.
         PrivateKeyDer::from_pem_slice(&self.bytes)
             .map_err(|_| TlsError::Read { path: self.path.clone(), error: pem::Error::NoItemsFound })
     }

@@ -1,20 +1,21 @@
-//! Limits warnings: the same line once a minute, and only a few different ones from one place in the code.
+//! Rate-limits warnings. An identical line is logged once per minute, and each call site may log only a few distinct
+//! lines.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(60);
-/// Different lines from one place in a window.
+/// Maximum number of distinct lines from one call site in a window.
 const LINES_MAX: usize = 10;
 
-/// The open window of each place.
+/// The current window of each call site.
 #[derive(Default)]
 pub(super) struct Limiter(BTreeMap<&'static str, Window>);
 
 struct Window {
     began: Instant,
     written: Vec<String>,
-    /// How many lines found no room, and the last of them. Repetitions of written ones don't count.
+    /// The number of suppressed lines, and the last such line. Repetitions of lines that were written are not counted.
     left_out: Option<(u64, String)>,
 }
 
@@ -32,7 +33,7 @@ impl Limiter {
         true
     }
 
-    /// Ends the windows that are over, and returns what they left out.
+    /// Closes the expired windows, and returns the count and the last line that each has suppressed.
     pub(super) fn end_windows(&mut self, now: Instant) -> Vec<(u64, String)> {
         let ended = self.0.extract_if(.., |_, window| now - window.began >= WINDOW);
         ended.filter_map(|(_, window)| window.left_out).collect()
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_is_counted_and_drowns_no_other_line() {
+    fn a_flood_of_lines_is_counted_and_does_not_suppress_other_lines() {
         let (mut limiter, now) = (Limiter::default(), Instant::now());
         assert_eq!((0..100).filter(|group| limiter.allows("flood", format!("group {group}"), now)).count(), 10);
         assert_eq!((0..100).filter(|_| limiter.allows("other", "refused".to_owned(), now)).count(), 1);

@@ -1,4 +1,4 @@
-//! The page with text from elsewhere, and with more groups than `raftyard serve` has slots.
+//! Tests the page with untrusted text, and with more groups than `raftyard serve` has slots.
 
 use super::super::problems;
 use super::super::sample::{Sample, Samples};
@@ -12,7 +12,7 @@ use raftyard::{
 use std::time::{Duration, Instant};
 
 #[test]
-fn text_from_elsewhere_stays_text() {
+fn untrusted_text_is_escaped() {
     let text = || "<u>\x1b[2J".to_owned();
     let status = Status {
         version: text(),
@@ -68,7 +68,7 @@ fn a_hundred_thousand_groups_make_a_small_page() {
     let alone = Configuration::new(vec![Member { replica: ReplicaId(1), node: own }]).expect("one member");
     let group = |id| GroupConfig { group: GroupId(id), configuration: alone.clone(), preferred_leader: None };
     node.create_groups((1..=LED).map(group).collect()).wait().expect("new groups");
-    // Nobody ever leads these.
+    // These groups never get a leader.
     (LED + 1..=100_000).for_each(|id| node.join_group(GroupId(id), ReplicaId(2)).wait().expect("a new group"));
     let created = Instant::now();
     while node.health().wait().expect("it runs").groups.led < LED {

@@ -1,7 +1,7 @@
 //! Decides whether a leader may propose a command, given the memory and the time that the command needs.
 //!
 //! A command reserves its [`Demand`] from before it is proposed until it has been applied. It waits if the reservations
-//! of other commands are in its way, and it is rejected only if the stored data leaves no room for it.
+//! of other commands block it, and it is rejected only if the stored data leaves no space for it.
 
 mod gate;
 mod startup;
