@@ -1,4 +1,4 @@
-//! The settings of a member in a TOML file. Environment variables win over it.
+//! Reads a member's settings from a TOML file. Environment variables override the file.
 
 use crate::cli::toml_file::{self, TomlFileError, plain};
 use raftyard::beacon::{BeaconConfig, EnvironmentError, Setting};
@@ -24,7 +24,7 @@ pub(super) fn load(path: &Path) -> Result<BeaconConfig, FileError> {
     read(path, &toml_file::load(path)?, |variable| std::env::var_os(variable))
 }
 
-/// What a table says; `path` is for complaints.
+/// Extracts the settings from a table. `path` is used in error messages.
 pub(crate) fn read(
     path: &Path,
     table: &Table,
@@ -71,13 +71,13 @@ mod tests {
     const GOOD: &str = "id = 1\naddress = \"a:1\"\nheartbeat_interval_ms = 100\n[cluster]\n1 = \"a:1\"\n2 = \"b:1\"\n";
 
     #[test]
-    fn a_file_says_what_the_variables_would_and_they_win() {
+    fn a_file_accepts_the_same_settings_as_variables_and_variables_override_it() {
         let config = load(GOOD, &[]).expect("valid");
         assert_eq!((config.id.as_str(), config.members.len()), ("1", 2));
         assert_eq!(config.heartbeat_interval.as_millis(), 100);
         assert_eq!(load(GOOD, &[("BROKER_ID", "2")]).expect("valid").address.to_string(), "b:1");
         let unset = load(GOOD, &[("CLUSTER", "")]).expect("valid");
-        assert_eq!(unset.members.len(), 2, "an empty variable is none, and nobody leads alone for it");
+        assert_eq!(unset.members.len(), 2, "an empty variable is ignored");
     }
 
     #[test]

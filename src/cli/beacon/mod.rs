@@ -1,4 +1,4 @@
-//! `raftyard beacon`: runs a member, and asks running ones.
+//! `raftyard beacon`: runs a member, or sends requests to running members.
 
 pub(crate) mod file;
 mod watch;
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use watch::{WatchArgs, WatchError};
 
-/// How often a running member looks whether it should end, and whether something changed.
+/// How often a running member checks for a shutdown request and for state changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// `raftyard beacon`.
@@ -108,7 +108,7 @@ fn client(at: &At) -> Result<Client, BeaconCommandError> {
 
 fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
     let mut bytes = Vec::new();
-    // Whatever is larger than any configuration is refused for that, and not read to its end.
+    // Read at most one byte beyond the size limit, which is enough to reject an oversized file.
     let limit = BeaconConfig::CONFIGURATION_BYTES_MAX as u64 + 1;
     let read = match path.to_str() {
         Some("-") => io::stdin().lock().take(limit).read_to_end(&mut bytes),
@@ -118,7 +118,7 @@ fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
     Ok(bytes)
 }
 
-/// Runs a member until somebody asks it to end, and tells what changes.
+/// Runs a member until it is asked to shut down, and reports its state changes.
 fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
     let signals = Signals::listen().map_err(BeaconCommandError::Signals)?;
     let config = match file {

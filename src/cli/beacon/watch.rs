@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// Between two tries at something that failed.
+/// The delay before a failed operation is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub(super) struct WatchArgs {
     command: Vec<OsString>,
 }
 
-/// What could not be done with a configuration.
+/// Why a configuration could not be delivered.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WatchError {
     #[error("{}: {error}", path.display())]
@@ -51,33 +51,33 @@ pub(super) fn run(args: &WatchArgs) -> Result<(), BeaconCommandError> {
     if args.to.is_none() && args.command.is_empty() { print(members, args.once) } else { keep(members, args) }
 }
 
-/// The members that may be asked, one at a time.
+/// The members to query. Only one member is used at a time.
 struct Members<'a> {
     urls: &'a [String],
     tls: Option<TlsFiles>,
     client: Client,
-    /// How often another one was taken.
+    /// The number of switches to the next member.
     turns: usize,
 }
 
 impl Members<'_> {
     fn new(urls: &[String]) -> Result<Members<'_>, BeaconCommandError> {
         let tls = TlsFiles::from_env()?;
-        // All of them, so that a slip of the pen is told at once.
+        // Create all clients now, so that a mistyped address is reported immediately.
         let clients = urls.iter().map(|url| Client::new(url, tls.as_ref())).collect::<Result<Vec<_>, _>>()?;
         let client = clients.into_iter().next().expect("there is a default");
         Ok(Members { urls, tls, client, turns: 0 })
     }
 
-    /// The next configuration after `seen`, from whoever answers. `None`: there is none yet.
+    /// Returns the next configuration after `seen` from any member that replies, or `None` if there is none yet.
     fn next(&mut self, seen: Stamp) -> Result<Option<Watched>, ClientError> {
-        // Also the only one has a second chance: it may have closed the connection because others needed theirs more.
+        // Try at least twice even with a single member, which may have closed the connection to make space for others.
         let mut tries = self.urls.len().max(2);
         loop {
             tries -= 1;
             let next = self.client.watch_next(seen);
             if !matches!(next, Ok(Some(_))) {
-                // Who has nothing new for long may be cut off from those who have.
+                // A member that has had no update for a long time may be partitioned from the members that have one.
                 self.take_turn()?;
             }
             match next {
@@ -87,7 +87,7 @@ impl Members<'_> {
         }
     }
 
-    /// A new connection, with the certificates that there are by now.
+    /// Connects to the next member, with the current certificates.
     fn take_turn(&mut self) -> Result<(), ClientError> {
         self.turns += 1;
         self.client = Client::new(&self.urls[self.turns % self.urls.len()], self.tls.as_ref())?;
@@ -95,7 +95,7 @@ impl Members<'_> {
     }
 }
 
-/// Prints each one until its reader has left.
+/// Prints each configuration until standard output is closed.
 fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError> {
     std::thread::spawn(end_without_reader);
     let mut seen = Stamp::default();
@@ -104,7 +104,7 @@ fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError>
             continue;
         };
         seen = stamp;
-        // Comments in YAML, which the configuration is where the Go package takes part.
+        // The extra lines are YAML comments, because the configuration is YAML in clusters that use the Go package.
         let missed = if missed > 0 {
             format!("# configurations missed before the following configuration: {missed}\n")
         } else {
@@ -123,7 +123,7 @@ fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError>
     }
 }
 
-/// Ends the process when nobody can read any more what it would print, be it long until there is something.
+/// Exits the process as soon as the reader of standard output has closed it, even if there is nothing to print.
 fn end_without_reader() {
     let out = io::stdout();
     loop {
@@ -131,13 +131,13 @@ fn end_without_reader() {
         match poll(&mut watched, None) {
             Err(rustix::io::Errno::INTR) => {}
             Ok(_) if watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP) => std::process::exit(0),
-            // Without that news it ends with the next write.
+            // If the closure cannot be detected here, the process exits on its next write.
             _ => return,
         }
     }
 }
 
-/// Hands each new one to a file, a command, or both, whatever happens to the members.
+/// Delivers each new configuration to a file, a command, or both, and keeps running when members fail.
 fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandError> {
     let mut seen = Stamp::default();
     let mut done: Option<Bytes> = None;
@@ -159,31 +159,33 @@ fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandE
         if missed > 0 && !args.command.is_empty() {
             complain(&format!("raftyard beacon: configurations missed before {seen}: {missed}"));
         }
-        // A new leader stamps what there is anew: that is no news here.
+        // A new leader republishes the current configuration under a new stamp. That is not a change.
         if done.as_ref() == Some(&configuration.bytes) {
             continue;
         }
         match hand_over(&configuration, args, done.is_none()) {
             Ok(()) => done = Some(configuration.bytes),
-            // What never worked is a slip of the pen rather than trouble that passes.
+            // If delivery has never succeeded, the cause is more likely a wrong argument than a transient failure.
             Err(error) if args.once || done.is_none() && !matches!(error, WatchError::Failed { .. }) => {
                 return Err(error.into());
             }
             Err(error) => complain(&format!("raftyard beacon: {error}")),
         }
         if args.once {
-            // For who changes the file and publishes it in the place of this one. What a command says is its own.
+            // Print the stamp for a user who edits the file and publishes it as a replacement. With a command, the
+            // output belongs to that command.
             let told = if args.command.is_empty() { say(&format!("{seen}\n")) } else { Ok(()) };
             return told.map_err(BeaconCommandError::Output);
         }
     }
 }
 
-/// First the file, so that the command may read it.
+/// Writes the file first, so that the command can read it.
 fn hand_over(configuration: &Configuration, args: &WatchArgs, is_first: bool) -> Result<(), WatchError> {
     if let Some(path) = &args.to {
         let mut replaced = replace(path, &configuration.bytes);
-        // A file that could be written once can be again: a disk is full for a while, and not for ever.
+        // If the file was written successfully before, keep retrying, because the error is probably transient, such as
+        // a full disk.
         while let Err(error) = replaced {
             let error = WatchError::File { path: path.clone(), error };
             if is_first {
@@ -200,9 +202,9 @@ fn hand_over(configuration: &Configuration, args: &WatchArgs, is_first: bool) ->
     }
 }
 
-/// Replaces a file in one step: whoever reads it sees the old one or the new one, also after a crash.
+/// Replaces a file atomically. Readers see either the old or the new contents, even after a crash.
 fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // What a link names is replaced, and not the link.
+    // Replace the target of a symbolic link, not the link itself.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let old = fs::metadata(&path).ok();
     if old.as_ref().is_some_and(|old| !old.is_file()) {
@@ -228,11 +230,11 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     write().inspect_err(|_| drop(fs::remove_file(&new)))
 }
 
-/// Runs a command, and waits for its end.
+/// Runs a command and waits for it to exit.
 fn feed(command: &OsString, arguments: &[OsString], configuration: &Configuration) -> Result<(), WatchError> {
     let failed = |error| WatchError::Start { command: command.clone(), error };
     let mut child = Command::new(command).args(arguments).stdin(Stdio::piped()).spawn().map_err(failed)?;
-    // It may end without having read everything, or anything.
+    // The command may exit without reading all of its input.
     let fed = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(&configuration.bytes));
     let status = child.wait().map_err(failed)?;
     match fed {
