@@ -1,4 +1,4 @@
-//! What an operator sees of a node: the admin port, the log, `raftyard status`, and what a supervisor is told.
+//! The monitoring interfaces of a node: the admin port, the log, `raftyard status`, and supervisor notifications.
 
 mod node;
 mod passwords;
@@ -21,7 +21,7 @@ fn cluster() -> (Cluster, Vec<SocketAddr>) {
 }
 
 #[test]
-fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
+fn the_loss_and_recovery_of_a_peer_and_of_the_majority_are_reported() {
     let (mut cluster, admins) = cluster();
     let admin = admins[0];
     let probes = || (get(admin, "/livez").0, get(admin, "/readyz").0);
@@ -29,7 +29,7 @@ fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
     cluster.start_all();
     eventually("all is well", || probes() == (200, 200) && metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(1.0));
 
-    // It keeps its connections.
+    // A stopped process keeps its connections open.
     cluster.signal(2, "STOP");
     logged(&cluster, "node 3 is down");
     eventually("its replicas are down", || metric(admin, r#"raftyard_replicas_down{peer="3"}"#) > Some(0.0));
@@ -50,7 +50,7 @@ fn a_lost_peer_and_a_lost_majority_are_noticed_and_so_is_their_return() {
 }
 
 #[test]
-fn a_node_that_waits_for_its_peers_lives_and_is_not_ready() {
+fn a_node_that_waits_for_its_peers_is_live_but_not_ready() {
     let (mut cluster, admins) = cluster();
     cluster.spawn(0);
     eventually("it says what is wrong", || status(admins[0])["problems"][0].is_object());
@@ -122,7 +122,7 @@ fn an_expiring_certificate_is_reported_until_it_is_renewed() {
 }
 
 #[test]
-fn requests_are_counted_and_more_groups_make_no_more_series() {
+fn requests_are_counted_and_the_number_of_series_does_not_depend_on_groups() {
     let lines = [2, 200].map(|groups| {
         let node = Single::start(&format!("groups = {groups}\ncores = 2"));
         eventually("both cores are counted", || status(node.admin)["groups"]["led"].as_u64() >= Some(groups));
@@ -136,7 +136,7 @@ fn requests_are_counted_and_more_groups_make_no_more_series() {
 }
 
 #[test]
-fn wrong_requests_and_idle_connections_keep_no_probe_out() {
+fn invalid_requests_and_idle_connections_do_not_block_probes() {
     let node = Single::start("");
     let connect = || TcpStream::connect(node.admin).expect("it listens");
     let _idle: Vec<_> = (0..100).map(|_| connect()).collect();
@@ -155,7 +155,7 @@ fn default_ports() -> (SocketAddr, TcpListener) {
 }
 
 #[test]
-fn the_default_admin_port_is_on_loopback_and_keeps_no_node_from_starting() {
+fn the_default_admin_port_is_on_loopback_and_never_prevents_startup() {
     let start = |clients, replication: SocketAddr, logged: &str| {
         let mut node = Single::new();
         (node.clients, node.replication) = (clients, replication.port());

@@ -33,7 +33,7 @@ fn a_cluster_client_finds_every_key() {
 }
 
 #[test]
-fn keys_expire_when_their_time_is_over() {
+fn keys_expire_after_their_ttl() {
     let cluster = Cluster::start();
     let mut client = cluster.client();
     let lock = |client: &mut ClusterConnection, owner: &str| {
@@ -51,7 +51,7 @@ fn keys_expire_when_their_time_is_over() {
 }
 
 #[test]
-fn every_node_answers_reads_when_asked_to_and_is_no_older() {
+fn every_node_serves_up_to_date_reads_after_readonly() {
     let cluster = Cluster::start();
     let mut client = cluster.client();
     for number in 0..20 {
@@ -59,7 +59,7 @@ fn every_node_answers_reads_when_asked_to_and_is_no_older() {
         for address in &cluster.addresses {
             let read = || TcpStream::connect(address).map(|socket| ask(socket, b"READONLY\r\nGET k\r\n"));
             let mut said = read().expect("it runs");
-            // Whoever leads may change on a busy machine.
+            // The leader may change on a busy host.
             while said.contains("-TRYAGAIN") || said.contains("-CLUSTERDOWN") || said.contains("-MOVED") {
                 said = read().expect("it runs");
             }
@@ -71,7 +71,7 @@ fn every_node_answers_reads_when_asked_to_and_is_no_older() {
 #[test]
 fn replies_come_in_order_and_a_client_sees_its_own_writes() {
     let single = Single::start(&[]);
-    // More than may be under way at a time, in one piece.
+    // Send more requests in one write than may be in flight at a time.
     let (mut sent, mut expected) = (String::new(), String::new());
     for number in 0..3000 {
         sent += &format!("SET k {number}\r\nGET k\r\nPING\r\nINCR k\r\n");
@@ -82,7 +82,7 @@ fn replies_come_in_order_and_a_client_sees_its_own_writes() {
 }
 
 #[test]
-fn what_is_no_request_gets_an_error_and_harms_nobody() {
+fn malformed_input_gets_an_error_and_does_not_affect_other_clients() {
     let cluster = Cluster::start();
     let connect = || TcpStream::connect(cluster.addresses[0]).expect("it runs");
     let deep = "*1\r\n".repeat(100_000);

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take that must come to pass. Generous: it only decides when a hanging test fails.
+/// The timeout for any expected condition. It is generous, because it only determines when a hanging test fails.
 pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 
 /// Waits until something holds.
@@ -22,12 +22,12 @@ pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Free ports, others for each call: tests run beside each other.
+/// Returns free ports. Each call returns different ports, because tests run concurrently.
 pub(crate) fn free_ports(count: u16) -> Vec<SocketAddr> {
     free_runs(count, 1).expect("free ports")
 }
 
-/// A command of the program, which hears nothing of this process's own settings.
+/// Builds a `raftyard` command that does not inherit settings from this process.
 pub(crate) fn raftyard(home: &TempDir) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
     command.arg("serve").current_dir(home.path()).stdin(Stdio::null());
@@ -45,7 +45,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// Starts three nodes, and waits until every slot has a leader that everybody knows.
+    /// Starts three nodes, and waits until all of them know the leader of every slot.
     pub(crate) fn start() -> Cluster {
         let mut cluster = Cluster::new();
         cluster.start_all();
@@ -77,7 +77,7 @@ impl Cluster {
         assert!(Command::new("kill").args(["-s", signal, &id]).status().expect("every system has it").success());
     }
 
-    /// Waits until each node leads its third of the groups: from then on nothing moves by itself.
+    /// Waits until each node leads a third of the groups. After that, no automatic leadership transfers happen.
     pub(crate) fn wait_until_even(&self) {
         for (address, led) in self.addresses.iter().zip([6, 5, 5]) {
             eventually("each leads its third", || {
@@ -91,7 +91,7 @@ impl Cluster {
         let log = self.home.path().join(format!("log-{place}"));
         let log = OpenOptions::new().create(true).append(true).open(log).expect("a log");
         let mut command = raftyard(&self.home);
-        // As variables, so that flags win. The times are short so that the tests are; nothing here depends on them.
+        // Use variables, so that a test's flags override them. The short intervals only speed up the tests.
         for (name, value) in [
             ("LOG", "info"),
             ("ADMIN", "off"),
@@ -124,7 +124,7 @@ impl Cluster {
         ports[0]
     }
 
-    /// Waits until a node ends by itself.
+    /// Waits until a node exits without being signalled.
     pub(crate) fn exit_code(&mut self, place: usize) -> Option<i32> {
         let child = self.children[place].as_mut().expect("it was started");
         eventually("it ends", || child.try_wait().expect("a child").is_some());
@@ -147,13 +147,13 @@ impl Cluster {
         self.log(place)
     }
 
-    /// Copies the data directory of a node that doesn't run, or puts the copy in its place.
+    /// Copies the data directory of a stopped node, or restores the copy if `back` is set.
     pub(crate) fn copy_directory(&self, place: usize, back: bool) {
         let own = self.home.path().join(format!("raftyard-{}", place + 1));
         let copy = self.home.path().join("copy");
         let (from, to) = if back { (copy, own) } else { (own, copy) };
         if back {
-            std::fs::remove_dir_all(&to).expect("nobody uses it");
+            std::fs::remove_dir_all(&to).expect("the directory is not in use");
         }
         let copied = Command::new("cp").arg("-r").args([from, to]).status().expect("every system has it");
         assert!(copied.success());
@@ -180,15 +180,16 @@ impl Cluster {
     }
 }
 
-/// A client that finds its way by itself.
+/// A cluster client that follows redirects automatically.
 pub(crate) fn client(nodes: &[SocketAddr]) -> ClusterConnection {
     try_client(nodes).expect("the nodes run, and know who leads")
 }
 
-/// The same. It doesn't notice by itself when a leader has gone for good; then there is to be a new one.
+/// Like `client`, but returns errors. The client does not notice that a leader is permanently gone, so the caller must
+/// then create a new client.
 pub(crate) fn try_client(nodes: &[SocketAddr]) -> RedisResult<ClusterConnection> {
     let urls = nodes.iter().map(|address| format!("redis://{address}"));
-    // It gives up after a while; the tests' patience is longer than an election.
+    // The client's retries are limited. Allow enough of them to outlast an election.
     let client = ClusterClient::builder(urls).retries(60).min_retry_wait(20).max_retry_wait(200).build();
     client.expect("valid addresses").get_connection()
 }
@@ -202,10 +203,10 @@ impl Drop for Cluster {
     }
 }
 
-/// Sends bytes and nothing more, and reads all that comes back until the node closes the connection.
+/// Sends `bytes` and closes the write side. Then reads until the node closes the connection.
 pub(crate) fn ask(mut socket: TcpStream, bytes: &[u8]) -> String {
     socket.set_read_timeout(Some(WITHIN)).expect("a timeout");
-    // A node that refuses may close while this is still writing.
+    // A node that rejects the request may close the connection during this write.
     let _ = socket.write_all(bytes);
     let _ = socket.shutdown(std::net::Shutdown::Write);
     let mut said = Vec::new();

@@ -9,7 +9,7 @@ use nodes::Nodes;
 use std::collections::BTreeSet;
 
 #[test]
-fn nothing_is_done_behind_a_refused_beginning() {
+fn commands_after_a_rejected_setup_command_are_not_executed() {
     let nodes = Nodes::start(&[0], 1);
     let mut client = nodes.leader().1;
     let large = format!("set k {}", "x".repeat(9000));
@@ -28,16 +28,16 @@ fn nothing_is_done_behind_a_refused_beginning() {
     }
 }
 
-/// A client that has seen the refusal takes itself to be outside a transaction, and `QUEUED` for a value.
+/// A client that has seen the error assumes that no transaction is open, and would mistake `QUEUED` for a value.
 #[test]
-fn commands_behind_a_refused_multi_are_errors_until_the_next_one() {
+fn commands_after_a_rejected_multi_fail_until_the_next_multi() {
     let nodes = Nodes::start(&[0], 1);
     let replies = nodes.leader().1.ask_all(&["multi now", "set k 5", "get k", "multi", "incr k", "exec"]);
     assert!(replies[..3].iter().all(|reply| reply.starts_with("-ERR")), "{replies:?}");
     assert_eq!(replies[3..], ["+OK", "+QUEUED", "*1 :1"]);
 }
 
-/// Each of these replies holds a copy of its own of the string.
+/// Each of these replies holds a separate copy of the string.
 #[test]
 fn a_client_that_reads_no_replies_does_not_pile_up_versions_of_a_string() {
     const LENGTH: usize = 2 << 20;
@@ -50,9 +50,9 @@ fn a_client_that_reads_no_replies_does_not_pile_up_versions_of_a_string() {
     assert!(versions() < 100);
 }
 
-/// A read that meets an expired key is repeated, after the reads behind it were answered.
+/// A read that finds an expired key is retried, after later reads in the pipeline have already completed.
 #[test]
-fn reads_of_a_pipeline_do_not_go_back() {
+fn reads_in_a_pipeline_are_monotonic() {
     let nodes = Nodes::start(&[0], 1);
     let (mut reader, mut writer) = (nodes.leader().1, nodes.connect(0));
     writer.ask("incr k");
@@ -67,7 +67,7 @@ fn reads_of_a_pipeline_do_not_go_back() {
 }
 
 #[test]
-fn a_scan_finds_each_key_that_stays_once() {
+fn a_scan_returns_each_remaining_key_exactly_once() {
     let nodes = Nodes::start(&[0], 4);
     let mut client = nodes.leader().1;
     let mut missing: BTreeSet<_> = (0..200).flat_map(|n| [format!("key{n}"), format!("key{{tag}}{n}")]).collect();
@@ -88,7 +88,7 @@ fn a_scan_finds_each_key_that_stays_once() {
 }
 
 #[test]
-fn a_script_gives_the_same_on_all_replicas_and_after_a_restart() {
+fn a_script_has_the_same_result_on_all_replicas_and_after_a_restart() {
     let mut nodes = Nodes::start(&[0, 0, 0], 1);
     let script = "local t = {a = 1, b = 2, [0.5] = 3, [tostring({})] = tostring(pcall), now = redis.call('time')[2]} \
                   for i = 1, 20 do pcall(function() t[{}] = i end) end \
@@ -110,7 +110,7 @@ fn a_script_gives_the_same_on_all_replicas_and_after_a_restart() {
 }
 
 #[test]
-fn a_slow_script_is_ended_however_it_is_sent() {
+fn a_slow_script_is_aborted_however_it_is_sent() {
     let nodes = Nodes::start(&[0, 0, 0], 1);
     let mut client = nodes.leader().1;
     let script = "\"local s = ('0'):rep(7000) for i = 1, 1e4 do local _ = s + s end\"";

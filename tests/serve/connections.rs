@@ -47,7 +47,7 @@ fn roles(cluster: &Cluster) -> [BTreeSet<u16>; 2] {
 }
 
 #[test]
-fn nothing_is_done_without_the_password_and_it_can_be_changed() {
+fn the_password_is_required_and_can_be_changed() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, PASSWORD).expect("written");
     let single = Single::start(&["--password-file", &file.path().to_string_lossy()]);
@@ -68,7 +68,7 @@ fn nothing_is_done_without_the_password_and_it_can_be_changed() {
 }
 
 #[test]
-fn what_follows_a_refused_beginning_is_not_done() {
+fn requests_pipelined_after_a_rejected_setup_request_are_not_executed() {
     let single = Single::start(&[]);
     for beginning in
         ["POST / HTTP/1.1", "PUT / HTTP/1.1\r\nhost: a", "SELECT 1", "CLIENT REPLY OFF", "MULTI x", "GET 'k"]
@@ -80,7 +80,7 @@ fn what_follows_a_refused_beginning_is_not_done() {
 }
 
 #[test]
-fn a_node_describes_itself_and_its_clients_and_ends_one_on_request() {
+fn a_node_describes_itself_and_its_clients_and_kills_a_client_on_request() {
     let single = Single::start(&[]);
     let info = single.try_ask("INFO Keyspace memory\n");
     assert_eq!(info.lines().filter(|line| line.starts_with('#')).collect::<Vec<_>>(), ["# Memory", "# Keyspace"]);
@@ -203,7 +203,7 @@ fn clients_use_tls_on_the_ports_of_nodes_and_of_cores() {
 #[test]
 fn while_leaders_change_on_request_clients_are_only_redirected_and_read_their_writes() {
     let mut cluster = Cluster::new();
-    // No leader may be lost to a busy machine.
+    // A busy host must not cause an election.
     cluster.flags.fill(vec!["--election-timeout-min-ms=1500".into(), "--election-timeout-max-ms=2000".into()]);
     cluster.start_all();
     let requests: String = (0..20).map(|key| format!("INCR {key}\nGET {key}\nGETRANGE {key} 0 -1\n")).collect();
@@ -233,7 +233,7 @@ fn a_lone_core_is_the_only_master() {
 }
 
 #[test]
-fn a_node_that_is_starting_says_why_it_does_nothing_and_keeps_its_clients() {
+fn a_starting_node_reports_why_it_is_unavailable_and_keeps_its_clients() {
     let mut cluster = Cluster::new();
     make_certificates(&cluster);
     cluster.flags = (1..=3).map(|node| vec![format!("--tls-dir=certs/node-{node}")]).collect();
@@ -243,7 +243,8 @@ fn a_node_that_is_starting_says_why_it_does_nothing_and_keeps_its_clients() {
         ask_at(last, "SET k 1\n").starts_with("-CLUSTERDOWN bootstrapping the cluster")
     });
     let early = TcpStream::connect(last).expect("it listens");
-    // The node reads this file again just before its logs, so a pipe in its place holds it there.
+    // The node rereads this file just before it reads its logs, so replacing the file with a pipe blocks the node at
+    // that point.
     let path = cluster.home.path().join("certs/node-3/ca.crt");
     let (authority, aside) = (std::fs::read(&path).expect("it was made"), path.with_extension("aside"));
     std::fs::rename(&path, &aside).expect("moved");

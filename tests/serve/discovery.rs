@@ -1,4 +1,5 @@
-//! Nodes that are told nothing but the beacon's variables find each other, and go on when one has moved.
+//! Nodes that are configured only with the beacon's variables discover each other, and keep serving after one of them
+//! changes its address.
 
 use crate::cluster::{ask, client, eventually, raftyard, try_client};
 use redis::Commands;
@@ -21,7 +22,7 @@ impl Nodes {
     fn start() -> Nodes {
         let is_free =
             |port: &u16| OFFSETS.iter().all(|more| TcpListener::bind((Ipv4Addr::LOCALHOST, port + more)).is_ok());
-        // Below those that the system gives to outgoing connections, and other ones for each process.
+        // Use ports below the ephemeral range, and different ports in each process.
         let first = 15_000 + (std::process::id() % 500) as u16 * 10;
         let ports: Vec<_> = (first..21_000).filter(is_free).take(3).collect();
         let mut nodes = Nodes { home: tempfile::tempdir().expect("a directory"), ports, children: Vec::new() };
@@ -52,7 +53,7 @@ impl Nodes {
         self.children[place].wait().expect("a child");
     }
 
-    /// What a node says of the cluster, once that has these words.
+    /// Waits until a node's reply to `question` contains `words`.
     fn eventually_says(&self, place: usize, question: &str, words: &str) {
         eventually(words, || {
             let said = TcpStream::connect(self.clients(place)).map(|socket| ask(socket, question.as_bytes()));
@@ -71,17 +72,17 @@ impl Drop for Nodes {
 }
 
 #[test]
-fn nodes_find_each_other_through_the_beacon_also_where_one_has_moved() {
+fn nodes_find_each_other_through_the_beacon_even_after_an_address_change() {
     let mut nodes = Nodes::start();
     nodes.eventually_says(0, "CLUSTER INFO\r\n", "cluster_state:ok");
     let () = client(&[nodes.clients(0)]).set("k", 1).expect("written");
-    // The third comes back at other ports, as a pod comes back with another address.
+    // The third node restarts on different ports, like a pod that restarts with a new address.
     nodes.kill(2);
     let moved = crate::cluster::free_ports(2);
     let address = format!("{}@{}", moved[0], moved[1].port());
     nodes.children[2] = nodes.command(2).env("RAFTYARD_ADDRESS", &address).spawn().expect("it starts");
     nodes.eventually_says(0, "CLUSTER NODES\r\n", &address);
-    // Without the second, the first needs the third for everything.
+    // Without the second node, the first node needs the third for every majority.
     nodes.kill(1);
     eventually("the other two lead", || {
         let client = try_client(&[nodes.clients(0), moved[0]]);

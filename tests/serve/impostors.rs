@@ -78,7 +78,8 @@ fn start_with(flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Tells the first node, with the client password, that node 3 is at `address`. Nodes of earlier releases do this.
+/// Announces to the first node, with the client password, that node 3 is at `address`. Nodes of earlier releases do
+/// this.
 fn announce(cluster: &Cluster, address: SocketAddr) -> String {
     let call = |request: &str| call_as_older_node(cluster, request);
     let report = call(r#"{"report":{}}"#);

@@ -1,4 +1,4 @@
-//! Clients that repeat nothing by themselves, and write down what they did and saw: is there an order that explains it?
+//! Clients that never retry and that record their operations, for the linearizability check.
 
 use crate::linear::{History, Op};
 use std::collections::HashMap;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Few, so that clients meet.
+/// Few keys, so that clients contend for them.
 const KEYS: u64 = 6;
 /// Longer than a node keeps a client waiting.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -26,7 +26,8 @@ impl Connection {
         Some(connection)
     }
 
-    /// The reply's first line, or the value. `None`: the connection broke, and nobody knows.
+    /// Returns the reply's first line, or the value. Returns `None` if the connection broke, in which case the outcome
+    /// is unknown.
     fn ask(&mut self, request: &str) -> Option<String> {
         self.0.get_mut().write_all(format!("{request}\r\n").as_bytes()).ok()?;
         let mut line = String::new();
@@ -40,7 +41,7 @@ impl Connection {
     }
 }
 
-/// Reads and writes until told to stop. Odd clients read wherever they are.
+/// Reads and writes until `stop` is set. Odd-numbered clients read from any replica.
 pub(crate) fn client(nodes: &[SocketAddr], client: u64, history: &Mutex<History>, stop: &AtomicBool) {
     let lock = || -> MutexGuard<'_, History> { history.lock().unwrap_or_else(PoisonError::into_inner) };
     let mut connections: HashMap<SocketAddr, Connection> = HashMap::new();
@@ -49,7 +50,7 @@ pub(crate) fn client(nodes: &[SocketAddr], client: u64, history: &Mutex<History>
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        // The same for every run; the rest is up to the machine.
+        // The choices are the same in every run. Only the timing varies.
         let dice = (turn + client * 7919).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
         let (key, reads) = (dice % KEYS, (dice / KEYS).is_multiple_of(2));
         let anywhere = client % 2 == 1;

@@ -1,5 +1,5 @@
-//! Nodes are killed with SIGKILL while clients write: what was acknowledged is there afterwards, and all that they saw has an
-//! order that explains it.
+//! Kills nodes with SIGKILL while clients write. Acknowledged writes must survive, and the clients' history must be
+//! linearizable.
 
 use crate::cluster::{Cluster, client, eventually, try_client};
 use crate::judged;
@@ -11,24 +11,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const WRITERS: usize = 4;
-/// Clients whose history is judged.
+/// The number of clients whose history is checked.
 const JUDGED: u64 = 6;
 /// Between a kill and the next step.
 const PAUSE: Duration = Duration::from_millis(800);
 
-/// Writes key after key until told to stop, each also to the writer's last one. Returns how many were acknowledged.
+/// Writes new keys until `stop` is set, and also updates the writer's last-write key each time. Returns the number of
+/// acknowledged writes.
 fn write(nodes: &[SocketAddr], writer: usize, stop: &AtomicBool) -> u64 {
     let mut client = client(nodes);
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
-        // The client asks again by itself after errors that say so; these writes may be done twice.
+        // The client retries automatically after retryable errors. It is safe to apply these writes twice.
         if client.set::<_, _, ()>(format!("{writer}-{number}"), number).is_err() {
             continue;
         }
         if client.set::<_, _, ()>(format!("last-{writer}"), number).is_err() {
             continue;
         }
-        // So much that logs are compacted, and a node that comes back begins with a snapshot.
+        // Write enough to trigger log compaction, so that a restarted node needs a snapshot.
         let _ = client.set::<_, _, ()>(format!("pad-{writer}"), vec![b'x'; 4096]);
         let last: u64 = client.get(format!("last-{writer}")).unwrap_or(number);
         assert_eq!(last, number, "a read is older than what was acknowledged to the same client");
@@ -38,12 +39,12 @@ fn write(nodes: &[SocketAddr], writer: usize, stop: &AtomicBool) -> u64 {
 }
 
 #[test]
-fn what_was_acknowledged_survives_a_killed_leader() {
+fn acknowledged_writes_survive_a_killed_leader() {
     let mut cluster = Cluster::start();
     let stop = AtomicBool::new(false);
     let history = Mutex::new(History::default());
     let written = std::thread::scope(|scope| {
-        // Each node leads some groups. The writers know the addresses, and nothing of what happens to the processes.
+        // Each node leads some groups. The writers know only the addresses, and are not notified of kills.
         let nodes = cluster.addresses.clone();
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -79,7 +80,7 @@ fn what_was_acknowledged_survives_a_killed_leader() {
         }
     }
     (0..20).for_each(|number| client.set(format!("kept-{number}"), number).expect("all nodes serve"));
-    // One that is asked to end doesn't leave the others waiting.
+    // After a graceful shutdown, the other nodes do not have to wait for an election timeout.
     let log = cluster.end(2);
     assert!(
         log.contains("shutting down: transferred the leadership of ") && !log.contains("leadership of 0 "),
@@ -91,7 +92,8 @@ fn what_was_acknowledged_survives_a_killed_leader() {
     });
 }
 
-/// As a virtual machine is that is put back to what it was: the others refill it, and nobody has to do anything.
+/// This simulates a virtual machine that is rolled back to a snapshot. The other nodes repair it without operator
+/// action.
 #[test]
 fn a_node_with_an_older_copy_of_its_directory_serves_again() {
     const KEYS: u64 = 50;
@@ -112,7 +114,7 @@ fn a_node_with_an_older_copy_of_its_directory_serves_again() {
     cluster.spawn(2);
     eventually("it hears that its directory is an older copy", || cluster.log(2).contains("is an older copy"));
     cluster.wait_until_served();
-    // Only who has a vote and all that was written can lead.
+    // A node can lead only if it is a voter and has all writes.
     cluster.wait_until_even();
     let mut client = cluster.client();
     (0..KEYS).for_each(|key| assert_eq!(client.get(key), Ok("new".to_owned()), "key {key}"));

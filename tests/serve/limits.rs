@@ -1,4 +1,4 @@
-//! What clients are told when there is too much of something.
+//! The errors that clients get when they exceed a limit.
 
 use crate::cluster::{WITHIN, ask, eventually, free_ports, raftyard};
 use std::io::{Read, Write};
@@ -53,20 +53,20 @@ fn one_client_too_many_and_one_byte_too_many_are_refused() {
     let mut first = single.connect();
     first.write_all(large).expect("taken");
     first.write_all(&vec![0; 8_000_000]).expect("taken");
-    eventually("the request is under way", || single.try_ask("INFO\r\n").contains("in_flight_bytes:80000"));
+    eventually("the request is in flight", || single.try_ask("INFO\r\n").contains("in_flight_bytes:80000"));
     let refused = single.try_ask(&String::from_utf8_lossy(large));
     assert!(refused.starts_with("-TRYAGAIN overloaded") && refused.contains("in_flight_bytes_max"), "{refused}");
     let mut others = Vec::new();
-    eventually("there is no place left", || {
+    eventually("the connection limit is reached", || {
         others.push(single.connect());
         single.try_ask("").contains("connections_max")
     });
     drop((first, others));
-    eventually("there is room again", || single.try_ask("INFO\r\n").contains("in_flight_bytes:0\r\n"));
+    eventually("a connection is accepted again", || single.try_ask("INFO\r\n").contains("in_flight_bytes:0\r\n"));
 }
 
 #[test]
-fn a_client_that_stops_in_the_middle_is_cut_off_and_one_that_rests_is_not() {
+fn a_client_that_stalls_in_a_request_is_disconnected_but_an_idle_client_is_not() {
     let single = Single::start(&["--client-timeout-ms", "100", "--pipeline-max", "2"]);
     let (mut rests, mut stops) = (single.connect(), single.connect());
     stops.write_all(b"*2\r\n$3\r\nGE").expect("taken");
@@ -79,7 +79,7 @@ fn a_client_that_stops_in_the_middle_is_cut_off_and_one_that_rests_is_not() {
     let mut said = [0; 7];
     rests.read_exact(&mut said).expect("an answer");
     assert_eq!(&said, b"$1\r\n1\r\n");
-    // More than may be under way at a time: the rest waits.
+    // More requests than may be in flight at a time, so the rest must wait.
     assert_eq!(single.try_ask(&"INCR n\r\n".repeat(50)).lines().last(), Some(":50"));
 }
 
@@ -96,7 +96,7 @@ fn a_pipeline_that_is_sent_whole_before_any_reply_is_read_is_answered() {
 }
 
 #[test]
-fn slow_uploads_keep_nobody_out() {
+fn slow_uploads_do_not_block_other_clients() {
     const POOL: usize = 8 << 20;
     let single = Single::start(&["--in-flight-bytes-max", &POOL.to_string(), "--client-timeout-ms", "600000"]);
     let upload = set("k", POOL - 32);
@@ -139,7 +139,7 @@ fn requests_wait_while_too_many_replies_are_unread() {
 }
 
 #[test]
-fn a_request_that_is_too_large_can_be_sent_to_its_end_and_gets_its_error() {
+fn an_oversized_request_can_be_sent_completely_and_gets_an_error() {
     let single = Single::start(&[]);
     let mut socket = single.connect();
     socket.write_all((set("k", 40 << 20) + "SET k 2\r\n").as_bytes()).expect("no broken pipe");
@@ -151,14 +151,14 @@ fn a_request_that_is_too_large_can_be_sent_to_its_end_and_gets_its_error() {
 fn nodes_and_operators_get_through_when_clients_have_taken_all_connections() {
     let single = Single::start(&["--connections-max", "1"]);
     let _clients: Vec<_> = (0..300).map(|_| single.connect()).collect();
-    eventually("there is no place left", || single.try_ask("PING\r\n").contains("connections_max"));
+    eventually("the connection limit is reached", || single.try_ask("PING\r\n").contains("connections_max"));
     let said = single.try_ask("AUTH x\r\nRAFTYARD nothing\r\nPING\r\nPING\r\n");
     let refused: Vec<_> = said.lines().map(|line| line.contains("connections_max")).collect();
     assert_eq!(refused, [false, false, true], "{said}");
 }
 
 #[test]
-fn a_client_without_the_password_is_cut_off_however_much_it_talks() {
+fn an_unauthenticated_client_is_disconnected_even_if_it_keeps_sending() {
     let single = Single::start(&["--password", PASSWORD, "--client-timeout-ms", "1000"]);
     let mut stranger = single.connect();
     eventually("it is cut off", || stranger.write_all(b"\r\n").is_err());

@@ -1,4 +1,4 @@
-//! `raftyard serve` as its users have it: three processes, and clients of the Redis Cluster protocol.
+//! End-to-end tests of `raftyard serve`, with three processes and Redis Cluster clients.
 
 mod admin;
 mod clients;

@@ -1,12 +1,13 @@
-//! What `raftyard serve` says when it can't start.
+//! The errors that `raftyard serve` reports when it cannot start.
 
 use crate::cluster::{ask, eventually, free_ports, raftyard};
 use std::net::{TcpListener, TcpStream};
 use std::process::Stdio;
 
-/// What a directory was made with counts for good, and nothing is lost by asking for something else.
+/// The settings with which a data directory was created are permanent, and starting with different settings loses no
+/// data.
 #[test]
-fn a_cluster_stays_as_it_was_made() {
+fn the_initial_cluster_settings_cannot_be_changed() {
     let home = tempfile::tempdir().expect("a directory");
     let ports: Vec<_> = free_ports(4).iter().map(|port| port.port()).collect();
     let nodes = [format!("1=127.0.0.1:{}@{}", ports[0], ports[1]), format!("2=127.0.0.1:{}@{}", ports[2], ports[3])];

@@ -18,7 +18,7 @@ fn assert_refused(output: &Output, words: &str) {
 }
 
 #[test]
-fn a_node_of_another_authority_is_told_why_and_gets_in_after_a_reload() {
+fn a_node_with_another_ca_reports_the_error_and_connects_after_a_reload() {
     let mut cluster = Cluster::new();
     let home = cluster.home.path().to_owned();
     assert!(certs(&home, "--nodes 1,2").status.success() && certs(&home, "--dir other --any-node").status.success());
@@ -28,7 +28,7 @@ fn a_node_of_another_authority_is_told_why_and_gets_in_after_a_reload() {
     }
     let complaint =
         |node| format!("TLS to node {node} failed: the two nodes do not trust a common certificate authority");
-    eventually("both ends say why", || {
+    eventually("both nodes log the reason", || {
         cluster.log(0).contains(&complaint(3)) && cluster.log(2).contains(&complaint(1))
     });
 

@@ -1,4 +1,4 @@
-//! Nodes that come and go, lost disks and majorities, backups.
+//! Adding and removing nodes, lost disks, lost majorities, and backups.
 
 mod backups;
 mod founding;
@@ -38,8 +38,8 @@ impl Cluster {
         status["nodes"].as_array().expect("nodes").iter().filter_map(held).collect()
     }
 
-    /// Sends a command for each key, all at once, until it is answered. A client library would wait for a sync after each
-    /// write, and for a dead node as long as it has retries.
+    /// Sends a command for each key concurrently, and retries until each gets a reply. A client library would wait for
+    /// an fsync after each write, and would spend all its retries on a dead node.
     fn for_each_key(&self, place: usize, command: impl Fn(usize) -> String + Sync, check: impl Fn(usize, &str) + Sync) {
         let send = |to: &str, key| Some(ask(TcpStream::connect(to).ok()?, command(key).as_bytes()));
         let answer = |key| match send(&self.addresses[place].to_string(), key)? {
@@ -71,7 +71,8 @@ impl Cluster {
 
     fn empty(&mut self, place: usize) {
         self.kill(place);
-        std::fs::remove_dir_all(self.home.path().join(format!("raftyard-{}", place + 1))).expect("nobody uses it");
+        std::fs::remove_dir_all(self.home.path().join(format!("raftyard-{}", place + 1)))
+            .expect("the directory is not in use");
     }
 
     fn refuses(&self, place: usize, words: &str) {
@@ -103,13 +104,13 @@ fn nodes_are_added_drained_replaced_and_removed() {
     cluster.operate(0, "remove 1", 0);
     assert_eq!(cluster.exit_code(0), Some(0));
     assert_eq!(cluster.held(4), [(3, 16), (4, 16), (5, 16)]);
-    // The dead one is told when it comes back, and then knows.
+    // The dead node learns of its removal when it restarts, and remembers it on the next start.
     for code in [0, 1] {
         cluster.spawn(1);
         assert_eq!(cluster.exit_code(1), Some(code));
     }
     assert!(cluster.log(1).contains("node 2 was removed"));
-    // The two new ones hold everything, and find each other without the node that they joined.
+    // The two new nodes hold all data, and find each other without the node through which they joined.
     (2..5).for_each(|place| cluster.kill(place));
     (3..5).for_each(|place| cluster.spawn(place));
     cluster.assert_full(3);
@@ -117,7 +118,7 @@ fn nodes_are_added_drained_replaced_and_removed() {
 }
 
 #[test]
-fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
+fn a_wiped_node_reports_its_old_id_and_rejoins_under_a_new_id() {
     let mut cluster = Cluster::start();
     cluster.fill();
     cluster.empty(2);
@@ -126,7 +127,7 @@ fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
     cluster.operate(2, "replace 3", 0);
     assert_eq!(cluster.held(0), [(1, 16), (2, 16), (4, 16)]);
     assert!(!cluster.log(2).contains("a peer address is wrong"), "{}", cluster.log(2));
-    // The operator lists a fourth machine, and doesn't know that its number is taken.
+    // The operator lists a fourth host without knowing that its id is already in use.
     let fourth = cluster.spawn_joining();
     cluster.peers += &cluster.flags[3][0].replace("--address", ",4");
     (0..4).for_each(|place| cluster.kill(place));
@@ -137,10 +138,10 @@ fn an_emptied_node_says_who_it_was_and_gets_its_place_back_under_a_new_id() {
 }
 
 #[test]
-fn emptied_nodes_found_nothing_and_the_last_one_recovers() {
+fn wiped_nodes_do_not_bootstrap_and_the_last_survivor_recovers() {
     let mut cluster = Cluster::start();
     cluster.fill();
-    // It catches up with all that was written, as it becomes the leader.
+    // To become the leader, the node must catch up with all writes.
     (1..3).for_each(|node| drop(cluster.operate(0, &format!("drain {node}"), 0)));
     assert!(cluster.operate(2, "recover --yes", 1).contains("every group still has a majority"));
     cluster.kill(2);
@@ -165,7 +166,7 @@ fn emptied_nodes_found_nothing_and_the_last_one_recovers() {
 }
 
 #[test]
-fn a_backup_becomes_a_cluster_of_another_shape() {
+fn a_backup_can_be_restored_to_a_different_topology() {
     let old = Cluster::start();
     let mut new = Cluster::new();
     let home = new.home.path().to_owned();
@@ -207,7 +208,7 @@ fn status_names_a_node_that_answers_and_is_cut_off_from_its_groups() {
 }
 
 #[test]
-fn a_node_that_is_not_where_it_says_is_not_added() {
+fn a_node_with_a_wrong_advertised_address_is_not_added() {
     let mut cluster = Cluster::start();
     let fourth = cluster.spawn_joining();
     cluster.kill(3);
@@ -217,7 +218,7 @@ fn a_node_that_is_not_where_it_says_is_not_added() {
 }
 
 #[test]
-fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
+fn groups_without_a_replica_restart_empty_even_if_a_survivor_was_rolled_back() {
     let mut cluster = Cluster::start();
     for back in [false, true] {
         cluster.kill(2);
@@ -239,7 +240,7 @@ fn groups_without_a_copy_begin_empty_although_a_survivor_was_once_put_back() {
 }
 
 #[test]
-fn the_port_stays_closed_while_the_log_is_applied_but_not_for_ever() {
+fn the_port_stays_closed_during_replay_unless_replay_stalls() {
     let mut cluster = Cluster::start();
     cluster.fill();
     let gave_up = |cluster: &Cluster| cluster.log(2).contains("log entries have not been applied");
@@ -260,10 +261,10 @@ fn the_port_stays_closed_while_the_log_is_applied_but_not_for_ever() {
 }
 
 #[test]
-fn nodes_that_end_together_do_not_wait_for_each_other() {
+fn nodes_that_shut_down_together_do_not_wait_for_each_other() {
     let mut cluster = Cluster::start();
     let all = |signal| (0..3).for_each(|place| cluster.signal(place, signal));
-    // Each is overdue to look for signals when it goes on, so they notice this one together.
+    // After resuming, each node is overdue for its signal check, so all nodes notice this signal at the same time.
     all("STOP");
     all("TERM");
     std::thread::sleep(Duration::from_millis(100));
@@ -275,9 +276,9 @@ fn nodes_that_end_together_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn a_backup_goes_on_without_a_node_that_falls_silent() {
+fn a_backup_continues_when_a_node_stops_responding() {
     let mut cluster = Cluster::new();
-    // More than fit into the pipe, so the backup waits for this test.
+    // The groups do not all fit into the pipe, so the backup blocks until this test reads.
     cluster.flags.fill(vec!["--groups=128".to_owned()]);
     (0..3).for_each(|place| cluster.spawn(place));
     cluster.wait_until_served();

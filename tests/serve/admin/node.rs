@@ -1,4 +1,4 @@
-//! A cluster of one node with a file of settings, and requests to an admin port.
+//! A single-node cluster with a configuration file, and helpers for requests to an admin port.
 
 use crate::cluster::{ask, eventually, free_ports, raftyard};
 use crate::ports::free_runs;
@@ -77,7 +77,7 @@ impl Single {
         kill_process(self.pid(), signal).expect("it runs");
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub(super) fn exit_code(&mut self) -> Option<i32> {
         let child = self.child.as_mut().expect("it was started");
         eventually("it ends", || child.try_wait().expect("a child").is_some());
@@ -96,14 +96,14 @@ impl Drop for Single {
     }
 }
 
-/// Runs the program to its end. Returns its exit code, its output and its complaint.
+/// Runs the program to completion. Returns its exit code, standard output and standard error.
 pub(super) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
     let ended = Command::new(PROGRAM).args(arguments).output().expect("it starts");
     let text = |bytes| String::from_utf8(bytes).expect("text");
     (ended.status.code(), text(ended.stdout), text(ended.stderr))
 }
 
-/// The status code and the body; zero if nobody answers.
+/// Returns the status code and the body. The code is zero if there is no response.
 pub(super) fn get(admin: SocketAddr, path: &str) -> (u16, String) {
     let answer = send(admin, &format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\n\r\n"));
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();

@@ -12,7 +12,7 @@ fn last_line(node: &Single) -> Value {
 }
 
 #[test]
-fn sighup_reloads_and_never_ends_a_node() {
+fn sighup_reloads_and_never_stops_a_node() {
     let mut node = Single::start("");
     node.wait_for_line(concat!("started node=1 version=\"", env!("CARGO_PKG_VERSION")));
     node.write_settings("log_format = 'nonsense'");
@@ -30,7 +30,7 @@ fn sighup_reloads_and_never_ends_a_node() {
 }
 
 #[test]
-fn sighup_does_not_end_a_beacon() {
+fn sighup_does_not_stop_a_beacon() {
     let (mut member, mut command) = (Single::new(), Command::new(PROGRAM));
     let address = member.clients.to_string();
     command.arg("beacon").envs([("BROKER_ID", "1"), ("NODE_ADDRESS", &address), ("CLUSTER", &format!("1={address}"))]);
@@ -43,7 +43,7 @@ fn sighup_does_not_end_a_beacon() {
 }
 
 #[test]
-fn systemd_is_told_when_the_node_serves_and_that_it_lives() {
+fn systemd_receives_readiness_and_watchdog_notifications() {
     let mut node = Single::new();
     let path = node.home.path().join("notify");
     let systemd = UnixDatagram::bind(&path).expect("a socket");

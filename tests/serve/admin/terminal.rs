@@ -24,7 +24,8 @@ fn status_takes_a_port_an_address_or_a_url_and_explains_a_wrong_one() {
     assert_refused(&["status", "no port"], 2, "HOST:PORT");
 }
 
-/// `script` provides the terminal. On one, the log once asked for colours that it didn't have, and panicked.
+/// `script` provides the terminal. This also guards against a panic when the logger enables unsupported colours on a
+/// terminal.
 #[test]
 fn watch_redraws_a_terminal_and_outlasts_the_node() {
     let (node, mut terminal) = (Single::start(""), Single::new());
@@ -37,7 +38,7 @@ fn watch_redraws_a_terminal_and_outlasts_the_node() {
 }
 
 #[test]
-fn the_admin_port_has_tls_if_told() {
+fn the_admin_port_uses_tls_if_configured() {
     let home = tempfile::tempdir().expect("a directory");
     let [own, other] = ["own", "other"].map(|name| {
         let directory = home.path().join(name).display().to_string();

@@ -1,4 +1,4 @@
-//! Nodes with wall clocks of their own, and a client that shows replies as they were sent.
+//! Nodes with independent wall clocks, and a client that returns raw replies.
 
 use crate::cluster::{WITHIN, eventually, free_ports, raftyard};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -27,7 +27,7 @@ impl Drop for Process {
 pub(super) struct Nodes {
     processes: Vec<Option<Process>>,
     home: TempDir,
-    /// Two for each node, the first for clients.
+    /// Two ports for each node. The first is the client port.
     ports: Vec<SocketAddr>,
     groups: usize,
     /// Seconds by which each node's wall clock is ahead, from its next start.
@@ -84,7 +84,7 @@ impl Nodes {
         leader.map(|place| (place, self.connect(place))).expect("it was found")
     }
 
-    /// Reads from a node's own replica, as soon as that can answer.
+    /// Reads from a node's local replica, as soon as that replica can serve reads.
     pub(super) fn read(&self, place: usize, request: &str) -> String {
         let mut reply = String::new();
         eventually("the replica answers", || {
@@ -104,7 +104,7 @@ impl Client {
         Client(BufReader::new(socket))
     }
 
-    /// The reply to an inline request, with blanks between its lines.
+    /// The reply to an inline request, with its lines joined by spaces.
     pub(super) fn ask(&mut self, request: &str) -> String {
         self.ask_all(&[request]).remove(0)
     }

@@ -1,4 +1,4 @@
-//! Keys live as long as they were given, whatever the nodes' wall clocks say, and then they go.
+//! Keys live for their full TTL regardless of the nodes' wall clocks, and then expire.
 
 use super::nodes::Nodes;
 use crate::cluster::eventually;
@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 /// Milliseconds that readings of clocks may lose by rounding.
 const ROUNDING: u128 = 5;
 
-/// Checks that a key which was given `life` milliseconds after `since` has lost no more than have passed.
+/// Checks that a key whose TTL was set to `life` milliseconds after `since` has not lost more of its TTL than the
+/// elapsed time.
 fn assert_alive(nodes: &Nodes, key: &str, life: u128, since: Instant) {
     let reply = nodes.read(nodes.leader().0, &format!("pttl {key}"));
     let left = reply[1..].parse().unwrap_or(0);
@@ -33,7 +34,7 @@ fn a_lock_outlives_leaders_whose_clocks_differ() {
 }
 
 #[test]
-fn a_restart_counts_the_time_that_has_passed_and_no_step_of_the_clock() {
+fn a_restart_counts_elapsed_time_and_ignores_wall_clock_jumps() {
     let mut nodes = Nodes::start(&[0], 1);
     let (mut client, since) = (nodes.leader().1, Instant::now());
     client.ask_all(&["set long 1 ex 100", "set short 1 px 900"]);

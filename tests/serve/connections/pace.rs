@@ -18,7 +18,7 @@ fn start(flags: &[&str]) -> (Single, [SocketAddr; 2]) {
     (single, addresses)
 }
 
-/// Sends requests, and waits until the replies begin.
+/// Sends requests, and waits until the first reply bytes arrive.
 fn send(address: SocketAddr, requests: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).expect("it runs");
     socket.set_read_timeout(Some(WITHIN)).expect("a timeout");
@@ -40,7 +40,7 @@ fn others_are_served_in_the_middle_of_a_costly_pipeline() {
 }
 
 #[test]
-fn a_node_rests_while_replies_wait_for_a_client_that_has_closed_its_side() {
+fn a_node_does_not_spin_while_replies_wait_for_a_half_closed_client() {
     let (single, addresses) = start(&["--client-timeout-ms=600000"]);
     let cpu_ticks = || -> u64 {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", single.child.id())).expect("it runs");
@@ -89,8 +89,8 @@ fn clients_of_a_core_never_wake_the_shared_thread() {
 }
 
 #[test]
-fn a_request_to_a_node_that_ends_is_told_so() {
-    // The node waits a second for a client that has replies left to read. On a loaded machine the test can miss that.
+fn a_request_during_shutdown_gets_an_error_with_the_reason() {
+    // The node waits one second for a client with unread replies. On a loaded host, the test can miss that window.
     eventually("a request is refused with the reason", || {
         let (mut single, addresses) = start(&[]);
         let _unread = send(addresses[0], &"GET large\n".repeat(30));
@@ -98,7 +98,7 @@ fn a_request_to_a_node_that_ends_is_told_so() {
         assert!(ended.expect("every system has it").success());
         let replies = addresses.map(|address| {
             let mut reply = String::new();
-            eventually("it serves no more", || {
+            eventually("the node stops serving", || {
                 reply = TcpStream::connect(address).map_or(String::new(), |socket| ask(socket, b"STRLEN large\n"));
                 reply != ":1000000\r\n"
             });

@@ -1,4 +1,4 @@
-//! No cluster is founded over data, or beside a cluster that is remembered.
+//! A node never bootstraps a cluster over existing data, or while another node remembers an existing cluster.
 
 use crate::cluster::{Cluster, eventually, free_ports};
 use std::net::TcpListener;
@@ -10,9 +10,10 @@ fn lone() -> Cluster {
     cluster
 }
 
-/// A start that founds nothing leaves a record. The version before ignores that, and fills the directory.
+/// A start that does not bootstrap a cluster still leaves a record. The previous version ignores that record and writes
+/// data to the directory.
 #[test]
-fn data_beside_the_record_of_an_empty_directory_is_kept() {
+fn data_is_kept_even_if_the_record_describes_an_empty_directory() {
     let mut cluster = lone();
     let path = cluster.home.path().join("raftyard-1/cluster.json");
     let taken = TcpListener::bind(cluster.addresses[0]).expect("free");
@@ -29,7 +30,7 @@ fn data_beside_the_record_of_an_empty_directory_is_kept() {
 }
 
 #[test]
-fn a_founder_that_is_put_back_or_emptied_does_not_serve_beside_the_cluster_that_grew_from_it() {
+fn a_rolled_back_or_wiped_first_node_does_not_serve_as_a_second_cluster() {
     let mut cluster = lone();
     cluster.spawn(0);
     eventually("it serves", || cluster.log(0).contains("serves clients"));
@@ -54,14 +55,15 @@ fn a_founder_that_is_put_back_or_emptied_does_not_serve_beside_the_cluster_that_
 }
 
 #[test]
-fn emptied_founders_wait_for_a_call_from_a_node_that_was_added() {
+fn wiped_initial_members_wait_for_contact_from_an_added_node() {
     let mut cluster = Cluster::start();
     let fourth = cluster.spawn_joining();
     cluster.operate(0, &format!("add {fourth}"), 0);
     (0..3).for_each(|place| cluster.empty(place));
     (1..3).for_each(|place| cluster.spawn(place));
     (1..3).for_each(|place| cluster.refuses(place, "this was node"));
-    // The first node, which would found the cluster, hears of it only through the other two.
+    // The first node, which would bootstrap the cluster, learns of the existing cluster only through the other two
+    // nodes.
     cluster.signal(3, "STOP");
     cluster.spawn(0);
     cluster.refuses(0, "belongs to an existing cluster");
@@ -70,7 +72,7 @@ fn emptied_founders_wait_for_a_call_from_a_node_that_was_added() {
 }
 
 #[test]
-fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
+fn a_single_node_may_have_any_id_and_warns_that_it_has_no_peers() {
     let mut cluster = Cluster::new();
     cluster.spawn_joining();
     cluster.kill(3);
@@ -81,7 +83,7 @@ fn a_lone_node_may_have_any_number_and_says_that_it_is_alone() {
 }
 
 #[test]
-fn a_member_without_its_record_says_so_and_blocks_no_change() {
+fn a_member_without_its_record_reports_it_and_does_not_block_changes() {
     let mut cluster = Cluster::start();
     cluster.kill(0);
     std::fs::remove_file(cluster.home.path().join("raftyard-1/cluster.json")).expect("it is there");

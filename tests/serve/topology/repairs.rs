@@ -40,7 +40,7 @@ fn recover_waits_for_a_starting_node_and_reports_the_missing_copies_afterwards()
     assert!(refusal.contains("node 2 is starting") && refusal.contains("nothing was changed"), "{refusal}");
 
     // An empty node at its address shows that the starting process is gone.
-    std::fs::remove_dir_all(cluster.home.path().join("raftyard-2")).expect("nobody uses it");
+    std::fs::remove_dir_all(cluster.home.path().join("raftyard-2")).expect("the directory is not in use");
     cluster.spawn(1);
     eventually("node 2 is empty", || cluster.status(0).contains("this was node 2"));
     let preview = cluster.operate(0, "recover --dry-run", 0);
@@ -58,7 +58,7 @@ fn recover_waits_for_a_starting_node_and_reports_the_missing_copies_afterwards()
 }
 
 #[test]
-fn only_a_fitting_node_is_added_and_not_a_copy_of_its_directory() {
+fn an_incompatible_node_or_a_copy_of_a_directory_is_not_added() {
     let mut cluster = Cluster::start();
     let addresses = [cluster.spawn_joining(), cluster.spawn_joining()];
     let directories = addresses.map(|address| cluster.home.path().join(format!("raftyard-{}", address.port())));
