@@ -17,7 +17,8 @@ use alloc::vec::Vec;
 ///
 /// - It has at most [`Configuration::MEMBERS_MAX`] members, sorted by replica id.
 /// - Replica ids are unique, and no replica id or node id is zero.
-/// - A node hosts at most one member. In a joint configuration, it may also host a member that is leaving.
+/// - It lists at most one member per node. As an exception, a joint configuration may also list a leaving member on the
+///   same node.
 /// - It has at least one voter. The only exception is the empty configuration of a [joining](Configuration::joining)
 ///   replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -75,13 +76,13 @@ impl serde::Serialize for Configuration {
 /// One change to a group's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum MemberChange {
-    /// Adds a replica that votes immediately. It can delay commits until it has caught up, so prefer
+    /// Adds a replica that votes immediately. The new voter can delay commits until it has caught up, so prefer
     /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp).
     AddVoter(Member),
     /// Adds a learner that the leader promotes automatically once it has caught up (Raft thesis, section 4.2.1).
     ///
-    /// The membership change completes when the learner has been added. The pending promotion survives leader changes.
-    /// To cancel it, [demote](MemberChange::Demote) the learner.
+    /// The membership change completes when the learner has been added, without waiting for the promotion. The pending
+    /// promotion survives leader changes. To cancel the promotion, [demote](MemberChange::Demote) the learner.
     AddVoterWhenCaughtUp(Member),
     /// Adds a learner, which receives the log but does not vote.
     AddLearner(Member),
@@ -118,7 +119,7 @@ pub enum ConfigurationError {
     /// One node would hold two replicas.
     #[error("node {0} would hold two replicas of one group")]
     NodeTwice(NodeId),
-    /// The id of a new replica may have been used before.
+    /// The id of a new replica is too low, so an earlier replica may have had the same id.
     #[error("replica id {replica} may have been used before; new replica ids start at {}", .highest.0 + 1)]
     ReplicaIdUsed {
         /// The rejected id.
@@ -181,7 +182,7 @@ impl Configuration {
         self
     }
 
-    /// Returns the explicitly configured preferred leader. Its replica may currently be a learner.
+    /// Returns the explicitly configured preferred leader. The replica on that node may currently be a learner.
     #[must_use]
     pub fn preferred_leader(&self) -> Option<NodeId> {
         (self.preferred.0 != 0).then_some(self.preferred)
@@ -302,8 +303,8 @@ impl Configuration {
         self.member_index(replica).map(|seat| self.members[seat].node)
     }
 
-    /// Returns the member on `node`. While a membership change replaces the node's replica, the node has two members,
-    /// and this method returns the member that remains after the change.
+    /// Returns the member on `node`. While a membership change replaces the node's replica, the configuration lists
+    /// both the old and the new replica. This method then returns the new replica.
     #[must_use]
     pub fn member_on(&self, node: NodeId) -> Option<Member> {
         let mut on_node = self.members.iter().enumerate().filter(|(_, m)| m.node == node);
@@ -328,8 +329,8 @@ impl Configuration {
     /// Returns an error if a change is invalid or the result would violate an invariant.
     ///
     /// Replacing a replica with a new voter on the same node can also fail. A node runs only one replica of a group, so
-    /// the new replica cannot start until the change has committed. The change is therefore rejected if it needs the
-    /// new replica for a majority. In that case, add the new replica with
+    /// the new replica cannot start until the change has committed. The change is therefore rejected if the group could
+    /// not commit it without the new replica. In that case, add the new replica with
     /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica first.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Configuration, ConfigurationError> {
         assert!(!self.is_joint(), "a joint configuration cannot be changed");

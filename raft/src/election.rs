@@ -28,7 +28,8 @@ pub enum CampaignError {
     #[error("this replica is not a voter in its group")]
     NotVoter,
     /// It is too early for an election. A follower that is in contact with its leader promises not to start an election for a
-    /// while. A replica that has just restarted may also have to wait, in case it made that promise before the restart.
+    /// while. A replica that has just restarted may also have to wait, because it may have made such a promise before
+    /// the restart.
     #[error("this replica has promised a leader not to start an election yet")]
     Promised {
         /// The time at which the promise expires.

@@ -46,7 +46,7 @@ pub enum ChangeError {
     Configuration(#[from] ConfigurationError),
 }
 
-/// The reason why a configuration cannot be forced on this replica.
+/// The reason why this replica rejected a forced membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForceError {
     /// The replica is the leader, so a majority is still available.

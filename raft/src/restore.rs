@@ -55,7 +55,8 @@ pub struct Paged {
 /// machine, like the metadata of a Raft snapshot.
 #[derive(Clone, Debug)]
 pub struct Base {
-    /// The last entry that the state includes, or zero for the initial state. The log continues with the next entry.
+    /// The position of the last entry that the state includes, or zero for the initial state. The log continues with
+    /// the next entry.
     pub position: LogPosition,
     /// The membership at that position.
     pub configuration: Arc<Configuration>,
@@ -125,11 +126,12 @@ pub enum RestoreError {
     /// A configuration entry in the on-disk log is invalid or out of order, or its index is outside the log's range.
     #[error("the configuration at index {0} does not match the on-disk log")]
     NoPagedConfiguration(LogIndex),
-    /// The log's base (its compaction point) is invalid. There are three possible causes. The base has an index but no
-    /// term, its configuration index is higher than its own index, or the group's initial configuration is joint.
+    /// The log's base (its compaction point) is invalid. Either the base has an index but no term, or its configuration
+    /// entry comes after its position, or the group's initial configuration is joint.
     #[error("the base of the log is out of range")]
     Base,
-    /// The state machine reported an invalid log position, or its configuration index is higher than that position.
+    /// The state machine reported an invalid log position, or a configuration entry that comes after the reported
+    /// position.
     #[error("the position of the state machine is out of range")]
     Machine,
     /// The state machine of a new replica already contains data. That data is not in the log, so the other members
@@ -146,8 +148,8 @@ pub enum RestoreError {
          different initial state; remove that replica first"
     )]
     OtherHistory,
-    /// The replica has a stored record of an earlier data loss, and the log position in that record is invalid for the
-    /// replica's term.
+    /// The replica lost data earlier, and stored a record of the loss. The log position in that record is invalid for
+    /// the replica's term.
     #[error("the position in the replica's data loss record is out of range")]
     Bound,
     /// The state machine reported its applied index but not the term of that entry. The term is required because the

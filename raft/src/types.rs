@@ -82,8 +82,8 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Compares two logs by their last positions. Returns whether this log is at least as up to date as `other` (Raft
-    /// paper, section 5.4.1).
+    /// Compares two logs by their last positions. Returns whether a log that ends at this position is at least as up to
+    /// date as a log that ends at `other` (Raft paper, section 5.4.1).
     #[must_use]
     pub fn at_least_as_new_as(self, other: LogPosition) -> bool {
         (self.term, self.index) >= (other.term, other.index)

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 /// Whether a replica's state machine keeps up with its log. The variants are ordered from best to worst.
 ///
-/// The state depends on how long work waits for the state machine, not on the number of entries. Every call into an
-/// [`Engine`](crate::engine::Engine) counts as work. The waiting time includes the wait for a free apply thread.
+/// The variant depends on how long work waits for the state machine, not on the number of unapplied entries. Every call
+/// into an [`Engine`](crate::engine::Engine) counts as work. The waiting time includes the wait for a free apply
+/// thread.
 ///
-/// The state improves only when the state machine finishes a whole backlog of work. The time that this backlog took
-/// then determines the new state.
+/// A replica returns to a better variant only when its state machine finishes a whole backlog of work. The new variant
+/// depends on how long the backlog took.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
@@ -18,7 +19,7 @@ pub enum ApplyState {
     #[default]
     Current,
     /// Work has waited for a quarter of `engine_stall_timeout`. The replica is not chosen as a leader while another
-    /// replica is current.
+    /// replica's state is `Current`.
     Lagging,
     /// Work has waited for `engine_stall_timeout`. If the replica leads, it transfers the leadership to a replica that
     /// is not stalled.

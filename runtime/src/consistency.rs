@@ -4,7 +4,7 @@ use crate::mail::Unavailable;
 use raftyard_raft::{LogIndex, NodeId, ReplicaId};
 use std::{fmt, io};
 
-/// The checksum of a state machine's state, which may be computed in steps.
+/// The checksum of a state machine's state. The checksum can be computed at once or in steps.
 ///
 /// Equal states must have equal checksums on all nodes and in all versions of the application. Leave out anything that
 /// may differ between replicas, such as the iteration order of a hash map or the layout of files.
@@ -117,8 +117,8 @@ pub enum ChecksumOutcome {
     /// The node runs a release that has no consistency check.
     #[error("its node runs an older release; upgrade it")]
     OlderRelease,
-    /// The replica could not provide a checksum. It may be unreachable, may have failed or moved, or may already have
-    /// applied entries after the checked index. The computation itself may also have failed.
+    /// The replica could not provide a checksum. The replica may be unreachable, may have failed or moved, or may
+    /// already be past the checked index. It is also possible that the checksum computation failed.
     #[error("it is unreachable or could not compute the checksum; try again")]
     Unavailable,
     /// The replica did not reach the index and compute the checksum within the timeout.

@@ -91,7 +91,7 @@ pub trait Engine: Send {
     /// [`StateMachine::durable`] for the full contract.
     ///
     /// Raftyard compacts the log only up to this position, and replays every entry **after** it when the engine is
-    /// opened. The method is called after every batch of commands, so it should return a cached value.
+    /// opened. This method is called after every batch of commands, so it should return a cached value.
     ///
     /// An engine may fsync in the background, so the position can advance between batches. Raftyard therefore polls
     /// this method while the log is due for compaction or the disk is full. It also calls the method when you request a
@@ -126,7 +126,7 @@ pub trait Engine: Send {
     /// Raftyard **replays** every command that follows the engine's [`durable`](Engine::durable) position.
     ///
     /// Commands accumulate while the engine is busy, so a slow engine receives larger batches.
-    /// `NodeOptions::apply_bytes_max` limits a batch, by default to 1 MiB.
+    /// `NodeOptions::apply_bytes_max` limits the size of a batch, and defaults to 1 MiB.
     ///
     /// # Errors
     /// Return an error if the commands cannot be applied. An error stops the replica. If a command is merely invalid,
@@ -184,7 +184,7 @@ pub trait Engine: Send {
     /// threads, between the engine's other calls.
     ///
     /// # Errors
-    /// Return an error if the storage cannot be read. The group then fails on this node.
+    /// Return an error if the storage cannot be read. An error stops the replica.
     fn checksum(&mut self) -> io::Result<Option<Checksum>> {
         Ok(None)
     }
@@ -204,7 +204,7 @@ pub trait Engine: Send {
 ///
 /// If the sink is dropped before [`finish`](EngineSink::finish), it must discard everything that it has written.
 pub trait EngineSink: Send {
-    /// Receives the next chunk. The data may be split into different chunks than the snapshot source returned.
+    /// Receives the next chunk. The chunk boundaries may differ from those that the snapshot source produced.
     ///
     /// # Errors
     /// Return an error if the chunk cannot be stored.
@@ -228,8 +228,8 @@ pub trait EngineFactory: Send + Sync {
     /// Opens the engine of `group`.
     ///
     /// # Errors
-    /// Return an error if the engine cannot be opened. That group then fails on this node with the error as its reason,
-    /// and the other groups keep running.
+    /// Return an error if the engine cannot be opened. The group then fails on this node, and reports the error as the
+    /// reason. The node's other groups keep running.
     fn open(&self, group: GroupId) -> io::Result<Box<dyn Engine>>;
 
     /// Returns the options of `group` on this node. See [`StateMachineFactory::options`].
@@ -313,9 +313,9 @@ impl ApplyThreads {
     /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
     /// thread-per-core engines with async I/O.
     ///
-    /// An engine must wait for futures with [`block_on`](crate::block_on). That suspends only the calling engine, while
-    /// the core's groups and other engines continue. The whole core stalls while an engine computes or blocks in any
-    /// other way.
+    /// An engine must wait for futures with [`block_on`](crate::block_on). That function suspends only the calling
+    /// engine, while the core's groups and other engines continue. If an engine blocks in any other way, or is busy
+    /// computing, the whole core waits.
     ///
     /// An engine stays on the core that opened it. It may therefore hold values that are not `Send`. Put such values in
     /// a wrapper that implements `Send` and checks the thread at run time. If the group moves to another core, the

@@ -19,7 +19,7 @@ pub enum Event {
         group: GroupId,
         /// The leader's node, if known.
         leader: Option<NodeId>,
-        /// The leader's term. If there is no leader, this is the previous leader's term.
+        /// The leader's term. If no leader is known, this field contains the previous leader's term.
         term: Term,
     },
     /// A membership change has completed and has been applied on this node. If several changes happen in quick
@@ -50,7 +50,8 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
-    /// This node, as the leader, has finished sending a snapshot to a member whose missing entries had been compacted.
+    /// This node, as the leader, has finished sending a snapshot to a member. The member needed entries that the leader
+    /// had compacted.
     #[non_exhaustive]
     SnapshotSent {
         /// The group.
@@ -93,7 +94,7 @@ pub enum Event {
         core: CoreId,
     },
     /// This node's replica has learned that it is no longer a member of its group. The replica keeps its data until you
-    /// call `Node::remove_group`. The event is repeated after a restart.
+    /// call `Node::remove_group`. Until then, the event is repeated after each restart.
     #[non_exhaustive]
     ReplicaRemoved {
         /// The group.
@@ -107,8 +108,8 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
-    /// A group was not created, because its state machine or the factory returned an error or panicked. The caller gets
-    /// `CreateGroupError::MachinePanicked`, which does not include the reason.
+    /// A group was not created, because its state machine or the factory returned an error or panicked. The request to
+    /// create the group fails with `CreateGroupError::MachinePanicked`, which does not include the reason.
     #[non_exhaustive]
     GroupNotCreated {
         /// The group.

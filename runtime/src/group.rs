@@ -52,8 +52,8 @@ pub enum RoleName {
     Candidate,
     /// The replica leads the group.
     Leader,
-    /// This node's disk has lost the replica. The group's leader automatically replaces it with a new replica on this
-    /// node. If too many replicas are lost to elect a leader, an operator must intervene.
+    /// This node's disk has lost the replica's data. The group's leader automatically replaces the lost replica with a
+    /// new replica on this node. If the remaining replicas are too few to elect a leader, an operator must intervene.
     Lost,
     /// The replica has stopped on this node. [`GroupStatus::failure`] contains the reason.
     Failed,
@@ -75,8 +75,9 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The node that should lead the group whenever it is available, or `None` if the replica knows no members yet.
     pub preferred_leader: Option<NodeId>,
-    /// The newest configuration in this replica's log, which may be uncommitted. Once this replica learns that it was
-    /// removed, it omits itself from the members, even if it never received the entry for the removal.
+    /// The newest configuration in this replica's log, which may be uncommitted. There is one exception: once this
+    /// replica learns that it was removed, it is omitted from the members, even if its log lacks the entry for the
+    /// removal.
     pub configuration: Arc<Configuration>,
     /// The index of the entry that contains `configuration`, or zero for the initial configuration.
     pub configuration_index: LogIndex,
@@ -122,8 +123,8 @@ pub struct PeerStatus {
     pub node: NodeId,
     /// The member has durably stored every entry up to this index.
     pub match_index: LogIndex,
-    /// The time since the member last acknowledged a heartbeat. It is `None` until that time exceeds
-    /// `election_timeout_max`. A new leader measures the time from its own election.
+    /// The time since the member last acknowledged a heartbeat. The value is `None` unless the member has been silent
+    /// for longer than `election_timeout_max`. A new leader starts counting when it is elected.
     pub down_for: Option<Duration>,
     /// Whether this node is connected to the core that hosts the member.
     pub reachable: bool,
@@ -148,20 +149,20 @@ pub struct CoreStatus {
     pub groups: usize,
     /// The number of groups that this core leads.
     pub leads: usize,
-    /// The number of groups that this core leads although another node is their preferred leader. The core transfers
-    /// each leadership to the preferred leader once that node is available.
+    /// The number of groups that this core leads although another node is their preferred leader. The core hands each
+    /// of these groups over to its preferred leader once that node is available.
     pub leads_for_others: usize,
     /// The number of proposals in flight, which is at most `proposals_max`.
     pub proposals: usize,
     /// The number of pending reads, which is at most `reads_max`.
     pub reads: usize,
-    /// The total size of the log entries in memory. Above `log_bytes_max`, the core rejects proposals.
+    /// The total size of the log entries in memory. The core rejects proposals while this size exceeds `log_bytes_max`.
     pub log_bytes: usize,
     /// The core's busiest groups, in descending order of load.
     ///
     /// Load is measured in windows of ten seconds. The list describes the last complete window. Until the first window
-    /// is complete, the list describes the load so far. A core with many groups measures only a sample of them. A
-    /// group's load is counted from the moment when the group enters the sample.
+    /// is complete, the list describes the load so far. If a core has many groups, it measures only a sample of the
+    /// groups. A group's load is counted from the moment when the group enters the sample.
     pub busiest: Vec<GroupLoad>,
 }
 
@@ -279,9 +280,9 @@ pub trait StateMachine: Send {
     ///
     /// - A new state machine returns position zero.
     /// - The position may be lower than the last applied index. If the storage also contains the effects of later
-    ///   commands, those commands are applied a second time after a restart, so they must be idempotent. To avoid that,
+    ///   commands, those commands are applied a second time after a restart. Either make the commands idempotent, or
     ///   store the position atomically with the data.
-    /// - The position may be beyond the end of the local log.
+    /// - The position may also be beyond the last entry of this replica's log.
     /// - If your state machine stores the membership, return the membership as of that position. Otherwise use
     ///   [`Configuration::joining`].
     ///
@@ -295,8 +296,9 @@ pub trait StateMachine: Send {
     /// Returns whether the state machine contains no data. The default returns `true`.
     ///
     /// Raftyard calls this whenever it opens a state machine that has not applied any entry. Any data in such a state
-    /// machine did not come from the log, so the other members would never receive that data. If this returns `false`,
-    /// creating the group fails, and an existing replica fails on this node.
+    /// machine did not come from the log, so the other members would never receive that data. If this method returns
+    /// `false` for a new group, the group is not created. If it returns `false` for an existing replica, that replica
+    /// fails.
     ///
     /// Implement this method if the storage may contain data from before the group was created. To start a group from
     /// existing data, use `export_state` and `Node::import_group`.
@@ -310,11 +312,10 @@ pub trait StateMachine: Send {
     /// `base` contains the state machine's starting position and the membership at that position. Raftyard applies the
     /// commands that follow this position. Later membership changes arrive through
     /// [`apply_membership`](StateMachine::apply_membership). The membership is empty if the replica is joining a group
-    /// and knows no members yet. `term` is the latest term that the replica has taken part in, or zero if there is
-    /// none.
+    /// and knows no members yet. `term` is the replica's current term, or zero if it has not seen any term yet.
     ///
-    /// This is not called on a state machine that was created from another node's snapshot. In that case, `base` is
-    /// passed to [`SnapshotSink::finish`] instead.
+    /// As an exception, this method is not called on a state machine that was created from another node's snapshot. In
+    /// that case, `base` is passed to [`SnapshotSink::finish`] instead.
     fn on_open(&mut self, base: &Base, term: Term) {
         let _ = (base, term);
     }
@@ -332,14 +333,15 @@ pub trait StateMachine: Send {
     /// A panic stops this node's replica. The node's other groups keep running.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
 
-    /// Returns a function that estimates how long a command or query takes to execute. Implement this if a small
-    /// command can take a long time. The function itself must be fast.
+    /// Returns a function that estimates how long a command or query takes to execute. Implement this method if a
+    /// command of only a few bytes can take a long time. The returned function must be fast.
     ///
-    /// A core has a budget of 10 ms of estimated work in each iteration of its event loop, shared by all its groups.
-    /// When the budget is used up, the core defers the remaining expensive work to later iterations. The order of the
-    /// work is preserved. This keeps heartbeats, elections and other groups responsive.
+    /// In each iteration of a core's event loop, all its groups share a budget of 10 ms of estimated work. When the
+    /// budget is used up, the core defers the remaining expensive work to later iterations. Deferring keeps heartbeats,
+    /// elections and other groups responsive, and does not change the order of the work.
     ///
-    /// Replicas may use different estimates. By default, the work per iteration is limited only by its size in bytes.
+    /// Replicas may use different estimates. Without an estimator, which is the default, the core limits only the
+    /// number of bytes that it processes per iteration.
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> std::time::Duration> {
         None
     }
@@ -347,8 +349,9 @@ pub trait StateMachine: Send {
     /// Estimates how long a command or query takes to execute in the current state. Implement this if the time depends
     /// on the stored data, for example on the size of a collection that a query returns.
     ///
-    /// The core calls this only if [`cost_estimator`](StateMachine::cost_estimator) returns a function, and the default
-    /// returns that function's estimate. Earlier commands of the same batch may not have been applied yet.
+    /// The core calls this only if [`cost_estimator`](StateMachine::cost_estimator) returns a function. The default
+    /// implementation returns that function's estimate. At the time of the call, earlier commands of the same batch may
+    /// not have been applied yet.
     fn estimate_cost(&self, command: &[u8]) -> std::time::Duration {
         self.cost_estimator().map_or(std::time::Duration::ZERO, |cost| cost(command))
     }
@@ -371,18 +374,19 @@ pub trait StateMachine: Send {
         let _ = (index, configuration, context);
     }
 
-    /// Called when this replica's view of the leader changes. `leader` is this node if the replica has become the
-    /// leader, and `None` if no leader is known.
+    /// Called when this replica's view of the leader changes. `leader` is the leader's node, which may be this node, or
+    /// `None` if no leader is known.
     ///
-    /// The call comes after the change, so the leader may already have changed again. Short-lived states may be
-    /// skipped, but the latest state is always reported. Use this callback to prepare for leadership or to route
-    /// requests. The callback does **not** guarantee that no other node is the leader.
+    /// The call comes after the change, so the leader may already have changed again. Short-lived changes may be
+    /// skipped, but the latest change is always reported. Use this callback to prepare for leadership or to route
+    /// requests. Even if the callback names this node, that is **not** a guarantee: another node may already be the
+    /// leader.
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {
         let _ = (leader, term);
     }
 
-    /// Called when the replica fails because of a panic or an error in this state machine. Panics and errors in its
-    /// snapshot sources and sinks also count.
+    /// Called when the replica fails because of a panic or an error in this state machine. This includes panics and
+    /// errors in the state machine's snapshot sources and sinks.
     ///
     /// This is the last call on this instance, and the state may be partially updated. A restart opens a new instance.
     fn on_fatal(&mut self, reason: &str) {
@@ -394,8 +398,8 @@ pub trait StateMachine: Send {
     /// The deletion must be durable. The group cannot be added to this node again while any of the data remains. If a
     /// state machine is dropped without this call, it must keep its data, because Raftyard will open the replica again.
     ///
-    /// This is called before the removal is durable. If the node crashes at that moment, the next startup may find the
-    /// group without its data, and you must remove the group again.
+    /// Raftyard calls this method before it has durably recorded the removal. If the node crashes between the two
+    /// steps, the next startup may find the group without its data. You must then remove the group again.
     ///
     /// # Errors
     /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.
@@ -409,8 +413,8 @@ pub trait StateMachine: Send {
     /// the snapshot's contents.
     ///
     /// `None` means that no snapshot is available now, and Raftyard asks again later. The default always returns
-    /// `None`. Without snapshots, the log of an in-memory state machine cannot be compacted, and a follower cannot
-    /// catch up once its missing entries have been compacted.
+    /// `None`. Without snapshots, the log of an in-memory state machine cannot be compacted. The log of a durable state
+    /// machine is still compacted, but a follower that needs the discarded entries cannot catch up.
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         None
     }
@@ -418,8 +422,8 @@ pub trait StateMachine: Send {
     /// Returns a sink that builds a new state machine from a snapshot. The new state machine replaces this instance
     /// when the sink finishes. Until then, this instance stays in use.
     ///
-    /// The snapshot comes from another node or from an imported file. When an in-memory state machine is reopened, the
-    /// snapshot comes from the local log.
+    /// The snapshot comes from another node, from an imported file, or from the local log. The local log is the source
+    /// when an in-memory state machine is reopened.
     ///
     /// `None` means that the state machine cannot accept a snapshot now. The leader **tries again later**, and the
     /// replica cannot catch up until this method returns a sink. If the snapshot comes from an imported file or from
@@ -450,7 +454,7 @@ pub trait SnapshotSource {
 /// If the sink is dropped before [`finish`](SnapshotSink::finish), it must discard everything that it has written. An
 /// error or a panic stops the group's replica on this node.
 pub trait SnapshotSink {
-    /// Receives the next chunk. The data may be split into different chunks than the snapshot source returned.
+    /// Receives the next chunk. The chunk boundaries may differ from those that the snapshot source produced.
     ///
     /// # Errors
     /// Return an error if the chunk cannot be stored.
@@ -525,34 +529,36 @@ pub struct GroupOptions {
     /// Overrides `NodeConfig::retain_entries` for this group. This is the maximum number of applied entries that the
     /// log retains for lagging followers. Default: None.
     pub retain_entries: Option<u64>,
-    /// Whether to disable automatic compaction. The application then calls `GroupHandle::compact`, and so controls when
-    /// snapshots are taken. The node still compacts the log if its disk is full. Default: false.
+    /// Whether to disable automatic compaction. If it is disabled, the application calls `GroupHandle::compact`, and so
+    /// controls when snapshots are taken. The node still compacts the log if its disk is full. Default: false.
     pub compact_by_hand: bool,
     /// The election priority of this node's replica, from 0 to 254. A higher value makes the replica more likely to
     /// lead.
     ///
     /// Priority breaks ties between replicas whose logs are equally up to date. The replica with the higher priority
-    /// rejects the other replica's pre-vote and starts an election itself. Priority is only a preference. It never
-    /// deposes a leader, a majority can still elect another replica, and a leader can transfer leadership to any voter.
+    /// rejects the other replica's pre-vote and starts an election itself. Priority is only a preference. A higher
+    /// priority never deposes a leader. A majority can still elect a replica with a lower priority, and a leader can
+    /// transfer leadership to any voter.
     ///
-    /// A leader with a priority above 0 is exempt from automatic leader balancing, unless the group has an explicit
-    /// [`GroupConfig::preferred_leader`]. Default: 0.
+    /// Automatic leader balancing does not move the leadership away from a replica with a priority above 0, unless the
+    /// group has an explicit [`GroupConfig::preferred_leader`]. Default: 0.
     pub election_priority: u8,
     /// Whether this node's replica is a witness. A witness votes and stores the log, but has no state machine.
     ///
     /// A group of two ordinary voters and one witness tolerates the failure of any one node, but stores only two copies
     /// of the data. Witnesses must be fewer than half of the voters.
     ///
-    /// A witness cannot send snapshots, so it retains log entries until every ordinary voter has them. While such a
-    /// voter is down, the witness's log **grows until its disk is full**, and is only then compacted. If a member's
-    /// missing entries have been compacted, that member must wait for a snapshot from an ordinary member.
+    /// A witness cannot send snapshots, so it retains log entries until every ordinary voter has them. While an
+    /// ordinary voter is down, the witness's log **grows until its disk is full**. Only then does the witness compact
+    /// its log. A member that needs the compacted entries must wait for a snapshot from an ordinary member.
     ///
-    /// A witness rejects proposals and reads with `NotLeader`. If it is elected, it sends the other members their
-    /// missing entries and then transfers leadership.
+    /// A witness rejects proposals and reads with `NotLeader`. If a witness is elected leader, it sends the other
+    /// members their missing entries and then transfers leadership.
     ///
-    /// To convert a witness into an ordinary member, restart its node without this option. If its log was compacted,
-    /// the replica then fails, and you must call `GroupHandle::restart` to re-replicate the state. That call discards
-    /// the local log, so first make sure that an ordinary member is up to date. Default: false.
+    /// To convert a witness into an ordinary member, restart its node without this option. If the witness's log was
+    /// compacted, the replica fails at startup, because it cannot rebuild the state. You must then call
+    /// `GroupHandle::restart` to get the state from the other members. That call discards the local log, so first make
+    /// sure that an ordinary member is up to date. Default: false.
     pub witness: bool,
 }
 

@@ -110,7 +110,7 @@ pub enum GroupProblem {
     /// The replica has stopped. The group's status contains the reason.
     #[error("failed on this node")]
     Failed,
-    /// This node's disk lost the replica.
+    /// This node's disk lost the replica's data.
     #[error("lost by this node's disk")]
     Lost,
     /// No leader is known.
@@ -155,9 +155,9 @@ pub struct PeerHealth {
     /// The number of the peer's replicas that respond, but whose state machines are
     /// [stalled](crate::apply::ApplyState::Stalled).
     pub replicas_stalled: u64,
-    /// The largest apply lag that the peer's lagging or stalled replicas last reported. Apply lag is the number of
-    /// committed entries that a replica has not applied. The value is zero if all replicas keep up, or if the peer runs
-    /// a release that does not report apply progress.
+    /// The largest number of committed entries that one of the peer's replicas has not applied. The value is based on
+    /// the latest reports from the replicas that are lagging or stalled. The value is zero if all replicas keep up, or
+    /// if the peer runs a release that does not report apply progress.
     pub apply_lag_entries_max: u64,
 }
 
@@ -171,9 +171,11 @@ impl PeerHealth {
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[non_exhaustive]
 pub struct DiskHealth {
-    /// The reason why the log has failed, if it has. The core then serves no groups until the node restarts.
+    /// The reason why the log has failed, if it has. After a failure, the core serves no groups until the node
+    /// restarts.
     pub failure: Option<String>,
-    /// Whether the disk has no space for another segment. Proposals are rejected while this is true.
+    /// Whether the disk has no space for another segment (a file of the write-ahead log). Proposals are rejected while
+    /// this is true.
     pub full: bool,
     /// The total size of the log's files.
     pub file_bytes: u64,
@@ -183,7 +185,7 @@ pub struct DiskHealth {
     pub appended_entries: u64,
     /// The total size of the appended entries.
     pub appended_bytes: u64,
-    /// A histogram of the time that batches took to become durable.
+    /// A histogram of how long each batch of log records took to become durable.
     pub writes: WriteLatency,
     /// The age of the oldest write that is not durable yet, or zero if no write is in flight.
     pub pending_for: Duration,

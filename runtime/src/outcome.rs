@@ -66,8 +66,8 @@ pub enum GroupLocation {
         /// The nodes of the other members at the time of the removal. The group may have moved since then, but those
         /// nodes may know its new location.
         ///
-        /// The list is empty if this node no longer has the group's member list. Each core remembers the member lists
-        /// of several thousand removed groups. The lists are kept only in memory, so they are lost when the node stops.
+        /// The list is empty if this node no longer remembers the group's members. Each core remembers the members of
+        /// several thousand removed groups, but only in memory. It therefore forgets them when the node stops.
         nodes: Vec<NodeId>,
     },
     /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
@@ -188,7 +188,7 @@ pub enum NotChanged {
         index: LogIndex,
     },
     /// The leader is not ready for this change yet. It must first commit an entry in its term. It also needs a response
-    /// from at least one voter of the new configuration that is not a witness.
+    /// from at least one voter of the new configuration. Witnesses do not count.
     #[error(
         "the leader has not committed an entry in its term yet, or is still waiting for a response from a \
          non-witness voter of the new configuration; try again soon"
@@ -218,10 +218,10 @@ pub enum ChangeIfError {
         /// The index of the leader's configuration, or zero for the initial configuration.
         ///
         /// It can be lower than `expected` for two reasons. Either the expected configuration was never committed, or
-        /// this replica has been deposed and does not know it yet.
+        /// this replica is a former leader that has not heard of its successor yet.
         index: LogIndex,
     },
-    /// The change failed for a reason that is unrelated to the condition.
+    /// The change failed for a reason that is unrelated to the expected configuration index.
     #[error(transparent)]
     Change(#[from] ChangeError),
 }
@@ -303,7 +303,7 @@ pub enum CompactError {
         /// The applied index.
         applied: LogIndex,
     },
-    /// The state machine has its own storage, and has not reported this index as durable yet.
+    /// The state machine has its own storage, and has not reported the requested index as durable yet.
     #[error("index {index} is above the state machine's durable index {durable}")]
     NotDurable {
         /// The requested index.
@@ -312,16 +312,16 @@ pub enum CompactError {
         durable: LogIndex,
     },
     /// The log has already been compacted beyond this index.
-    #[error("index {index} is below the log's base {base}, so it is already compacted")]
+    #[error("index {index} is already compacted: the log starts after {base}")]
     Compacted {
         /// The requested index.
         index: LogIndex,
         /// The last index that has been compacted.
         base: LogIndex,
     },
-    /// This replica does not know the membership at this index. The group's initial membership is not stored in a log
-    /// entry. This replica joined later and received the log from its start, so it knows the membership only from the
-    /// first configuration entry onwards.
+    /// This replica does not know the membership at the requested index. The group's initial membership is not stored
+    /// in a log entry. This replica joined later and received only log entries, so it knows the membership only from
+    /// the first configuration entry onwards.
     #[error(
         "the membership at index {index} is not known on this node; compact at or after the first membership \
          change"
@@ -412,7 +412,7 @@ pub enum NotProposed {
 /// The reason why the outcome of a proposal is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
-    /// The command was not applied within `proposal_timeout`, or within the caller's own timeout. It may be
+    /// The command was not applied within `proposal_timeout`, or within the caller's own timeout. The command may be
     /// uncommitted, or it may be committed and waiting for a busy state machine. The group's status shows the commit
     /// index and the applied index.
     #[error("not applied in time (proposal_timeout); it may be committed and waiting for the state machine")]
@@ -502,7 +502,7 @@ pub enum EntriesError {
 /// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CreateGroupError {
-    /// The group already exists on this node, or its removal is not durable yet.
+    /// The group already exists on this node. A group that is being removed exists until the removal is durable.
     #[error("group {0} exists on this node")]
     Exists(GroupId),
     /// The initial configuration is a joint configuration. A group must start with a single set of voters.
@@ -574,14 +574,14 @@ pub enum CreateGroupError {
     /// This node has lost data, and may previously have had a voting replica of this group. Creating the replica again
     /// could let it vote twice.
     ///
-    /// There are two possible causes. Either a write-ahead log lost records and the affected groups are unknown, or a
-    /// peer has recorded a different data directory for this node. Instead of creating the group, ask the group's
-    /// leader to add this node, as a learner or with
+    /// There are two possible causes. One is that a write-ahead log lost records, and the node cannot tell which groups
+    /// they belonged to. The other is that a peer remembers this node with a different data directory. Instead of
+    /// creating the group, ask the group's leader to add this node, as a learner or with
     /// [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins automatically
     /// with a new replica id.
     #[error(
         "this node lost records that may belong to group {group}, so it cannot create the group. Ask the group's \
-         leader to add this node as a member. The node then joins automatically"
+         leader to add this node as a member instead. This node then joins automatically"
     )]
     Forgetful {
         /// The group.
@@ -608,8 +608,8 @@ pub struct NotCreated {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
     /// As far as this node knows, its replica is still a member of the group. Change the membership first.
-    /// `Node::remove_group_anyway` skips this check. To the other members, such a removal looks like the loss of this
-    /// node's disk.
+    /// `Node::remove_group_anyway` skips this check. If you skip the check, the other members see the removal as a loss
+    /// of this node's disk.
     #[error("replica {replica} is a member of group {group}; change the membership first, or use remove_group_anyway")]
     Member {
         /// The group.

@@ -88,8 +88,9 @@ impl Conflicts {
         let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {
             tracing::error!(
                 group = %raft.group(), %node,
-                "another node has a different group under this id, so this node rejects its messages. The two \
-                 replicas were created with different members or imported from different files"
+                "another node has a different group under this id, so this node rejects its messages for the group. \
+                 The local and the remote replica were created with different members or imported from different \
+                 files"
             );
             Conflict::default()
         });
@@ -160,12 +161,12 @@ impl Host {
     fn stop_odd_replica(&mut self, slot: Slot, other: GroupIdentity, cause: &str) {
         let own = self.groups[slot].identity;
         let reason = format!(
-            "this replica belongs to another history of the group: its group identity is {own}, but the identity of \
-             {cause} is {other}. Either this replica is left over from an earlier group with this id, or the \
-             replicas were created with different members or imported from different files. Remove this replica with \
-             remove_group_anyway, which deletes its data. Then add this node to the group again with join_group and \
-             a new replica id. If the other members have no majority, remove the group on all nodes and create or \
-             import it again with new replica ids"
+            "this replica has stopped because it belongs to another history of the group: its group identity (a hash \
+             of the initial members and state) is {own}, but the identity of {cause} is {other}. Either this replica \
+             is left over from an earlier group with this id, or the replicas were created with different members or \
+             imported from different files. Remove this replica with remove_group_anyway, which deletes its data. Then \
+             add this node to the group again with join_group and a new replica id. If the other members have no \
+             majority, remove the group on all nodes and create or import it again with new replica ids"
         );
         self.fail_replica(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
     }

@@ -214,7 +214,8 @@ pub enum Notice {
     /// startup then discards the data that cannot be trusted.
     #[error(
         "core {}: data_dir is an older copy: another node has seen a later state of this node (startup number {met}), \
-         so acknowledged writes are missing here. Restart this node. The other nodes then re-replicate its groups", core.0
+         so acknowledged writes are missing here. Restart this node, so that the other nodes re-replicate its groups",
+        core.0
     )]
     Outdated {
         /// The core.

@@ -194,8 +194,9 @@ impl Host {
             let (replica_id, last) = (replica.raft.replica(), replica.raft.last());
             tracing::warn!(
                 %group, replica = %replica_id, last_index = %last.index, last_term = %last.term,
-                "MEMBERSHIP FORCED by an operator: this replica becomes the only voter. Any committed entries \
-                 after its last entry are lost. The excluded replicas must never start again"
+                "MEMBERSHIP FORCED by an operator: this replica becomes the only voter. Any committed entries that \
+                 this replica does not have are lost. The excluded replicas must never start again, because they could \
+                 elect a second leader"
             );
             let (term, expires) = (replica.raft.term(), now.after(cx.config.proposal_timeout));
             replica.control().await_force(term, expires, ChangeReply::Forced(reply), &mut cx.outputs);

@@ -180,7 +180,7 @@ pub enum StartError {
         /// The operating system's error.
         error: io::Error,
     },
-    /// The core can't listen on the port that it is bound to.
+    /// The core has bound its port, but can't listen on it.
     #[error("core {} can't listen on its port: {error}", core.0)]
     Listen {
         /// The core.
@@ -228,12 +228,13 @@ pub enum CoreLost {
         /// The core.
         core: CoreId,
     },
-    /// The core's thread panicked outside any task. This is a bug in Raftyard, or the kernel rejected io_uring.
+    /// The core's thread panicked outside any task. The cause is either a bug in Raftyard or a kernel that rejected
+    /// io_uring.
     #[error("a core's thread panicked")]
     ThreadPanicked,
-    /// The data directory is an older copy, for example from a restored VM snapshot. A peer detected this because it
-    /// remembers a startup of this node that the directory has no record of. Open this node again. The other nodes then
-    /// re-replicate its groups.
+    /// The data directory is an older copy, for example from a restored VM snapshot. A peer remembers a startup of this
+    /// node, but the directory has no record of that startup. Open this node again. The other nodes then re-replicate
+    /// its groups.
     #[error("core {}: data_dir is an older copy of this node's data; restart the node, and the other nodes \
          re-replicate its groups", core.0)]
     Outdated {
@@ -242,8 +243,8 @@ pub enum CoreLost {
     },
     /// The kernel no longer accepts io_uring operations for the core's log or connections.
     ///
-    /// A shutdown also returns this variant if it stops waiting for an engine. In that case the kind of `error` is
-    /// [`TimedOut`](io::ErrorKind::TimedOut).
+    /// This variant has a second use: a shutdown returns it after waiting too long for an engine. In that case, the
+    /// kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
     #[error("core {} {}: {error}", core.0, match error.kind() {
         io::ErrorKind::TimedOut => "has not stopped",
         _ => "has stopped because io_uring failed",

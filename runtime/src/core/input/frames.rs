@@ -273,8 +273,9 @@ impl Host {
         if is_fork && self.cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
             tracing::error!(
                 %node, %group, %error,
-                "the log of another node contradicts this replica's log. This can happen if the membership was \
-                 forced on more than one node. In that case, keep one of the replicas and remove the others"
+                "another replica's log contradicts this replica's log. This can happen if the membership was forced on \
+                 more than one node. In that case, the logs cannot be merged, so keep one of the replicas and remove \
+                 the others"
             );
         } else {
             tracing::debug!(%node, %group, %error, "message rejected");

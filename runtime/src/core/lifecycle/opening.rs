@@ -147,8 +147,8 @@ impl Lifecycle {
                 let group = host.groups[*slot].raft.group();
                 tracing::warn!(
                     %group,
-                    "the engine has not deleted its data yet; the removal of the group continues when the engine \
-                     responds"
+                    "the removal of the group is delayed, because the engine has not deleted its data yet; the removal \
+                     continues when the engine responds"
                 );
                 let error = RemoveError::Unavailable(Unavailable::GroupFailed);
                 host.cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));

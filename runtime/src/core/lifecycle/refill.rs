@@ -86,9 +86,10 @@ impl Lifecycle {
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
             let reason = format!(
                 "its state machine holds entries up to {applied}, but the log starts after {base}. The restart kept \
-                 the log instead of discarding it, because the other members have no leader and the group could lose \
-                 its majority. Restore a copy of the state machine's files that includes all entries up to {base}. \
-                 If no such copy exists, {remedy}start a member that has all the data, and restart the group again"
+                 the log, because the other members have no leader, and discarding the log could leave the group \
+                 without a majority. Restore a copy of the state machine's files that includes all entries up to \
+                 {base}. If no such copy exists, {remedy}start a member that has all the data, and restart the group \
+                 again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
             host.groups[slot].life = Life::Failed(reason);
@@ -100,8 +101,8 @@ impl Lifecycle {
 impl Host {
     fn discard_log(&mut self, slot: Slot) {
         let (group, replica) = (self.groups[slot].raft.group(), self.groups[slot].raft.replica());
-        tracing::warn!(%group, "the state machine is missing entries that the log no longer has; discarding the log \
-             so that the leader re-replicates the group");
+        tracing::warn!(%group, "the state machine needs entries that were compacted; discarding the log so that the \
+             leader re-replicates the group");
         self.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
     }
 }

@@ -15,9 +15,9 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Whether a node uses and requires TLS on connections with its peers.
 ///
-/// Two nodes can connect if their modes are the same or one step apart. A node in `Allow` mode can also connect to a
-/// node that has no certificates. To enable TLS in a running cluster, move all nodes to `Allow`, then to `Prefer`, and
-/// then to `Require`.
+/// Two nodes can connect if their modes are the same, or are adjacent in the order `Allow`, `Prefer`, `Require`. A node
+/// in `Allow` mode can also connect to a node that has no certificates. To enable TLS in a running cluster, move all
+/// nodes to `Allow`, then to `Prefer`, and then to `Require`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TlsMode {
     /// Outgoing connections use plain text. Incoming connections may use plain text or TLS.
@@ -56,7 +56,8 @@ pub enum CertificateError {
 
 /// The certificates for mutual TLS 1.3 between nodes. Both ends of a connection prove their cluster id and node id.
 ///
-/// Clones share the certificates. Keep a clone if you want to [`replace`](NodeTls::replace) them while the node runs.
+/// All clones of this value share the same certificates. Keep a clone if you want to [`replace`](NodeTls::replace) them
+/// while the node runs.
 #[derive(Clone)]
 pub struct NodeTls {
     mode: TlsMode,
@@ -101,7 +102,7 @@ impl NodeTls {
     }
 
     /// Binds the certificates to a cluster and a node. The current certificate and every later replacement must be
-    /// valid for that node. Opening a node calls this automatically.
+    /// valid for that node. Raftyard calls this method for you when it opens a node.
     ///
     /// # Errors
     /// Returns an error if the current certificate is not valid for that node.

@@ -72,7 +72,7 @@ impl Snapshots {
             host.log.wal.abandon_snapshot(begin.group);
             if sender.node == host.cx.config.node {
                 tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
-                     already has a log, or had a log and lost it");
+                     already has a log, or has lost an earlier log");
                 return self.send_final_answer(host, sender, begin, Said::Failed);
             }
         }

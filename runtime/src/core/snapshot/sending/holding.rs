@@ -64,8 +64,8 @@ impl Snapshots {
         let (group, replica) = (host.groups[receiver.slot].raft.group(), receiver.to);
         tracing::warn!(
             %group, %replica,
-            "a peer needs another snapshot, because the entries that follow its current snapshot were compacted \
-             before it caught up; if this repeats, raise the snapshot rate limit or retain_bytes"
+            "a peer needs another snapshot, because this node compacted its log past the previous snapshot before the \
+             peer caught up; if this repeats, raise the snapshot rate limit or retain_bytes"
         );
         let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
         let at = host.cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
