@@ -47,23 +47,24 @@ pub struct NodeConfig {
     /// direct I/O and must not be an in-memory filesystem such as tmpfs. You must set it, because the default is an
     /// empty path.
     pub data_dir: PathBuf,
-    /// The address at which core 0 listens for other nodes. Core `n` listens on this port plus `n`. Port 0 lets the
-    /// operating system choose a port, and is allowed only with one core and no peers. Default: 127.0.0.1:0.
+    /// The address at which core 0 listens for other nodes. Core `n` listens on this address's port number plus `n`.
+    /// Port 0 lets the operating system choose a port, and is allowed only with one core and no peers.
+    /// Default: 127.0.0.1:0.
     pub listen: SocketAddr,
     /// The `listen` address of every other node. An entry for this node is ignored, so all nodes can share one map.
     /// Default: empty.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// Number of cores, from 1 to [`NodeConfig::CORES_MAX`]. A core is a thread with its own write-ahead log. If you
-    /// change this number, the next startup redistributes the groups and copies the log of each group that moves.
-    /// Default: 1.
+    /// change this number, the next startup redistributes the groups among the cores. It copies the log of each group
+    /// that moves to another core. Default: 1.
     pub cores: u16,
     /// Whether to pin each core's thread to a separate CPU. Turn this off if several nodes share a host. Default: true.
     pub pin: bool,
     /// Whether commands are fsynced before they are acknowledged. Default: Sync.
     pub durability: Durability,
-    /// The system calls that make a batch of log records durable. The fastest mode depends on the hardware and the
-    /// load, and `Adaptive` selects it automatically. `Volatile` skips the fsync, like [`Durability::None`]. Default:
-    /// Adaptive.
+    /// The system calls that make a batch of log records durable. Which mode is fastest depends on the hardware and the
+    /// load. `Adaptive` selects the fastest mode automatically. `Volatile` skips the fsync, like [`Durability::None`].
+    /// Default: Adaptive.
     pub write_mode: WriteMode,
     /// Maximum number of batches that one write-ahead log writes concurrently, from 1 to 4. Default: 1.
     pub wal_depth: usize,
@@ -92,8 +93,8 @@ pub struct NodeConfig {
     /// Maximum number of outgoing bytes that a core queues for each remote core. Messages that do not fit are dropped,
     /// and Raft retransmits them. Default: 64 MiB.
     pub send_buffer_bytes_max: usize,
-    /// The lower bound of the randomised election timeout. A follower starts an election when it has had no contact
-    /// with a leader for that timeout. Default: 1 s.
+    /// The lower bound of the randomised election timeout. A follower starts an election when the randomised timeout
+    /// passes without contact from a leader. Default: 1 s.
     pub election_timeout_min: Duration,
     /// The upper bound of the randomised election timeout. It must be greater than `election_timeout_min`. Default: 2
     /// s.
@@ -101,35 +102,36 @@ pub struct NodeConfig {
     /// The interval between heartbeats. It must be at most half of `election_timeout_min`, and should be much shorter.
     /// Default: 100 ms.
     pub heartbeat_interval: Duration,
-    /// How long a proposal may wait to be applied. After this time it fails with `Unknown`, and may still be applied
-    /// later. The same limit applies to the confirmation of a read. Default: 5 s.
+    /// How long a proposal may wait to be applied. After this time, the proposal fails with `Unknown`, but the command
+    /// may still be applied later. The same timeout applies while a read waits for the leader's confirmation.
+    /// Default: 5 s.
     pub proposal_timeout: Duration,
     /// Timeout for establishing a connection to another node. Default: 1 s.
     pub connect_timeout: Duration,
-    /// Whether to enable leader leases, which [`ReadMode::Lease`](crate::ReadMode::Lease) requires. With leases, this
-    /// node's leaders may serve reads without a round of heartbeats. In return, its followers promise their leader not
-    /// to vote for another candidate for one election timeout. To keep such promises across a restart, the node does
-    /// not vote during the first election timeout after it starts. Default: false.
+    /// Whether to enable leader leases, which [`ReadMode::Lease`](crate::ReadMode::Lease) requires. With leases, a
+    /// leader on this node may serve reads without a round of heartbeats. A follower on this node promises its leader
+    /// not to vote for another candidate for one election timeout. To keep such promises across a restart, the node
+    /// does not vote during the first election timeout after it starts. Default: false.
     pub leases: bool,
     /// Maximum rate at which any node's clock may run fast or slow, in parts per million. Lease reads are safe only if
     /// every clock stays within this bound.
     ///
-    /// A stopped clock violates the bound. Most hypervisors stop a virtual machine's clocks while they pause it for a
-    /// memory snapshot or a migration. If such a pause can last longer than a few milliseconds, leave `leases` off.
-    /// Default: 10,000.
+    /// A stopped clock violates the bound. Most hypervisors stop a virtual machine's clocks while the machine is paused
+    /// for a memory snapshot or a migration. If such a pause can last longer than a few milliseconds, leave `leases`
+    /// off. Default: 10,000.
     pub clock_drift_max_ppm: u32,
     /// Maximum number of proposals in flight on one core. Further proposals fail with `Overloaded`. A single group can
     /// use at most eight ninths of this capacity, so it cannot starve the other groups.
     ///
-    /// A higher limit usually only increases latency. It can raise throughput if the network latency between nodes is
-    /// high. Default: 8,192.
+    /// A higher limit usually only increases latency. However, it can raise throughput if the network latency between
+    /// nodes is high. Default: 8,192.
     pub proposals_max: usize,
     /// Maximum number of reads that wait for confirmation on one core. Further reads fail with `Overloaded`. Default:
     /// 65,536.
     pub reads_max: usize,
     /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
-    /// compacted when it holds twice this amount. If the compaction has to write a snapshot, it waits until the entries
-    /// to discard are larger than that snapshot. Default: 16 MiB.
+    /// compacted when it holds twice this amount. However, a compaction that has to write a snapshot is delayed until
+    /// it can discard more bytes than the snapshot contains. Default: 16 MiB.
     pub retain_bytes: u64,
     /// Maximum number of applied entries that a group's log retains for lagging followers. Default: 100,000.
     pub retain_entries: u64,
@@ -139,13 +141,14 @@ pub struct NodeConfig {
     /// How long a snapshot transfer may make no progress before it is aborted and restarted. An export, or a
     /// compaction that needs a snapshot, fails after the same time without progress. Default: 10 s.
     pub snapshot_timeout: Duration,
-    /// Maximum number of leadership transfers per second that each core starts in order to return groups to their
-    /// preferred leaders. A core starts at most 32 transfers per heartbeat. Set this to 0 to disable automatic leader
-    /// balancing.
+    /// Maximum number of automatic leadership transfers that each core starts per second. These transfers return groups
+    /// to their preferred leaders. Regardless of this setting, a core starts at most 32 transfers per heartbeat. Set
+    /// this to 0 to disable automatic leader balancing.
     ///
     /// Every group has a preferred leader. If you configure none, Raftyard picks a voter based on the group's id, which
-    /// spreads leaders evenly. Another node may take over the group, for example after a failure. That node returns the
-    /// leadership once the preferred node has been available for five times `election_timeout_max`. Default: 100.
+    /// spreads leaders evenly. Another node may become the leader, for example after a failure. The new leader
+    /// transfers leadership back once the preferred node has been available for five times `election_timeout_max`.
+    /// Default: 100.
     pub leader_handovers_per_second: u32,
 }
 
@@ -175,7 +178,7 @@ pub enum ConfigError {
     /// The number of cores is out of range.
     #[error("cores = {0}: must be from 1 to {max}", max = NodeConfig::CORES_MAX)]
     Cores(u16),
-    /// The listen port is too high. Each core uses the next port, and the last core's port would exceed 65535.
+    /// The listen port is too high. The cores use consecutive ports, and the last core's port would exceed 65535.
     #[error("listen = {listen}: the ports of {cores} cores would go beyond 65535")]
     Ports {
         /// The first core's address.
@@ -320,7 +323,8 @@ impl NodeConfig {
     }
 
     /// Returns the maximum number of file descriptors that this node needs. [`Node::open`](crate::Node::open) raises
-    /// the process's limit (`ulimit -n`) to this number. A program that opens other files should set a higher limit.
+    /// the process's limit (`ulimit -n`) to this number. If your program opens additional files, set a higher limit
+    /// yourself.
     #[must_use]
     pub fn descriptors_max(&self) -> u64 {
         descriptors_needed(self.cores)

@@ -52,7 +52,7 @@ impl CreateGroups {
     /// or on a core's thread.
     ///
     /// # Errors
-    /// Returns the groups that were not created.
+    /// Returns an error that lists the groups that were not created.
     pub fn wait(mut self) -> Result<(), CreateGroupsError> {
         for CoreCall { groups, answer } in self.parts.drain(..) {
             self.refused.extend(refused(&groups, answer.wait()));

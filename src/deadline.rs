@@ -24,7 +24,7 @@ impl GroupHandle {
     ///
     /// When the timeout expires, the result is [`Unknown::TimedOut`], even if the core is stalled. The command may
     /// still be applied later. The node's [`proposal_timeout`](NodeConfig::proposal_timeout) also applies, so this
-    /// method can only shorten the wait. All such futures share one timer thread.
+    /// method can only shorten the wait. All futures that this method returns share one timer thread.
     pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
         let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
         ProposeWithin { answer: self.propose(command), deadline, timer: None }

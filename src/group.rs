@@ -114,8 +114,9 @@ impl GroupHandle {
 
     /// Proposes a command.
     ///
-    /// The command is sent immediately, whether or not you await the result. Dropping the result does not cancel it.
-    /// The result resolves when this node has applied the command. By then, the command is durable on a majority.
+    /// The command is sent immediately, whether or not you await the result. Dropping the result does not cancel the
+    /// proposal. The result resolves when this node has applied the command. By then, the command is durable on a
+    /// majority.
     ///
     /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`], which names the leader if
     /// it is known.
@@ -147,8 +148,8 @@ impl GroupHandle {
     /// Blocks this thread until this node knows the group's leader, and returns the leader's node id. Returns `None` if
     /// no leader is known after `within`.
     ///
-    /// A group has no leader until an election completes. That happens after the group is created, after a restart, and
-    /// after the previous leader fails.
+    /// A group has no leader until an election completes. An election is needed after the group is created, after a
+    /// restart, and after the previous leader fails.
     ///
     /// Do not call this on an async executor or on a core's thread. On those threads, poll
     /// [`status`](GroupHandle::status) or implement
@@ -200,15 +201,16 @@ impl GroupHandle {
     /// The response reflects every command that was acknowledged more than `staleness_max` before this call. It may
     /// also reflect later commands.
     ///
-    /// If the replica knows that its state is fresh enough, it responds immediately. It confirms its freshness with the
-    /// leader on the first stale read, and again once half of `staleness_max` has passed. All readers of the group
-    /// share one confirmation. Under continuous reads, the confirmation is therefore always recent. If the replica
-    /// loses its leader, it can keep serving reads for about half of `staleness_max` or longer.
+    /// If the replica knows that its state is fresh enough, it responds immediately. To stay fresh, it asks the leader
+    /// for a confirmation on the first stale read. It asks again once half of `staleness_max` has passed. All readers
+    /// of the group share one confirmation. Under continuous reads, the confirmation is therefore always recent. If the
+    /// replica then loses contact with its leader, it can keep serving reads for about half of `staleness_max`
+    /// or longer.
     ///
-    /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`). It is the time between the replica's request
-    /// for a confirmation and this call. Network delays and the clocks of other nodes do not affect the bound. However,
-    /// the clock of a paused virtual machine may stop. The staleness can then exceed the bound by the length of the
-    /// pause.
+    /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`). The measurement starts when the replica
+    /// requests a confirmation, and ends at this call. Network delays and the clocks of other nodes do not affect the
+    /// bound. However, the clock of a paused virtual machine may stop. The staleness can then exceed the bound by the
+    /// length of the pause.
     ///
     /// # Errors
     /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
@@ -234,9 +236,9 @@ impl GroupHandle {
     /// Reads the committed entries in `range` from this node's log. Only entries that this node has applied are
     /// returned.
     ///
-    /// The size of the result is limited to about `bytes_max` bytes or 1 MiB, whichever is smaller. An entry that
-    /// exceeds this limit is returned by itself. To read more, call again and start after the last returned entry. The
-    /// result is empty if no entry in the range has been applied yet.
+    /// The size of the result is limited to about `bytes_max` bytes or 1 MiB, whichever is smaller. As an exception, a
+    /// single entry that exceeds this limit is returned on its own. To read more, call again and start after the last
+    /// returned entry. The result is empty if no entry in the range has been applied yet.
     pub fn entries(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Entries {
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
@@ -266,14 +268,15 @@ impl GroupHandle {
 
     /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
     ///
-    /// You can follow any member, because all members have the same entries at the same indexes. A reader does not
-    /// delay log compaction. If it falls behind the retained log, it gets [`EntriesError::Compacted`]. It must then
+    /// You can call this on any member, because all members have the same entries at the same indexes. A reader does
+    /// not delay log compaction. If it falls behind the retained log, it gets [`EntriesError::Compacted`]. It must then
     /// resynchronise from a snapshot or from a query of the state machine.
     ///
     /// Restoring a group from a backup starts a new log, so positions from before the restore become invalid. A reader
-    /// that read entries before the restore fails with [`EntriesError::Compacted`]. A new reader gets the same error if
-    /// `first` is beyond the next entry to be committed. Once the new log has grown past an old position, however, that
-    /// position looks valid. You must therefore **discard stored positions when you restore a group**.
+    /// that was already returning entries before the restore fails with [`EntriesError::Compacted`]. A new reader gets
+    /// the same error if `first` is beyond the next entry to be committed. However, once the new log has grown past an
+    /// old position, Raftyard cannot detect that the position is invalid. You must therefore **discard stored positions
+    /// when you restore a group**.
     ///
     /// # Examples
     ///
@@ -300,14 +303,15 @@ impl GroupHandle {
 
     /// Transfers leadership to the voter on node `to`. The result resolves when the transfer has completed or failed.
     ///
-    /// During the transfer, proposals wait for the target to catch up and take over. The waiting proposals then fail
-    /// with an error that names the new leader. If the target does not take over within an election timeout, the old
-    /// leader continues. The transfer also fails if the target is waiting for a snapshot, or if its state machine lags
-    /// and does not catch up within `election_timeout_max`.
+    /// During the transfer, new proposals wait while the target catches up and takes over. If the transfer succeeds,
+    /// those proposals fail with an error that names the new leader. If the target does not take over within an
+    /// election timeout, the transfer fails and the current leader keeps leading. The transfer also fails if the target
+    /// is waiting for a snapshot, or if the target's state machine does not catch up within `election_timeout_max`.
     ///
-    /// The transfer is temporary. If another node is the preferred leader, leadership later returns to that node,
-    /// unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second) is 0. Use
-    /// [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) to change the preferred leader permanently.
+    /// The transfer does not change the preferred leader. If another node is the preferred leader, leadership later
+    /// returns to that node, unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second)
+    /// is 0. Use [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) to change the preferred leader
+    /// permanently.
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
         let mail = |reply| Mail::TransferLeadership { group: self.group, to, reply };
         ask(self.cores.mailbox_of(self.group), mail)
@@ -316,10 +320,10 @@ impl GroupHandle {
     /// Changes the group's membership atomically: either all `changes` take effect or none does. Call this on the
     /// leader.
     ///
-    /// If more than one voter changes, the group passes through a joint configuration (Raft paper, section 6). The
-    /// result resolves when the whole change is complete. Each new member's node must create its replica with
-    /// [`Node::join_group`](crate::Node::join_group), before or after this call. Every state machine receives `context`
-    /// in [`StateMachine::apply_membership`](crate::StateMachine::apply_membership).
+    /// If the change affects more than one voter, the group passes through a joint configuration (Raft paper,
+    /// section 6). The result resolves when the whole change is complete. Each new member's node must create its
+    /// replica with [`Node::join_group`](crate::Node::join_group), before or after this call. Every state machine
+    /// receives `context` in [`StateMachine::apply_membership`](crate::StateMachine::apply_membership).
     ///
     /// A new voter with an empty log can delay commits. Prefer [`MemberChange::AddVoterWhenCaughtUp`], or add a learner
     /// and promote it after it has caught up.
@@ -374,9 +378,9 @@ impl GroupHandle {
 
     /// Recovers a group that has **permanently lost its majority**. This can lose acknowledged commands.
     ///
-    /// The call makes this node's replica the only voter and makes `learners` the learners, without the agreement of
-    /// any other member. The change is recorded in the group's log, and the node logs a warning. Any acknowledged
-    /// command that this replica does not have is lost.
+    /// The call replaces the membership without the agreement of any other member. This node's replica becomes the only
+    /// voter, and the members in `learners` become learners. All other replicas are excluded. The change is recorded in
+    /// the group's log, and the node logs a warning. Any acknowledged command that this replica does not have is lost.
     ///
     /// If an excluded replica ever starts again, two independent copies of the group can exist (split brain). Follow
     /// these steps:
@@ -384,8 +388,8 @@ impl GroupHandle {
     /// 1. Permanently stop the replicas that you are going to exclude.
     /// 2. Choose the surviving replica with the most up-to-date log ([`GroupHandle::last_position`]). Compare the terms
     ///    first, and then the indexes.
-    /// 3. Force the membership on that replica only. If it is a witness, include a member that is not a witness in
-    ///    `learners`, and promote that member afterwards.
+    /// 3. Force the membership on that replica only. If that replica is a witness, `learners` must include a member
+    ///    with a state machine. Promote that member afterwards.
     /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
         let mail = |reply| Mail::ForceMembership { group: self.group, learners, reply };
@@ -407,23 +411,24 @@ impl GroupHandle {
     /// Restarts this node's replica after its state machine has panicked or returned an error
     /// ([`GroupStatus::failure`]).
     ///
-    /// The old state machine is dropped and a new state machine is opened. It replays missing commands from the local
-    /// log, and then receives newer commands from the leader. The result resolves when the replica is open. Requests
-    /// that were pending at the failure have already failed, and are not retried.
+    /// The old state machine is dropped and a new state machine is opened. The replica replays the commands that the
+    /// new state machine lacks from the local log, and then receives newer commands from the leader. The result
+    /// resolves when the replica is open. Requests that were pending at the failure have already failed, and are not
+    /// retried.
     ///
     /// If the state machine's storage has lost commands that were already compacted from the local log, **the restart
     /// discards the local log**. The other members then re-replicate the whole state. If you still have the state
     /// machine's correct files, restore them before you call this.
     ///
-    /// Before a voter discards its log, it waits for evidence that the other members can have a leader without it. It
-    /// waits for up to six times `election_timeout_max`. Without such evidence, the voter keeps its log and the call
-    /// fails with [`RestartError::NotOpened`]. The failure in the group's status then lists the remedies.
+    /// Before a voter discards its log, it waits for evidence that the other members can elect or keep a leader without
+    /// its vote. The voter waits for up to six times `election_timeout_max`. Without such evidence, the voter keeps its
+    /// log and the call fails with [`RestartError::NotOpened`]. `GroupStatus::failure` then explains how to recover.
     pub fn restart(&self) -> Restart {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
     }
 
     /// Reports which core hosts the group on this node. If this node's replica was removed, reports the other nodes
-    /// that had replicas at that time.
+    /// that hosted the group at the time of the removal.
     ///
     /// After [`Unavailable::NoSuchGroup`], use this to find the next node to try.
     pub fn locate(&self) -> Locate {
@@ -432,7 +437,7 @@ impl GroupHandle {
 
     /// Reports how far the group's replicas have applied its log, and whether their state machines keep up.
     ///
-    /// Any replica reports its own progress. The leader also asks the other members, and waits up to
+    /// Every replica reports its own progress. The leader also asks the other members, and waits up to
     /// `election_timeout_min` for their replies. The call does not wait for any state machine.
     ///
     /// # Errors

@@ -16,13 +16,13 @@ const HEAD_BYTES: usize = 32;
 const DONE: u8 = 0;
 const EXPIRED: u8 = 1;
 
-/// The client's side of a session, which makes it safe to propose a command again after an unknown outcome.
+/// The client's side of a session. A session makes it safe to propose a command again after an unknown outcome.
 ///
 /// A session numbers its commands. The group's state machine keeps a [`Sessions`] table, which recognises a repeated
 /// command. The table then returns the original response instead of applying the command again.
 ///
-/// A session has one command in flight at a time. Before you create the next command, wait for the response to the
-/// previous command, unless you no longer need that response.
+/// A session has one command in flight at a time. Wait for a command's response before you create the next command. You
+/// may skip the wait only if you no longer need that response.
 ///
 /// This type only encodes commands and decodes responses. Most programs should use `SessionClient` in the `raftyard` crate,
 /// which also opens the session, proposes and retries. If you write the retry loop yourself, remember that
@@ -30,8 +30,8 @@ const EXPIRED: u8 = 1;
 /// [`Unknown`](crate::mail::ProposeError::Unknown), the command may have been applied.
 ///
 /// Open a new session after the group is recreated from a file (`Node::import_group`) or its membership is forced
-/// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost part of its log, and
-/// may then give the same session id to another client.
+/// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost the log entry that
+/// opened the session, so it could give the same session id to another client.
 ///
 /// # Examples
 ///
@@ -66,8 +66,9 @@ pub struct Session {
 /// The reason why a session's command has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// The state machine has evicted this session to make space for newer sessions, or has already applied a later command of
-    /// this session. This attempt did not apply the command, but an earlier attempt may have. Open a new session.
+    /// The state machine has either evicted this session to make space for newer sessions, or already applied a later
+    /// command from this session. This attempt did not apply the command, but an earlier attempt may have. Open a new
+    /// session.
     #[error("the session has expired, so the state machine no longer has its last response; open a new session")]
     Expired,
     /// The response did not come from [`Sessions::apply`]. The state machine keeps no session table, or did not pass the
@@ -79,8 +80,8 @@ pub enum SessionError {
 impl Session {
     /// Returns the command that opens a session. Propose it, and pass the response to [`opened`](Session::opened).
     ///
-    /// If the outcome is unknown, propose the command again. An unused session only occupies a slot in the table until it is
-    /// evicted.
+    /// If the outcome is unknown, propose the command again. A retry may open a second session. The unused session only
+    /// occupies a slot in the table until it is evicted.
     #[must_use]
     pub fn open() -> Bytes {
         head(0, 0).into()
@@ -138,9 +139,9 @@ fn head(id: u64, number: u64) -> Vec<u8> {
 ///   transaction as the effects of the commands. It loads the table with [`from_rows`](Sessions::from_rows).
 ///
 /// The data that you pass to `export_state` may include the table. A group that imports this data starts a new log.
-/// Clients cannot use their old sessions in that group, and must open new sessions. In such a group, use sessions only
-/// when every member runs version 0.1.2 or later. Earlier versions skip the commands of the new sessions, so their
-/// replicas would diverge.
+/// Clients cannot use their old sessions in that group, and must open new sessions. In an imported group, use sessions
+/// only when every member runs version 0.1.2 or later. Replicas that run an earlier version would skip the commands of
+/// the new sessions, and would therefore diverge.
 #[derive(Clone, Debug)]
 pub struct Sessions {
     max: usize,
@@ -197,7 +198,7 @@ impl Sessions {
         Sessions { max: max.max(1), all: BTreeMap::new(), by_use: BTreeMap::new(), changed: BTreeMap::new() }
     }
 
-    /// Passes a command to the `apply` closure, unless the command is a duplicate within its session. Returns the
+    /// Passes a command to the `apply` closure, unless it repeats an earlier command of its session. Returns the
     /// response to pass to [`Responses::push`](crate::group::Responses::push).
     ///
     /// `apply` receives the client's data without the session header. A command that belongs to no session is always passed

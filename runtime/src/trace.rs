@@ -9,7 +9,7 @@ use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-/// A queue of timestamps. Clones share the queue, so all nodes in a process can use one trace.
+/// A queue of timestamps. Clones share one event queue, so all nodes in a process can use one trace.
 #[derive(Clone, Debug)]
 pub struct Trace {
     events: Arc<ArrayQueue<TraceEvent>>,
@@ -41,7 +41,7 @@ pub enum TracePoint {
     TurnEnded,
     /// A follower has decoded a message with the entry.
     Received,
-    /// The core has learned that its local write of the entry is durable.
+    /// The core has learned that the entry is durable on its own disk.
     Durable,
     /// The leader has decoded this follower's acknowledgement of the entry. This stage is reported only if the entry
     /// was not committed yet.

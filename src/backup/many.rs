@@ -17,7 +17,7 @@ pub enum BackupGroupsError {
     /// No group was attempted, for example because the directory is not accessible.
     #[error(transparent)]
     NotBegun(#[from] BackupError),
-    /// These groups failed. All other groups succeeded.
+    /// These groups failed. The operation succeeded for all other groups.
     #[error("{} of the groups failed{}", .0.len(), first(.0))]
     Failed(Vec<(GroupId, BackupError)>),
 }
@@ -30,8 +30,9 @@ impl Node {
     /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it does not exist.
     ///
     /// Group 7 is written to `group-7.state`. The groups are exported one after another, so each file is consistent,
-    /// but the files are not from the same point in time. Existing files of other groups are left in place. Several
-    /// nodes can therefore export to the same directory, each writing the groups that it leads.
+    /// but the files are not from the same point in time. If the directory already contains files for other groups,
+    /// those files are left in place. Several nodes can therefore export to the same directory, each writing the groups
+    /// that it leads.
     ///
     /// # Errors
     /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.

@@ -70,14 +70,14 @@ impl Unheard for SnapshotError {
 impl GroupHandle {
     /// Writes a snapshot of this node's replica to a file, and returns the position of the last entry that it includes.
     ///
-    /// The group keeps serving requests, and may move between cores. Any replica except a witness can be exported. A
-    /// follower's export includes the entries that the follower has applied. A leader's export includes every write
-    /// that was acknowledged before the call, provided that the replica remains the leader throughout the call. This
-    /// holds even for a newly elected leader.
+    /// During the export, the group keeps serving requests and may move between cores. Any replica except a witness can
+    /// be exported. A follower's export includes the entries that the follower has applied. A leader's export includes
+    /// every write that was acknowledged before the call, even if the leader was only just elected. This guarantee
+    /// requires that the replica remains the leader throughout the call.
     ///
     /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
-    /// during the export, a file that ends in `.part` remains. [`Node::limit_snapshots`] does not
-    /// apply to exports.
+    /// during the export, it leaves behind a temporary file whose name ends in `.part`. [`Node::limit_snapshots`] does
+    /// not apply to exports.
     ///
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
@@ -100,16 +100,16 @@ impl Node {
     /// member, with the same configuration and the same file. The group elects a leader once a majority has imported
     /// the file. The preferred leader in `config` has no advantage in that first election.
     ///
-    /// If the import is interrupted, call it again. [`SnapshotError::HasState`] then means that the group has already
-    /// advanced past the imported state. If a member loses its disk after the import, do not import the file on it
-    /// again. The other members re-replicate the group to that member.
+    /// If the import is interrupted, call it again. [`SnapshotError::HasState`] from the repeated call means that the
+    /// group has already advanced past the imported state. If a member loses its disk after the import, do not import
+    /// the file on it again. The other members send it the group's current state instead.
     ///
     /// The new group gets an identity, which is derived from its members and the file's checksum. A replica has a
     /// different identity if it was imported from another file, or is left over from an earlier group with this id.
     /// Such a replica never exchanges data with the other members. Raftyard stops that replica and reports the cause in
-    /// its status. [`import_group_checked`](Node::import_group_checked) rejects a wrong file before anything is
-    /// created. If this node already has a replica with a different identity, the import fails with
-    /// [`SnapshotError::HasState`].
+    /// its status. [`import_group_checked`](Node::import_group_checked) avoids importing the wrong file, because it
+    /// checks the file before it creates the replica. If this node already has a replica with a different identity, the
+    /// import fails with [`SnapshotError::HasState`].
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
         self.begin_import(config, path.into(), None)
     }

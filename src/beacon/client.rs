@@ -172,7 +172,8 @@ impl Client {
         report(status.map_err(|failure| self.error(&failure))?).ok_or_else(|| self.refused(IMPOSSIBLE))
     }
 
-    /// Publishes a configuration. If this member is not the leader, the client sends the request to the leader.
+    /// Publishes a configuration. If the client's member is not the leader, the client forwards the request to the
+    /// leader.
     ///
     /// # Errors
     /// After [`ClientError::Unknown`], the configuration may or may not have been published. After any other error, it
@@ -272,8 +273,9 @@ impl Client {
         self.wait_for_newer(seen, false)
     }
 
-    /// Waits for the next configuration after `seen`. If the member no longer has that configuration, returns the
-    /// oldest later configuration that it does have. If `seen` is the default stamp, returns the current configuration.
+    /// Waits for the next configuration after `seen`. The member keeps only its recent configurations. If it does not
+    /// have the next one, this method skips ahead to the first one that the member does have. If `seen` is the default
+    /// stamp, returns the current configuration.
     ///
     /// Returns `None` if no newer configuration arrived before the request expired. Call the method again to keep
     /// waiting.

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The settings of one beacon member. [`BeaconConfig::new`] takes the id and address and provides the defaults.
+/// The settings of one beacon member. [`BeaconConfig::new`] takes the member's id and address, and uses defaults for
+/// the other settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeaconConfig {
     /// This member's id.
@@ -20,14 +21,14 @@ pub struct BeaconConfig {
     pub members: BTreeMap<MemberId, Address>,
     /// The address to listen on. Default: the result of [`Address::listen`] for `address`.
     ///
-    /// With `None`, the beacon opens no port. You must then add its [services](super::Beacon::services) to your own
-    /// gRPC server at `address`.
+    /// If this is `None`, the beacon does not listen on a port. You must then add its
+    /// [services](super::Beacon::services) to your own gRPC server at `address`.
     pub listen: Option<SocketAddr>,
     /// The directory that stores the member's votes and the current configuration. It must be on persistent storage and
     /// must never be lost. It is created if it does not exist. Default: `raftyard-beacon-ID`.
     pub data_dir: PathBuf,
-    /// The gRPC service name that this member uses to call the other members. Every beacon accepts calls under both
-    /// service names, regardless of this setting. Default: [`ServiceName::Raft`].
+    /// The gRPC service name that this member uses to call the other members. A member always accepts calls under both
+    /// `raft.Raft` and `rafts.Raft`, regardless of this setting. Default: [`ServiceName::Raft`].
     pub service: ServiceName,
     /// The files for mutual TLS. If set, traffic is encrypted and every caller must present a valid certificate.
     /// Default: `None`, which means plaintext, as in the Go package `aberic/raft`.
@@ -39,14 +40,14 @@ pub struct BeaconConfig {
     /// The maximum time without contact from a leader before a member starts an election. Must be greater than
     /// `election_timeout_min`. Default: 3 s.
     pub election_timeout_max: Duration,
-    /// How long a publication waits for a majority before it fails with
+    /// How long a request to publish a configuration waits for a majority before it fails with
     /// [`PublishError::Unknown`](super::PublishError::Unknown). Default: 5 s.
     pub publish_timeout: Duration,
-    /// The maximum size, in bytes, of a configuration that this member publishes. The member still accepts a larger
-    /// configuration from another leader. Keep configurations small, because every heartbeat carries the whole
-    /// configuration. Default: 1 MiB.
+    /// The maximum size, in bytes, of a configuration that this member publishes. The limit does not apply to
+    /// configurations that this member receives as a follower. Keep configurations small, because every heartbeat
+    /// carries the whole configuration. Default: 1 MiB.
     pub configuration_bytes_max: usize,
-    /// The maximum number of publications that can be queued. Default: 64.
+    /// The maximum number of configurations that can wait in the queue to be published. Default: 64.
     pub publishes_max: usize,
 }
 
@@ -141,8 +142,8 @@ impl BeaconConfig {
     pub const MEMBERS_MAX: usize = 32;
     /// The maximum value of each interval and timeout.
     pub const DURATION_MAX: Duration = Duration::from_secs(60 * 60);
-    /// The maximum value of `configuration_bytes_max`. It keeps messages below 4 MiB, the default limit of other gRPC
-    /// implementations.
+    /// The maximum value of `configuration_bytes_max`. This limit keeps messages below 4 MiB, which is the default
+    /// maximum message size in other gRPC implementations.
     pub const CONFIGURATION_BYTES_MAX: usize = (4 << 20) - (64 << 10);
     /// The maximum value of `publishes_max`.
     pub const PUBLISHES_MAX: usize = 1024;

@@ -103,9 +103,9 @@ type Result<T> = std::result::Result<T, EnvironmentError>;
 
 /// Normalizes the value of the environment variable `name`. Returns `None` if the variable should be treated as unset.
 ///
-/// An empty variable is treated as unset. So are the `*_PORT` variables that Kubernetes generates for a Service, which
-/// have values such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because tools such as
-/// `docker run --env-file` pass them through.
+/// An empty variable is treated as unset. The `*_PORT` variables that Kubernetes generates for a Service are also
+/// treated as unset. They have values such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because
+/// tools such as `docker run --env-file` do not remove them.
 ///
 /// # Errors
 /// Fails if the value is not valid UTF-8. The error contains the original value.

@@ -96,7 +96,7 @@ pub struct BeaconLost {
 }
 
 impl Beacon {
-    /// Starts a member with settings from environment variables. docs/beacon.md lists the variables.
+    /// Starts a member with settings from the environment variables that `docs/beacon.md` lists.
     ///
     /// # Errors
     /// Fails if a variable is missing or invalid, or for the same reasons as [`start`](Beacon::start).
@@ -173,7 +173,8 @@ impl Beacon {
         self.mailbox.status.borrow().role
     }
 
-    /// Returns the leader's address, or `None` if no leader is currently known. The leader returns its own address.
+    /// Returns the leader's address, or `None` if no leader is currently known. If this member is the leader, the
+    /// result is its own address.
     #[must_use]
     pub fn leader_url(&self) -> Option<String> {
         self.mailbox.status.borrow().leader_url.clone()

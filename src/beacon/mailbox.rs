@@ -53,8 +53,9 @@ pub enum PublishError {
         /// The leader's address, if known.
         leader_url: Option<String>,
     },
-    /// The configuration is empty. The protocol uses empty bytes to mean "no configuration". Members that run the Go
-    /// package `aberic/raft` would therefore discard their current configuration.
+    /// The configuration is empty, which is not allowed. In the protocol, empty bytes mean "no configuration". If
+    /// members that run the Go package `aberic/raft` received empty bytes, they would discard their current
+    /// configuration.
     #[error("the configuration is empty: publish {{}} to clear the configuration")]
     Empty,
     /// The configuration is larger than `configuration_bytes_max`.

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The id of a member: the value of `BROKER_ID`, or the ordinal of a Kubernetes pod. It is a string, as in the
-/// protocol.
+/// The id of a member: the value of the `BROKER_ID` environment variable, or the ordinal of a Kubernetes pod. The id is
+/// a string, because the beacon's protocol uses string ids.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(Arc<str>);
 
@@ -110,10 +110,11 @@ impl Address {
         self.port
     }
 
-    /// Returns the socket address to bind in order to be reachable at this address.
+    /// Returns the socket address that a server must bind so that others can reach it at this address.
     ///
     /// For a loopback host, the result is a loopback address. For any other host, the result is the wildcard address.
-    /// Binding to the host itself could fail, because it may be a DNS name or may not belong to a local interface.
+    /// Binding directly to the host could fail, because the host may be a DNS name or may not belong to a local
+    /// interface.
     #[must_use]
     pub fn listen(&self) -> SocketAddr {
         let host = self.host.trim_matches(['[', ']']);

@@ -26,7 +26,7 @@
 //! # }
 //! ```
 //!
-//! A beacon is wire-compatible with the Go package `aberic/raft`, and docs/beacon.md lists the differences.
+//! A beacon is wire-compatible with the Go package `aberic/raft`. `docs/beacon.md` lists how their behaviour differs.
 //!
 //! A beacon is independent of the Raft groups that a [`Node`](crate::Node) hosts, and it runs on a separate thread. The
 //! only link between the two is [`Directory`], which lets nodes discover each other's addresses through a beacon.

@@ -31,8 +31,8 @@ pub(crate) struct BenchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
-    /// Show earlier runs side by side. Each run is compared with the first run, unless the two measured different disk
-    /// or network latency (the hardware baseline).
+    /// Show earlier runs side by side. Each run is compared with the first run. The comparison is skipped if their
+    /// hardware baselines (disk and network latency) differ too much.
     Report(ReportArgs),
 }
 
@@ -104,8 +104,8 @@ pub(crate) struct BenchArgs {
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
-    /// Find the highest sustainable open-loop rate (the knee), then measure at half that rate. Tries the listed rates,
-    /// or searches automatically if none are listed
+    /// Find the highest sustainable open-loop rate (the knee), then measure at half that rate. If you list rates, only
+    /// those are tried. Otherwise the search is automatic
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
@@ -129,8 +129,7 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "warmup_s", with = "seconds")]
     pub(super) warmup: Duration,
 
-    /// Skip the pause halfway through the run, during which the benchmark measures raw disk and network latency (the
-    /// hardware baseline)
+    /// Do not pause halfway through the run to measure the hardware baseline (raw disk and network latency)
     #[arg(long)]
     pub(super) no_pause: bool,
 
@@ -147,7 +146,8 @@ pub(crate) struct BenchArgs {
     #[cfg_attr(not(feature = "serve"), arg(skip))]
     pub(super) tls: bool,
 
-    /// Benchmark running `raftyard serve` nodes instead. One address is enough to discover all nodes
+    /// Benchmark existing `raftyard serve` nodes instead of an in-process cluster. One address is enough to discover
+    /// all nodes
     #[arg(long, value_name = "HOST:PORT,..", value_delimiter = ',',
           conflicts_with_all = ["nodes", "cores_per_node", "groups", "durability", "read_mode", "stages"])]
     pub(super) target: Vec<String>,
@@ -242,7 +242,7 @@ pub(crate) enum DurabilityArg {
     Sync,
     /// Writes are not fsynced, so a power failure loses acknowledged operations
     None,
-    /// Running nodes do not report their durability setting
+    /// Unknown, because the nodes of a --target cluster do not report their durability setting
     #[value(skip)]
     #[default]
     Unknown,

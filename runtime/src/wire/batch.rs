@@ -237,7 +237,7 @@ impl Batch<'_> {
         self.identities.split_off_first();
         if let ArchivedWireBody::Append { previous_index, entries: count, .. } = &message.body {
             let Some((mine, rest)) = self.unclaimed.split_at_checked(count.to_native() as usize) else {
-                return Err(FrameError::Body("an append announces more entries than the batch has"));
+                return Err(FrameError::Body("an append message declares more entries than its batch contains"));
             };
             self.unclaimed = rest;
             self.payload = read_entries(self.entries, mine, previous_index.to_native(), self.payload)?;

@@ -76,7 +76,7 @@ pub struct Frame<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The bytes are not from a Raftyard peer.
-    #[error("the bytes don't start with a frame's magic number: not a Raftyard peer")]
+    #[error("the other end is not a Raftyard peer: its data does not start with a frame's magic number")]
     Magic,
     /// The bytes are a TLS record.
     #[error("the other end speaks TLS, and this end doesn't: configure certificates on this node and enable TLS")]

@@ -90,10 +90,10 @@ pub enum Refusal {
     #[error("the accepting node belongs to cluster {0}: check `cluster` and the peer addresses on both nodes")]
     Cluster(u64),
     /// The dialling core intended to reach a different node. The value is the accepting node's id.
-    #[error("the accepting node is node {0}: a peer address is wrong")]
+    #[error("the connection reached node {0} instead of the intended node: a peer address is wrong")]
     Node(NodeId),
     /// The dialling core intended to reach a different core. The value is the accepting core's number.
-    #[error("the accepting core is core {0}: a peer address is wrong")]
+    #[error("the connection reached core {0} instead of the intended core: a peer address is wrong")]
     Core(u16),
     /// The dialling node is not among the peers of the accepting node.
     #[error("the connecting node is not among the peers of the accepting node: add it to that node's peers")]

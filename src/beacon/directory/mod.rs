@@ -65,9 +65,10 @@ impl Directory {
     /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was started with.
     ///
     /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can therefore
-    /// also hold your own content. If that content is a YAML block mapping, the line is a top-level key such as `raftyard-1`.
-    /// Otherwise, the line starts with `#`. Your content must use a text format that tolerates such lines, such as YAML. If the
-    /// beacon stops, the directory keeps the addresses that it has already discovered.
+    /// also hold your own content. If your content is a YAML block mapping, the node's line is a top-level key such as
+    /// `raftyard-1`. Otherwise, the line starts with `#`. Your content must therefore be text in a format that
+    /// tolerates these extra lines, as YAML does. If the beacon stops, this `Directory` keeps the addresses that it has
+    /// already discovered.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
@@ -93,7 +94,8 @@ impl Directory {
     }
 
     /// Sets the addresses of additional nodes, such as nodes that were added to a running cluster. Each call replaces
-    /// the addresses from the previous call. An address from the fixed list or from the beacon takes precedence.
+    /// the addresses from the previous call. If the fixed list or the beacon also has an address for a node, that
+    /// address takes precedence.
     pub fn set_others(&self, places: BTreeMap<NodeId, Place>) {
         let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, entry| !entry.is_other || places.get(node) == Some(&entry.place));

@@ -46,8 +46,8 @@ pub enum StoreError {
     },
     /// The state file is corrupt.
     #[error(
-        "{}: {damage}. The file held this member's vote, so it cannot be recreated safely. Remove the member, then \
-         add a member with a new id and an empty data directory. The most recent configurations are in {}",
+        "{}: {damage}. The file cannot be recreated safely, because it held this member's vote. Remove the member, \
+         then add a member with a new id and an empty data directory. The most recent configurations are in {}",
         path.display(), path.with_file_name(OLDER).display()
     )]
     Damaged {

@@ -34,7 +34,7 @@ pub(crate) struct BeaconArgs {
 
 #[derive(Debug, Subcommand)]
 enum BeaconCommand {
-    /// Show a running member's role, its leader, and the term and version of its configuration.
+    /// Show a running member's role, the current leader, and the term and version of the member's configuration.
     Status(At),
     /// Publish a file as the new configuration. The request is sent to the leader automatically.
     Publish {

@@ -29,8 +29,8 @@ pub(super) struct WatchArgs {
     /// Addresses of one or more members. If a member does not reply, the next one is tried.
     #[arg(long = "url", value_name = "HOST:PORT", value_delimiter = ',', default_value = "127.0.0.1:19877")]
     urls: Vec<String>,
-    /// Run this command for each configuration instead of printing it. The command gets the configuration on standard
-    /// input. Only one instance of the command runs at a time.
+    /// Run this command for each configuration, instead of printing the configuration. The command gets the
+    /// configuration on standard input. Only one instance of the command runs at a time.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }

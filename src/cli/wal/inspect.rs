@@ -53,17 +53,21 @@ pub(super) fn describe(found: &Found) -> String {
     let mut text = found.root.display().to_string();
     if let Some(manifest) = &found.manifest {
         let (node, cluster, store) = (manifest.node, manifest.cluster, manifest.store);
-        let _ = write!(text, ": node {node} of cluster {cluster}, store {store}, logs: {}", manifest.wals.len());
+        let _ = write!(
+            text,
+            ": node {node} of cluster {cluster}, data directory id {store}, number of logs: {}",
+            manifest.wals.len()
+        );
         if manifest.forgetful {
             text.push_str(
                 "\nforgetful: a write-ahead log lost batches of records, and the affected groups are unknown. This \
-                 node can therefore join existing groups but cannot create groups",
+                 node may have lost whole replicas, so it can join existing groups but cannot create groups",
             );
         }
         if manifest.unsettled {
             text.push_str(
-                "\nunsettled: a change of the number of cores was interrupted or is in progress; the next startup \
-                 completes it",
+                "\nunsettled: the number of cores is being changed, or such a change was interrupted; the next \
+                 startup completes an interrupted change",
             );
         }
     }

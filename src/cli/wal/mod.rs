@@ -20,11 +20,12 @@ use target::TargetError;
 pub(crate) enum Wal {
     /// Summarize each log: its segments, last batch, checkpoints and groups.
     Inspect(inspect::InspectArgs),
-    /// Read each log completely, and report any corruption and the affected groups. Exit code 0: intact; 4: corrupt.
+    /// Read each log completely, and report any corruption and the affected groups. Exits with 0 if the logs are
+    /// intact, or 4 if any is corrupt.
     Verify(verify::VerifyArgs),
     /// Print batches and records in order, one per line.
     Dump(dump::DumpArgs),
-    /// Measure durable-write latency on a directory's disk in every write mode, and recommend settings.
+    /// Measure how long durable writes take on a directory's disk in each write mode, and recommend settings.
     Probe(probe::ProbeArgs),
 }
 

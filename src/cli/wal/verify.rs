@@ -82,7 +82,7 @@ fn log_text(log: &Verification) -> String {
     let verdict = if log.findings.is_empty() { "intact" } else { "CORRUPT" };
     let mut text = format!(
         "wal-{}: {verdict}. Read: {} segments, {} batches, {} records, {} bytes; {} entries and {} snapshot chunks \
-         of {} groups. Last batch {}, durable up to {}.\n",
+         of {} groups. Last batch {}, durable up to batch {}.\n",
         log.wal.0,
         thousands(log.segments as u64),
         thousands(log.batches),
@@ -115,8 +115,8 @@ fn finding_text(finding: &Finding) -> String {
         let (lost, limited) = (groups(&finding.lost), groups(&finding.limited));
         let _ = write!(
             text,
-            "; groups that lost entries: {lost}; groups that the next startup will restrict because of the data loss: \
-             {limited}"
+            "; groups that lost entries: {lost}; groups in which this node's voting will be restricted after the next \
+             startup: {limited}"
         );
     }
     text + "\n"

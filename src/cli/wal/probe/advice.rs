@@ -129,8 +129,9 @@ impl fmt::Display for Advice {
         if let [Some(quiet), Some(busy)] = self.polled_by_asleep {
             writeln!(
                 f,
-                "  Polling for completions takes {quiet:.2} x as long as sleeping ({busy:.2} x with busy CPUs) and \
-                 uses a whole CPU.\n  A node always sleeps while it waits for completions; this is not configurable."
+                "  With polling for completions instead of sleeping, a write takes {quiet:.2} x as long ({busy:.2} x \
+                 with busy CPUs). Polling uses a whole CPU.\n  A node always sleeps while it waits for completions; \
+                 this is not configurable."
             )?;
         }
         match self.registered_by_not {
