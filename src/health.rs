@@ -20,9 +20,9 @@ pub struct Health {
     pub groups: GroupCounts,
     /// Up to [`UnhealthyGroup::NAMED_MAX`] groups that need attention, with the most severe problem first.
     pub unhealthy: Vec<UnhealthyGroup>,
-    /// The other nodes, ordered by id. A node counts as connected if any local core is connected to it.
+    /// The other nodes, ordered by id. A peer counts as connected if any of this node's cores is connected to it.
     pub peers: Vec<PeerHealth>,
-    /// The apply progress of the state machines on all cores.
+    /// How well the state machines on all cores keep up with the committed entries.
     pub apply: ApplyHealth,
     /// The health of each core, ordered by core number.
     pub cores: Vec<CoreHealth>,

@@ -4,8 +4,8 @@
 //! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
 //!   sockets, and each group lives on one core.
 //! - A [`GroupHandle`] proposes commands and reads state, from any thread or async executor.
-//! - Your [`StateMachine`] applies a group's commands on every replica, after they are durable on a majority. If it
-//!   blocks on I/O, implement [`Engine`] instead.
+//! - Your [`StateMachine`] applies a group's commands on every replica, after they are durable on a majority. If your
+//!   state machine blocks on I/O, implement [`Engine`] instead.
 //! - A [`SessionClient`] retries commands safely after a leader change or a timeout.
 //! - A [`TestCluster`](testing::TestCluster) runs a cluster in memory for your tests.
 //!

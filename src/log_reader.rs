@@ -29,7 +29,8 @@ impl CommittedEntries {
         CommittedEntries { group, next: first, read: VecDeque::new(), request: None, pin: HistoryPin::default() }
     }
 
-    /// Returns the index of the next entry. Store it to resume from this position after a restart, on any node.
+    /// Returns the index of the next entry. If you store this index, you can resume from it after a restart, on this
+    /// node or another.
     #[must_use]
     pub fn position(&self) -> LogIndex {
         self.next

@@ -69,14 +69,14 @@ impl Node {
     /// The node first checks the configuration, the host and the data directory. It then recovers its groups from the
     /// directory, and calls `machines` to open the state machine of each group.
     ///
-    /// A single group can fail during startup. This happens if its state machine cannot be opened, or has lost commands
-    /// that are no longer in the log. The other groups keep running. See
+    /// The node starts even if an individual group fails. A group fails if its state machine cannot be opened, or if
+    /// the state machine has lost commands that the log can no longer replay. The other groups keep running. See
     /// [`GroupStatus::failure`](crate::GroupStatus::failure) and [`GroupHandle::restart`].
     ///
     /// # Errors
-    /// Returns an error if the node could not start. The failed attempt has not damaged the node's data, and no part of
-    /// the node is running. The exception is an engine that exceeds [`NodeOptions::engine_open_timeout`]: its call
-    /// continues in the background, and the data directory stays locked until the call returns.
+    /// Returns an error if the node could not start. A failed attempt does not damage the node's data, and it normally
+    /// leaves nothing running. However, if an engine takes longer than [`NodeOptions::engine_open_timeout`] to open, it
+    /// continues to open in the background. The data directory stays locked until that call returns.
     ///
     /// # Examples
     ///
@@ -96,13 +96,13 @@ impl Node {
     /// Starts a node like [`open`](Node::open), but asks `resolver` for a peer's address on every connection attempt.
     /// This lets you add nodes to a running cluster.
     ///
-    /// The node connects to the nodes in [`NodeConfig::peers`] at startup, but ignores the addresses in that map. Any
-    /// other node that the resolver knows may connect to this node. This node connects to such a node as soon as the
-    /// two share a group.
+    /// At startup, this node connects to the nodes in [`NodeConfig::peers`]. It uses only the ids from that map, and
+    /// gets the addresses from the resolver. It also accepts connections from any other node that the resolver knows,
+    /// and connects to such a node as soon as the two share a group.
     ///
     /// This node forgets a peer that is unreachable and no longer shares a group with it. That happens after 5 to 10
-    /// times `election_timeout_max`. A node in `peers` is forgotten only if it has responded at least once since
-    /// startup.
+    /// times `election_timeout_max`. As an exception, a node in `peers` is not forgotten until it has responded at
+    /// least once since startup.
     ///
     /// # Errors
     /// Returns the same errors as [`open`](Node::open).
@@ -202,9 +202,9 @@ impl Node {
     /// Creates this node's replica of a group that already exists on other nodes. The result resolves when the creation
     /// is durable.
     ///
-    /// The replica stays idle until you add it with [`GroupHandle::change_membership`] on the group's leader. The
-    /// leader then brings it up to date. `replica` must be higher than every replica id that the group has ever used
-    /// ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
+    /// The replica stays idle until you add it to the membership with [`GroupHandle::change_membership`] on the group's
+    /// leader. The leader then brings it up to date. `replica` must be higher than every replica id that the group has
+    /// ever used ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
         group::join(self.all.mailbox_of(group), Joining { group, replica })
     }
@@ -216,20 +216,21 @@ impl Node {
     /// be used on this node again.
     ///
     /// Remove the replica from the group's membership first. The call fails until this node knows that the membership
-    /// change has committed. A replica that missed the change learns of it from the other members. This takes a few
-    /// election timeouts, counted from the replica's last contact with the leader.
+    /// change has committed. A replica that missed the change learns of it from the other members. That happens a few
+    /// election timeouts after the replica's last contact with the leader.
     ///
     /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
-    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). The replica has then stopped, and the removal
-    /// completes when the engine responds. If the node stops before that, repeat the removal after the restart.
+    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
+    /// the removal completes when the engine responds. If the node stops before that, repeat the removal after the
+    /// restart.
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, false)
     }
 
     /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
     ///
-    /// To the other members, this looks like the loss of this node's disk. Use it when you delete a group on all its
-    /// nodes, or after [`force_membership`](GroupHandle::force_membership) on another node.
+    /// To the other members, this looks like the loss of this node's disk. Use this method when you delete a group on
+    /// all its nodes, or after [`force_membership`](GroupHandle::force_membership) on another node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, true)
     }
@@ -248,21 +249,21 @@ impl Node {
     /// in the same role. Every pending request receives a result. Commands that are proposed during the move may be
     /// applied in a different order than they were proposed.
     ///
-    /// If the replica has an engine, it pauses only after the engine has finished its current calls. If that takes
-    /// longer than [`NodeOptions::engine_stall_timeout`], the move fails with
+    /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
+    /// calls take longer than [`NodeOptions::engine_stall_timeout`], the move fails with
     /// [`MoveError::Restless`](crate::MoveError::Restless).
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
         group::move_to(self.all.mailbox_of(group), group, core)
     }
 
-    /// Returns a handle to a group. This does not check that the group exists on this node. If it does not exist,
-    /// requests through the handle fail.
+    /// Returns a handle to a group. This does not check that the group exists on this node. If the group does not exist
+    /// here, requests through the handle fail.
     #[must_use]
     pub fn group(&self, group: GroupId) -> GroupHandle {
         GroupHandle::new(group, Arc::clone(&self.all))
     }
 
-    /// Returns whether a core has stopped, so that its groups are no longer served on this node. Call
+    /// Returns whether any core has stopped. This node no longer serves the groups of a stopped core. Call
     /// [`shutdown`](Node::shutdown) to get the reason.
     #[must_use]
     pub fn has_ended(&self) -> bool {
@@ -305,9 +306,9 @@ impl Node {
 
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
     ///
-    /// The limit applies separately to sending and to receiving. Imports count as received bytes, but exports are not
-    /// limited. The limit is divided equally among the cores, and each core divides its share equally among its
-    /// transfers.
+    /// The limit applies separately to sending and to receiving. Imported snapshot files count toward the receiving
+    /// limit. Exports are not limited. The limit is divided equally among the cores, and each core divides its share
+    /// equally among its transfers.
     ///
     /// The limit takes effect immediately, including for transfers in progress, and lasts until the node stops. The
     /// default is 100 MiB per second per core.
@@ -320,14 +321,14 @@ impl Node {
     /// stop or remove it.
     ///
     /// This method returns immediately. To follow the progress, watch [`CoreStatus::leads`] in [`load`](Node::load).
-    /// Proposals wait during a transfer, and then fail with an error that names the new leader. Draining stops when you
-    /// pass `false` or restart the node.
+    /// While a group's leadership is being transferred, its proposals wait. They then fail with an error that names the
+    /// new leader. Draining stops when you pass `false` or restart the node.
     ///
     /// A draining node still votes and replicates, and it keeps leading a group that no other member can lead. It
-    /// normally starts no elections. It does start an election if no other member has won within twice
-    /// `election_timeout_max`, or if a candidate is missing entries that this node has.
+    /// normally starts no elections. There are two exceptions: no other member has won an election within twice
+    /// `election_timeout_max`, or a candidate is missing entries that this node has.
     ///
-    /// A core whose disk is full transfers its leaderships automatically.
+    /// Even without this call, a core transfers its leaderships when its disk is full.
     pub fn set_draining(&self, draining: bool) {
         self.notify_cores(|| Mail::Drain { draining });
     }
@@ -335,7 +336,7 @@ impl Node {
     /// Permanently bans a node that was removed from the cluster. **This cannot be undone.**
     ///
     /// This node closes its connections to `node`, never connects to it again, and rejects its connections. It also
-    /// discards what it has recorded about that node's data directory. Groups that still have a member on `node` treat
+    /// discards its record of which data directory belongs to `node`. Groups that still have a member on `node` treat
     /// that member as down.
     ///
     /// The method returns immediately, and the ban becomes durable with each core's next write. A crash before that
@@ -393,8 +394,9 @@ impl Node {
     /// The node rejects new proposals and completes the proposals in flight. A proposal that does not complete in time
     /// fails with `Unknown`.
     ///
-    /// An engine on an apply thread finishes its current call. An engine that runs on a core gets ten seconds to finish.
-    /// If it is still waiting for a future after that, Raftyard cancels the call by unwinding the engine's stack.
+    /// An engine that runs on the thread pool finishes its current call. An engine that runs on a core gets ten seconds
+    /// to finish. If it is still waiting for a future after that, Raftyard cancels the call by unwinding the engine's
+    /// stack.
     ///
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.

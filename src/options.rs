@@ -37,17 +37,17 @@ pub struct NodeOptions {
     /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
     /// unlimited.
     pub snapshot_transfers_max: usize,
-    /// How long work may wait for a group's state machine before the replica counts as
-    /// [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica that keeps up.
-    /// Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls and its own. Choose a
-    /// value above three times the longest call that you consider normal. `None` means 3 seconds, or
-    /// [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
+    /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
+    /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
+    /// state machine keeps up. Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls
+    /// and its own. The value should therefore be more than three times the duration of your slowest normal call.
+    /// `None` means 3 seconds, or [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
     ///
     /// A leader gets extra time for `snapshot` and `on_leader_change` calls, because a new leader would have to repeat
-    /// the same work. If the previous such call was slow, the next call may take up to five times this timeout.
+    /// the same work. After one of these calls has been slow, the next one is allowed up to five times this timeout.
     ///
-    /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. That limit is
-    /// this value or twice [`NodeConfig::proposal_timeout`], whichever is longer.
+    /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. It waits for
+    /// `engine_stall_timeout` or for twice [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
     /// Maximum time that [`Node::open`](crate::Node::open) waits for the [`Engine`](crate::Engine) of one group. If an
     /// engine takes longer, the node does not start, and the error names the group. Default: 10 min.
@@ -85,7 +85,8 @@ impl Default for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Maximum value of `append_bytes_max`. It is half of the frame size that every node accepts.
+    /// Maximum value of `append_bytes_max`. It is half of the largest network frame that all nodes are guaranteed to
+    /// accept.
     pub const APPEND_BYTES_MAX: usize = 8 << 20;
 
     /// Checks that every setting is within its range.

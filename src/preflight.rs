@@ -38,7 +38,8 @@ pub enum PreflightError {
         /// The required number of files.
         needed: u64,
     },
-    /// The process has too few CPUs to pin each core to a separate CPU.
+    /// The process may use fewer CPUs than the node has cores (threads), so the cores cannot be pinned to separate
+    /// CPUs.
     #[error(
         "cores = {cores}: this process may use {cpus} CPUs, which is too few to pin each core; lower cores, or set \
          pin = false"

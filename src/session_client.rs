@@ -23,8 +23,8 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// overload and unknown outcomes. The group's state machine must pass its commands through [`Sessions`](crate::Sessions).
 ///
 /// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse the clients,
-/// because each new client costs one log entry and one slot in the session table. Replace your clients after the group
-/// is recreated from a file or its membership is forced.
+/// because each new client costs one log entry and one slot in the session table. Create new clients after you recreate
+/// the group from a file or call `force_membership` on it.
 ///
 /// Raftyard does not forward proposals. If the client has no handle for the leader's node, it returns an error that
 /// names that node. See [`resume`](SessionClient::resume) for how to continue on that node.
@@ -72,7 +72,7 @@ pub struct SessionClient {
     session: Option<Session>,
 }
 
-/// The reason why a [`SessionClient`] has no response to a command.
+/// The reason why a [`SessionClient`] cannot return the state machine's response to a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionProposeError {
@@ -90,7 +90,7 @@ pub enum SessionProposeError {
     Unknown {
         /// The command, including its session header.
         command: Bytes,
-        /// The leader that the last attempt's error named, if any.
+        /// The leader, if the error of the last attempt named one.
         leader: Option<NodeId>,
         /// The error of the last attempt. It describes only that attempt, and not the outcome of the command.
         last_attempt: ProposeError,
@@ -100,7 +100,8 @@ pub enum SessionProposeError {
     #[error("outcome unknown: the session expired, and the command may have been applied before the session expired")]
     Expired,
     /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not
-    /// support sessions. The state machine has already received at least one command that starts with a session header.
+    /// support sessions. Note that the state machine has already received at least one command with a session header
+    /// that it does not understand.
     #[error("the state machine does not support sessions; it must pass commands to Sessions::apply")]
     NoSession,
 }
@@ -109,8 +110,8 @@ pub enum SessionProposeError {
 /// [`wait`](SessionPropose::wait) on a thread that may block.
 ///
 /// Nothing is sent until you await the result or call `wait`. If you drop the future after polling it, retries stop and
-/// the outcome is unknown. The client remains usable. Once the client's next command in the same session has been
-/// applied, the abandoned command can no longer take effect.
+/// the outcome is unknown. The client remains usable. The abandoned command may still take effect, but only until the
+/// client's next command in the same session has been applied.
 #[must_use = "the command is not proposed until you await this or call `wait`"]
 pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, SessionProposeError>> + Send + 'a>>);
 
@@ -124,7 +125,7 @@ struct Attempts {
 impl SessionClient {
     /// Creates a client that proposes through `replicas`, which must all be handles of the same group.
     ///
-    /// A process that runs one node passes one handle. A process that runs several nodes, such as a test, can pass a handle
+    /// If your process runs one node, pass one handle. If it runs several nodes, as a test does, you can pass a handle
     /// from each node. The client then finds the leader among them.
     ///
     /// # Panics
@@ -140,24 +141,25 @@ impl SessionClient {
     /// Proposes `data` as a new command, and retries until the command is applied or `timeout` has passed since this call.
     ///
     /// The result holds the response that the state machine returned when it applied the command. After a retry, the
-    /// result has the index and term of the last attempt. The command may have taken effect in an earlier attempt, at a
-    /// lower index.
+    /// result has the index and term of the last attempt. However, the command may have taken effect in an earlier
+    /// attempt, at a lower index.
     ///
     /// The call fails before the deadline if retrying cannot help, which is true in each of these cases:
     ///
     /// - The command is too large.
-    /// - None of the client's handles has a running replica.
+    /// - None of the client's handles refers to a running replica.
     /// - Every handle reports the same leader, and the client has no handle for the leader's node.
     pub fn propose(&mut self, timeout: Duration, data: impl Into<Bytes>) -> SessionPropose<'_> {
         SessionPropose(Box::pin(self.propose_until(deadline_after(timeout), data.into())))
     }
 
-    /// Continues to retry a command whose outcome is unknown, like [`propose`](SessionClient::propose).
+    /// Resumes a command whose outcome is unknown, and retries it in the same way as
+    /// [`propose`](SessionClient::propose).
     ///
-    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. It carries its own session,
-    /// so any client of the group can resume it. To continue on another node, send the bytes there with your own RPC
-    /// and call this method on that node. Resume the command before its original client proposes another command.
-    /// Otherwise the result is [`Expired`](SessionProposeError::Expired).
+    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. Its header identifies its
+    /// session, so any client of the group can resume it. To continue on another node, send the bytes there with your
+    /// own RPC and call this method on that node. Resume the command before its original client proposes another
+    /// command. Otherwise the result is [`Expired`](SessionProposeError::Expired).
     ///
     /// This method assumes that an earlier attempt may have succeeded, so it never returns
     /// [`NotProposed`](SessionProposeError::NotProposed).

@@ -29,7 +29,7 @@ pub enum OpenError {
     /// The host or the data directory does not meet the requirements.
     #[error(transparent)]
     Preflight(#[from] PreflightError),
-    /// The data directory cannot be opened for the write-ahead log.
+    /// The write-ahead log cannot open the data directory.
     #[error("data_dir = {}: {error}", path.display())]
     Disk {
         /// The directory.

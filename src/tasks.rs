@@ -16,16 +16,18 @@ impl Node {
     ///
     /// The task runs on [glommio](crate::glommio). It can use glommio's files, sockets and timers, and can spawn
     /// further tasks. A [`GroupHandle`](crate::GroupHandle) works there as on any other thread. Requests to groups on
-    /// the same core bypass the mailbox and use a thread-local queue with the same limits. You can await the task's
-    /// result on any executor. Dropping the result does not cancel the task.
+    /// the same core use a thread-local queue instead of the core's mailbox, which is the queue for requests from other
+    /// threads. Both queues have the same limits. You can await the task's result on any executor. Dropping the result
+    /// does not cancel the task.
     ///
-    /// The core's groups make no progress while the task runs, so the task must never block or compute for long.
+    /// The core's groups make no progress while the task runs, so the task must never block, and must not compute for
+    /// long without yielding.
     ///
     /// # Shutdown and panics in tasks
     /// When the node shuts down, its groups reject new requests. Tasks then have one second to finish before they are
     /// dropped. A panic in a task stops only that task.
     ///
-    /// Tasks that you spawn directly with glommio get neither this shutdown handling nor this panic isolation. A panic
+    /// The grace period and the panic isolation do not apply to tasks that you spawn directly with glommio. A panic
     /// in such a task stops the core. If such a task is detached and outlives the node, it is leaked.
     ///
     /// # Cost

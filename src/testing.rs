@@ -1,8 +1,8 @@
 //! In-memory clusters for testing state machines, engines and code that manages groups.
 //!
 //! The nodes run the same log and protocol code as a real cluster, and return the same results. Only their disks and
-//! network connections are simulated in memory. They therefore start within milliseconds and do not need io_uring or a
-//! particular filesystem. Many tests can run in parallel. See [`TestCluster`] for an example.
+//! network connections are simulated in memory. The nodes therefore start within milliseconds and do not need io_uring
+//! or a particular filesystem. Many tests can run in parallel. See [`TestCluster`] for an example.
 
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, StateMachineFactory};
 use raftyard_runtime::CoreConfig;
@@ -100,7 +100,7 @@ impl TestCluster {
     /// Stops a node as a power failure would. Its disk keeps the data that was fsynced, and pending requests do not
     /// complete. You can then [open](TestCluster::open) the node again.
     ///
-    /// An engine finishes the call that it is executing, and receives no further calls.
+    /// Unlike in a real power failure, an engine finishes the call that it is executing. It receives no further calls.
     ///
     /// # Examples
     ///

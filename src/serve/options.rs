@@ -122,7 +122,7 @@ pub(crate) enum OptionError {
     NoBeaconCertificates,
     #[error("alternate_{0}_file contains a password, but {0} is not set: set {0}_file")]
     OnlyAlternate(&'static str),
-    #[error("admin_password must differ from password, because all applications know the client password")]
+    #[error("admin_password must differ from password; otherwise, every client could run admin operations")]
     SharedPassword,
     #[error("the new settings have no {0}; to turn authentication off, restart the node")]
     PasswordRemoved(&'static str),

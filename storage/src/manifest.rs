@@ -81,7 +81,7 @@ pub enum ManifestError {
         /// The version of the program that wrote the manifest.
         writer: Writer,
     },
-    /// The number of logs is out of range.
+    /// The number of write-ahead logs is out of range.
     #[error("{count} logs: the number must be between 1 and {max}", max = Manifest::WALS_MAX)]
     WalCount {
         /// The rejected number.

@@ -48,7 +48,8 @@ pub enum RedistributeError {
         /// The number of groups in the log.
         groups: usize,
     },
-    /// The disk lacks the space to copy the groups that must move to another log. Nothing was changed.
+    /// Some groups must be copied to another write-ahead log, and the disk lacks the space for the copies. Nothing was
+    /// changed.
     #[error(
         "copying the groups that must move requires {} MiB of disk space, but only {} MiB are free; free some space, \
          or start with the previous number of cores", needed.div_ceil(1 << 20), free >> 20

@@ -228,8 +228,8 @@ impl Starts {
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
             tracing::warn!(
-                "the starts file is corrupt and is ignored; it counts this node's startups, and any peers still have \
-                 their own record of that count"
+                "this node has lost count of its startups because the starts file is corrupt; the node ignores the \
+                 file and continues, and any peers still have their own record of the count"
             );
         }
         Ok(starts.unwrap_or_default())

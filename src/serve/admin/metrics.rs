@@ -156,7 +156,7 @@ impl Metrics {
             [("led", led), ("followed", followed), ("leaderless", leaderless), ("failed", failed)]
                 .map(|(state, count)| (vec![label("core", core.load.core), label("state", state)], Gauge(count)))
         });
-        out.family("groups", "Groups by the state of their replica on this node.", groups)?;
+        out.family("groups", "Number of groups, by the state of this node's replica.", groups)?;
         let without_majority = Gauge(self.status.groups_without_majority);
         out.single(
             "groups_without_majority",
@@ -180,12 +180,16 @@ impl Metrics {
         })?;
         each("reads_pending", "Reads that are waiting for a result.", |core| Gauge(core.load.reads as u64))?;
         each("apply_stalled", "Replicas whose state machine is stalled.", |core| Gauge(core.apply.stalled))?;
-        each("apply_lag_entries", "Largest number of committed entries that a replica has not applied.", |core| {
-            Gauge(core.apply.lag_entries_max)
-        })?;
-        each("apply_stall_handovers", "Leadership transfers started by stalled leaders.", |core| {
-            Counter(core.apply.handovers)
-        })?;
+        each(
+            "apply_lag_entries",
+            "Largest number of committed entries that any one replica on this node has not applied yet.",
+            |core| Gauge(core.apply.lag_entries_max),
+        )?;
+        each(
+            "apply_stall_handovers",
+            "Leadership transfers started because the leader's state machine was stalled.",
+            |core| Counter(core.apply.handovers),
+        )?;
         each("snapshots_sent", "Snapshots sent to peers.", |core| Counter(core.snapshots_sent))?;
         each("snapshots_failed", "Snapshots that could not be sent.", |core| Counter(core.snapshots_failed))?;
         each("snapshots_installed", "Snapshots installed on this node.", |core| Counter(core.snapshots_installed))?;

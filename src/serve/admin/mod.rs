@@ -117,7 +117,9 @@ impl Admin {
     /// Applies the configured log level and format.
     pub(super) fn reload(&self, options: &Options) {
         log::configure(options);
-        tracing::info!("reloaded the password, certificates and log settings; other settings need a restart");
+        tracing::info!(
+            "reloaded the password, certificates and log settings; changes to other settings need a restart"
+        );
     }
 
     /// Fails shortly after a core's log has failed. Only a restart can recover from that.

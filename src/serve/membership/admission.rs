@@ -69,7 +69,8 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     if knowledge.is_outdated {
         return Some(format!(
             "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
-             directory, or start with an empty directory and --join, then run `raftyard cluster replace {}`",
+             directory. Alternatively, start with an empty directory and --join, then run `raftyard cluster replace \
+             {}`",
             knowledge.own.node
         ));
     }
@@ -83,9 +84,9 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     let (member, id) = claims.min()?;
     Some(format!(
         "the cluster at {member} lists this node's address as its node {id}, but this node's data_dir or cluster.json \
-         is not the one that node {id} used. Restore the original data directory, or start with an empty directory \
-         and --join {member}, then run `raftyard cluster replace {id}`. If this node should not belong to that \
-         cluster, remove node {id} from that cluster"
+         is not the one that node {id} used. Restore the original data directory. Alternatively, start with an empty \
+         directory and --join {member}, then run `raftyard cluster replace {id}`. If this node should not belong to \
+         that cluster, remove node {id} from that cluster"
     ))
 }
 
@@ -142,7 +143,8 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
             let member = &member.clients;
             return Err(format!(
                 "the node at {member} belongs to an existing cluster and has contacted node {id}, so this node will \
-                 not bootstrap a new cluster. If the existing cluster is permanently gone, restart node {id}"
+                 not bootstrap a new cluster. If the existing cluster is permanently gone, restart node {id} so that \
+                 it forgets that contact"
             ));
         }
         nodes.insert(id, report.identity.record());

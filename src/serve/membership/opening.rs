@@ -165,8 +165,9 @@ impl Membership {
             let accepts = |id: Id| id == node.id().0 || peers.iter().any(|peer| peer.node.0 == id && peer.connected);
             if let Some(id) = self.nodes.founders.iter().find(|id| !accepts(**id)) {
                 return Ok(Progress::Waiting(format!(
-                    "node {id} has not accepted a connection from this node. This node's data directory is empty; if \
-                     the data was lost, upgrade all nodes and run `raftyard cluster replace {}`",
+                    "node {id} has not accepted a connection from this node. This node's data directory is empty, and \
+                     peers reject a node that has lost its data. If the data was lost, upgrade all nodes and run \
+                     `raftyard cluster replace {}`",
                     node.id()
                 )));
             }

@@ -19,12 +19,12 @@ const MODE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct BackupArgs {
-    /// A new or empty directory, or - to write a tar archive to standard output.
+    /// A new or empty directory for the backup. Use `-` to write a tar archive to standard output.
     #[arg(value_name = "DIR")]
     to: PathBuf,
     /// Read the data directory of a stopped node instead of a running cluster. Use this if the groups have lost their
-    /// majority. Repeat the flag for each surviving node. DIR needs enough free space for a temporary copy of the data
-    /// directory.
+    /// majority. Repeat the flag for each surviving node. The destination DIR needs enough free space for a temporary
+    /// copy of the data directory.
     #[arg(long, value_name = "DATA_DIR", conflicts_with = "target")]
     data_dir: Vec<PathBuf>,
     #[command(flatten)]

@@ -28,7 +28,7 @@ pub(crate) struct ClusterArgs {
     /// Stop waiting for a change after this many seconds without progress. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
-    /// Check a change and show its result without making it.
+    /// Check a change and show what it would do, without changing the cluster.
     #[arg(long, global = true)]
     dry_run: bool,
 }
@@ -71,7 +71,7 @@ enum Action {
         #[arg(long, value_name = "HOST:PORT", value_parser = client_address)]
         with: Option<Address>,
     },
-    /// Move all leaders off a node, and move its replicas to other nodes where possible.
+    /// Transfer all of a node's leaderships to other nodes, and also move its replicas where possible.
     Drain {
         /// The id of the node to drain.
         node: Id,

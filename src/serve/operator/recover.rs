@@ -133,8 +133,8 @@ fn revive(
         }
     }
     Err(OperatorError::Refused(
-        "cannot recreate a group, because a node that has ever lost log records may not create groups, and every \
-         surviving node has lost some: restore a backup"
+        "cannot recreate a group: every surviving node has lost log records in the past, and such a node may not \
+         create groups; restore a backup"
             .into(),
     ))
 }

@@ -20,8 +20,8 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// A backup directory or tar archive, or - to read a tar archive from standard input. The archive may be compressed
-    /// with gzip.
+    /// A backup directory or tar archive. Use `-` to read a tar archive from standard input. The archive may be
+    /// compressed with gzip.
     #[arg(value_name = "BACKUP")]
     from: PathBuf,
     /// A node's new or empty data directory. Repeat the flag for each node on this host.

@@ -161,7 +161,7 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "alternate-password-file",
         "FILE",
-        "Also accept the password in this file, during a rotation. An empty file means no second password",
+        "During a password rotation, also accept the password in this file. An empty file means no second password",
         |o, v| {
             o.credentials.client.alternate = super::read_optional_password(v.as_ref())?;
             Ok(())
@@ -183,7 +183,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "alternate-admin-password-file",
         "FILE",
-        "Also accept the admin password in this file, during a rotation. An empty file means no second password",
+        "During a password rotation, also accept the admin password in this file. An empty file means no second \
+         password",
         |o, v| {
             o.credentials.admin.alternate = super::read_optional_password(v.as_ref())?;
             Ok(())
@@ -290,8 +291,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "leases",
         "BOOL",
-        "Serve reads under a leader lease, without contacting the followers. Unsafe on hosts that can be suspended \
-         [default: false]",
+        "Serve reads under a leader lease, without contacting the followers. Reads can be stale if a host is \
+         suspended, so do not use this on such hosts [default: false]",
         |o, v| {
             o.node.leases = boolean(v)?;
             Ok(())
@@ -346,8 +347,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "leader-handovers-per-second",
         "N",
-        "Maximum number of leadership transfers to preferred leaders, per core and second. 0 disables them [default: \
-         100]",
+        "Maximum number of leaderships that each core transfers to preferred leaders per second. The value 0 disables \
+         these transfers [default: 100]",
         |o, v| {
             o.node.leader_handovers_per_second = number(v, 0, u32::MAX)?;
             Ok(())
@@ -400,8 +401,8 @@ pub(super) const KEYS: [Key; 47] = [
     key(
         "retain-bytes",
         "N",
-        "Approximate size of the applied entries that each group's log retains for lagging followers, in bytes \
-         [default: 16777216]",
+        "Approximate number of bytes of applied entries that each group keeps in its log, so that lagging followers \
+         can catch up [default: 16777216]",
         |o, v| {
             o.node.retain_bytes = number(v, 1, NodeConfig::RETAIN_MAX)?;
             Ok(())

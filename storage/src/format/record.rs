@@ -240,10 +240,10 @@ pub enum RecordFault {
     /// The number of records differs from the count in the batch header.
     #[error("the number of records does not match the batch header")]
     Count,
-    /// The replica was already created.
+    /// The record creates a replica that already exists.
     #[error("group {0} is created twice")]
     CreatedTwice(GroupId),
-    /// The replica was never created, or was created with a different id.
+    /// The record refers to a replica that was never created, or that was created with a different id.
     #[error("group {group} has no replica {replica} in this log")]
     NoSuchReplica {
         /// The group.
@@ -251,14 +251,14 @@ pub enum RecordFault {
         /// The replica id in the record.
         replica: ReplicaId,
     },
-    /// The entries are not contiguous with the group's log.
+    /// The record's entries are not contiguous with the group's log.
     #[error("the log of group {group} ends at index {last}, but the next record starts at index {first}")]
     Gap {
         /// The group.
         group: GroupId,
         /// The last index of the group's log.
         last: LogIndex,
-        /// The first entry of the record.
+        /// The index of the record's first entry.
         first: LogIndex,
     },
 }

@@ -41,7 +41,7 @@ pub enum WalError {
         /// The log.
         wal: WalId,
     },
-    /// Durable batches are corrupt, and the affected groups cannot be determined.
+    /// Batches that had been fsynced are corrupt, and the log cannot determine which groups they contained.
     #[error("{file} at byte {offset}: batch {sequence} was durable but is now corrupt")]
     Damaged {
         /// The segment.
