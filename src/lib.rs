@@ -143,7 +143,7 @@ pub use raftyard_storage::io::WriteMode;
 
 /// The former name of [`Statuses`].
 #[doc(hidden)]
-#[deprecated(note = "it is called Statuses")]
+#[deprecated(note = "renamed to `Statuses`")]
 pub type Survey<T = GroupStatus> = Statuses<T>;
 
 /// Compiles the README's example with the documentation tests.

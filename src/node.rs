@@ -294,7 +294,7 @@ impl Node {
 
     /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
     #[doc(hidden)]
-    #[deprecated(note = "it is called unhealthy_groups")]
+    #[deprecated(note = "renamed to `unhealthy_groups`")]
     pub fn ailing_groups(&self) -> Statuses {
         self.unhealthy_groups()
     }

@@ -19,7 +19,7 @@ const STALLED_TIMEOUTS: u32 = 4;
 impl Raft {
     /// The former name of [`send_heartbeats`](Raft::send_heartbeats).
     #[doc(hidden)]
-    #[deprecated(note = "it is called send_heartbeats")]
+    #[deprecated(note = "renamed to `send_heartbeats`")]
     pub fn beat(&mut self, now: Instant) {
         self.send_heartbeats(now);
     }

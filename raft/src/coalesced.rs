@@ -34,7 +34,7 @@ impl Raft {
 
     /// The former name of [`handle_heartbeat_acked`](Raft::handle_heartbeat_acked).
     #[doc(hidden)]
-    #[deprecated(note = "it is called handle_heartbeat_acked")]
+    #[deprecated(note = "renamed to `handle_heartbeat_acked`")]
     pub fn handle_beat_answered(&mut self, peer: ReplicaId, sent: Instant, keeps_promises: bool) {
         self.handle_heartbeat_acked(peer, sent, keeps_promises);
     }
@@ -42,7 +42,7 @@ impl Raft {
     /// The former name of [`caught_up`](Raft::caught_up).
     #[must_use]
     #[doc(hidden)]
-    #[deprecated(note = "it is called caught_up")]
+    #[deprecated(note = "renamed to `caught_up`")]
     pub fn settled(&self) -> u32 {
         self.caught_up()
     }

@@ -270,7 +270,7 @@ impl Configuration {
 
     /// The former name of [`promoting`](Configuration::promoting).
     #[doc(hidden)]
-    #[deprecated(note = "it is called promoting")]
+    #[deprecated(note = "renamed to `promoting`")]
     pub fn rising(&self) -> impl Iterator<Item = Member> + '_ {
         self.promoting()
     }
@@ -278,7 +278,7 @@ impl Configuration {
     /// The former name of [`is_promoting`](Configuration::is_promoting).
     #[must_use]
     #[doc(hidden)]
-    #[deprecated(note = "it is called is_promoting")]
+    #[deprecated(note = "renamed to `is_promoting`")]
     pub fn is_rising(&self, replica: ReplicaId) -> bool {
         self.is_promoting(replica)
     }
@@ -286,7 +286,7 @@ impl Configuration {
     /// The former name of [`member_index`](Configuration::member_index).
     #[must_use]
     #[doc(hidden)]
-    #[deprecated(note = "it is called member_index")]
+    #[deprecated(note = "renamed to `member_index`")]
     pub fn seat(&self, replica: ReplicaId) -> Option<usize> {
         self.member_index(replica)
     }

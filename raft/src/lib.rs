@@ -62,5 +62,5 @@ pub use types::{
 
 /// The former name of [`DiskLoss`].
 #[doc(hidden)]
-#[deprecated(note = "it is called DiskLoss")]
+#[deprecated(note = "renamed to `DiskLoss`")]
 pub type Limit = DiskLoss;

@@ -230,7 +230,7 @@ impl Batch<'_> {
         let Some((message, rest)) = self.messages.split_first() else {
             return match self.unclaimed.is_empty() && self.payload.is_empty() {
                 true => Ok(None),
-                false => Err(FrameError::Body("a batch has entries or data outside any append message")),
+                false => Err(FrameError::Body("a message batch has data that belongs to no message")),
             };
         };
         self.messages = rest;
