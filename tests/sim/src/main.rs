@@ -113,6 +113,8 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 #[cfg(raftyard_planted)]
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{BUGS, Bug, FOUND_BY_TESTS, plant};
+    /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
+    const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut bugs = Bug::ALL.to_vec();
     bugs.retain(|bug| only.is_empty() || only.contains(&(*bug as u32)));
     bugs.sort_unstable_by_key(|bug| *bug as u32);
@@ -129,7 +131,9 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             continue;
         }
         plant(Some(bug));
-        let campaign = campaign(run, seeds, None, cpus(), false, &ProgressBar::hidden());
+        let end =
+            if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
+        let campaign = campaign(run, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.what.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
