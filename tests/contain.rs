@@ -46,9 +46,8 @@ impl StateMachine for Keep {
     }
 }
 
-fn open(dir: &std::path::Path, armed: &Armed) -> Vec<Node> {
-    let addresses: BTreeMap<NodeId, SocketAddr> =
-        (1..).map(NodeId).zip(ports::free_runs(3, 1).expect("free ports")).collect();
+fn open(dir: &std::path::Path, ports: Vec<SocketAddr>, armed: &Armed) -> Vec<Node> {
+    let addresses: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(ports).collect();
     let open = |(&node, &listen): (&NodeId, &SocketAddr)| {
         let data_dir = dir.join(format!("node-{node}"));
         let config =
@@ -122,17 +121,18 @@ fn p99(times: impl Iterator<Item = Duration>) -> Duration {
 
 #[test]
 fn panicking_groups_do_not_affect_other_groups() {
-    // No other test runs in this process.
+    // The port allocator keeps a socket open, so it runs first. No other test runs in this process.
+    let ports = ports::free_runs(3, 1).expect("free ports");
     let descriptors = || std::fs::read_dir("/proc/self/fd").expect("this is Linux").count();
     let before = descriptors();
-    fail_groups_under_load();
+    fail_groups_under_load(ports);
     assert_eq!(descriptors(), before, "nodes that ended leave nothing open");
 }
 
-fn fail_groups_under_load() {
+fn fail_groups_under_load(ports: Vec<SocketAddr>) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
     let armed = Armed::default();
-    let nodes = open(dir.path(), &armed);
+    let nodes = open(dir.path(), ports, &armed);
     found(&nodes);
     let handles: Vec<Vec<GroupHandle>> =
         nodes.iter().map(|node| (1..=GROUPS).map(|group| node.group(GroupId(group))).collect()).collect();

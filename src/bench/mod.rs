@@ -13,6 +13,8 @@ mod load;
 mod local;
 mod options;
 mod ports;
+#[cfg(test)]
+mod ports_tests;
 mod random;
 mod report;
 mod run;
