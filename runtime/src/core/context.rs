@@ -36,6 +36,8 @@ pub(super) struct Context {
     /// Settings of every group's protocol.
     pub(super) settings: Arc<Settings>,
     pub(super) phase: Phase,
+    /// Whether the log failed while it was being closed. The core has already dropped its peers in that case.
+    pub(super) failed_closing: bool,
     /// When the last input arrived.
     pub(super) now: Instant,
     /// Some of the received bytes have not been handed to the core yet; they follow in the next turn.
@@ -62,6 +64,7 @@ impl Context {
             machines,
             seed,
             phase: Phase::Running,
+            failed_closing: false,
             now,
             behind: false,
             answer_time: Smoothed::default(),

@@ -254,6 +254,7 @@ impl Core {
     /// Handles a log failure. Nothing can be acknowledged from now on, so every leader steps down, the connections to peers are
     /// closed, and all pending requests fail.
     pub(super) fn fail_log(&mut self, now: Instant, notice: Notice) {
+        self.host.cx.failed_closing |= self.host.cx.phase == Phase::Closing;
         self.host.cx.phase = Phase::Failed;
         self.host.cx.outputs.push_back(Output::Notice(notice));
         self.host.cx.report(Event::CoreFailed { core: self.host.cx.config.core });

@@ -27,7 +27,7 @@ impl Host {
     pub(in crate::core) fn is_over(&self) -> bool {
         match self.cx.phase {
             Phase::Running | Phase::Stopping => false,
-            Phase::Failed => !(self.is_multiplexer() && self.cx.config.cores > 1),
+            Phase::Failed => self.cx.failed_closing || !(self.is_multiplexer() && self.cx.config.cores > 1),
             Phase::Closing => true,
         }
     }
