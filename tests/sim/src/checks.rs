@@ -40,6 +40,8 @@ struct Compared {
     upto: LogIndex,
     /// The index up to which the replica's log is committed and durable. It must never lose these entries.
     kept: LogIndex,
+    /// Whether the replica has had a term, members or a restriction. Until then it cannot have voted or acknowledged anything.
+    has_history: bool,
 }
 
 impl Checks {
@@ -72,6 +74,8 @@ impl Checks {
             // This is a new replica, so the earlier observations do not apply.
             *known = Compared { replica: raft.replica(), ..Compared::default() };
         }
+        known.has_history |=
+            raft.term() > Term(0) || !raft.configuration().is_empty() || raft.limit() != DiskLoss::None;
         // A snapshot from the leader replaces the log before it is durable. A durable entry after the base proves that the base
         // is durable too.
         if raft.durable() > raft.base().position.index {
@@ -142,7 +146,9 @@ impl Checks {
                      that lost nothing a start finds {what} of it"
                 ));
             }
-            if raft.is_none() {
+            // A node may lose a new, empty replica before any configuration contains its id. The node then chooses the same
+            // id again, which is safe because the id has no history.
+            if raft.is_none() && known.has_history {
                 self.forgotten.insert((node, group, known.replica));
             }
         }
