@@ -115,9 +115,12 @@ impl World {
         self.wait_until_right(end)?;
         self.tell(|_| "everything came right".to_owned());
         let leaders = self.leaders();
+        let hosts: Vec<_> = leaders.iter().map(|(group, _)| self.leader(*group).map(|(node, _)| node)).collect();
         self.run(self.now.after(PEACE))?;
-        if self.leaders() != leaders {
-            let now = self.leaders();
+        let now = self.leaders();
+        // A leader must step down if its node only now detects corruption from the storm.
+        let excused = |index: usize| hosts[index].is_some_and(|node| self.nodes[node].rotten);
+        if now.len() != leaders.len() || (0..now.len()).any(|index| now[index] != leaders[index] && !excused(index)) {
             return Err(format!("a leader that everybody hears was disturbed: {leaders:?} became {now:?}"));
         }
         if self.came_right().is_err() {
