@@ -26,6 +26,8 @@ pub(crate) struct Checks {
     /// Operations that were rejected and must never be applied.
     refused: BTreeSet<u64>,
     memory: Memory,
+    /// The replicas that were seen restricted since the last call to [`Checks::take_restricted`], by node and group.
+    restricted: BTreeSet<(usize, GroupId)>,
     /// Groups that a drill gives more than one history on purpose.
     forked: BTreeSet<GroupId>,
 }
@@ -83,6 +85,7 @@ impl Checks {
         }
         let compared = &mut known.upto;
         if raft.limit() != DiskLoss::None {
+            self.restricted.insert((node, group));
             // The replica's disk lost data, and it was reopened with the rest, so its commit index may be lower.
             *compared = raft.commit().min(*compared);
         }
@@ -162,6 +165,11 @@ impl Checks {
             self.removed.retain(|(of, ..)| *of != node);
         }
         Ok(())
+    }
+
+    /// Returns the replicas that were restricted at any time since the previous call.
+    pub(crate) fn take_restricted(&mut self) -> BTreeSet<(usize, GroupId)> {
+        std::mem::take(&mut self.restricted)
     }
 
     /// Records that a node is restored from an older disk copy, which may contain replicas that the node has lost since.

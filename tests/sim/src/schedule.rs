@@ -116,10 +116,11 @@ impl World {
         self.tell(|_| "everything came right".to_owned());
         let leaders = self.leaders();
         let hosts: Vec<_> = leaders.iter().map(|(group, _)| self.leader(*group).map(|(node, _)| node)).collect();
+        self.checks.take_restricted();
         self.run(self.now.after(PEACE))?;
-        let now = self.leaders();
-        // A leader must step down if its node only now detects corruption from the storm.
-        let excused = |index: usize| hosts[index].is_some_and(|node| self.nodes[node].rotten);
+        let (now, restricted) = (self.leaders(), self.checks.take_restricted());
+        // A leader must step down if it only now detects that the storm corrupted its own log.
+        let excused = |index: usize| hosts[index].is_some_and(|node| restricted.contains(&(node, leaders[index].0)));
         if now.len() != leaders.len() || (0..now.len()).any(|index| now[index] != leaders[index] && !excused(index)) {
             return Err(format!("a leader that everybody hears was disturbed: {leaders:?} became {now:?}"));
         }

@@ -81,3 +81,10 @@ fn a_core_whose_log_fails_while_it_closes_accepts_no_more_connections() {
     let report = run(15_679, false).unwrap_or_else(|violation| panic!("{violation}"));
     assert!(!report.hits.missing().contains(&"log latched"), "the seed no longer makes a log fail");
 }
+
+/// In this schedule, a leader detects corruption from the storm only during the final calm period.
+#[test]
+fn a_leader_that_detects_old_corruption_is_replaced() {
+    let report = run(18_082, false).unwrap_or_else(|violation| panic!("{violation}"));
+    assert!(!report.hits.missing().contains(&"replica limited"), "the seed no longer corrupts a log");
+}
