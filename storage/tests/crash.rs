@@ -25,7 +25,7 @@ enum Plant {
     NoRootSync,
     /// A new segment's zeroes and length are not synced before its header.
     NoSegmentSync,
-    /// Recovery uses what it read without syncing it.
+    /// Recovery uses what it read without syncing or rewriting it.
     NoKeptSync,
     /// Batches are written without being made durable.
     NoDurableWrite,
@@ -114,7 +114,7 @@ impl Life {
             (IoOp::SyncDirectory(Directory::Wal(_)), Plant::NoDirectorySync) => true,
             (IoOp::SyncDirectory(Directory::Root), Plant::NoRootSync) => true,
             (IoOp::Sync(file), Plant::NoSegmentSync) => !self.kept.contains(file),
-            (IoOp::Sync(file), Plant::NoKeptSync) => self.kept.contains(file),
+            (IoOp::Sync(file) | IoOp::Write { file, .. }, Plant::NoKeptSync) => self.kept.contains(file),
             _ => false,
         };
         match op {

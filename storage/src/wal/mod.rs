@@ -37,6 +37,7 @@ mod recording;
 mod recovery;
 mod room;
 mod segments;
+mod tail;
 pub mod tools;
 mod write;
 mod writes;

@@ -3,9 +3,10 @@
 //!
 //! After a crash at any step, the log can be opened again. Recovered data may have come from a cache that a power
 //! failure would lose, so it is fsynced before it is used. A new segment is then created. Its header records where the
-//! log was truncated, so the data after that point never comes back.
+//! log was truncated, so the data after that point never comes back. Finally, `tail` rewrites the last batches, which
+//! an earlier failed fsync may have left only in a cache.
 //!
-//! A process writes only to files that it created, both at startup and later. If an earlier process was killed with a
+//! A process writes new data only to files that it created. If an earlier process was killed with a
 //! write in flight, the kernel may complete that write at any later time, regardless of the file's contents by then.
 //! Removing the file is safe: the write keeps the file alive, so its blocks are not reused before the write completes.
 //! The rule also applies after a clean shutdown, because a later process may have been killed with its first write in
@@ -20,6 +21,7 @@ use super::index::Index;
 use super::reader::execute;
 use super::recovery::{LogEnd, Reading, Recovered, list, read};
 use super::segments::ActiveSegment;
+use super::tail::rewrite_unproven;
 use crate::aligned::AlignedBuf;
 use crate::format::batch::{self, BATCH_HEADER_BYTES, BatchHeader};
 use crate::format::echo::{ECHO_BYTES, Echo};
@@ -66,6 +68,7 @@ pub(crate) fn open(disk: &mut dyn Disk, config: &WalConfig, seed: u64) -> Result
     let first = reading.first.max(SegmentNumber(1));
     let echoes = echoes(&reading);
     let (header, file) = begin(disk, config, &reading, seed, echoes.len())?;
+    rewrite_unproven(disk, config, &reading)?;
     let opening = Opening { header, file, end: reading.end, first, echoes };
     let (offset, checksum) = write_opening(disk, &opening)?;
     let files = sort_files(disk, config, &reading, &opening)?;

@@ -264,8 +264,15 @@ impl Walk {
         self.torn = false;
         let end = offset + bytes;
         self.behind_kept = Some((link.path, end, link.header.version));
-        self.end =
-            Some(LogEnd { segment: link.header.number, offset: end, sequence, checksum: header.checksum, lost: false });
+        let sealed = header.record_count == 0 && header.durable_upto.next() == sequence;
+        self.end = Some(LogEnd {
+            segment: link.header.number,
+            offset: end,
+            sequence,
+            checksum: header.checksum,
+            lost: false,
+            oldest_unproven: (!sealed).then(|| header.durable_upto.next()),
+        });
         Ok(())
     }
 
