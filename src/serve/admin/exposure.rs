@@ -1,7 +1,7 @@
 //! Finds the ports and files that the node's security settings do not cover, for the warnings at startup.
 //!
-//! A port is reported if other hosts can reach it. A port that accepts changes is also reported on loopback if the node
-//! has any security setting, because the operator then expects the node to be protected.
+//! A port is reported if other hosts can reach it. It is also reported on loopback if the node has any security setting,
+//! because the operator then expects the node to be protected.
 
 use crate::serve::nodes::Nodes;
 use crate::serve::options::Options;
@@ -50,10 +50,11 @@ pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAdd
              a node; set tls_dir and tls_beacon"
         ));
     }
-    if let Some(admin) = admin.filter(|admin| is_remote(*admin)) {
+    if let Some(admin) = admin.filter(|admin| is_remote(*admin) || is_secured) {
+        let reader = if is_remote(admin) { "anyone who can reach it" } else { "any user of this host" };
         warnings.push(format!(
-            "the admin port {admin} has no authentication: anyone who can reach it can read the metrics and the nodes' \
-             addresses, but no keys or values"
+            "the admin port {admin} has no authentication: {reader} can read the metrics and the nodes' addresses, but \
+             no keys or values; to close the port, set admin to off"
         ));
     }
     let data_dir = &options.node.data_dir;
