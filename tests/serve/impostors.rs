@@ -154,6 +154,62 @@ fn a_wrong_address_in_cluster_add_receives_no_password() {
     });
 }
 
+/// Runs an operator command against `listener` while `peer` plays the node there. Returns the result of `peer`.
+fn operate<T>(line: &str, listener: TcpListener, peer: impl FnOnce(&TcpListener) -> T) -> T {
+    let cluster = Cluster::new();
+    for (name, password) in [("password", PASSWORD), ("admin-password", "admin-s3cret")] {
+        std::fs::write(cluster.home.path().join(name), password).expect("a file");
+    }
+    let line = format!("{line} --target {}", listener.local_addr().expect("an address"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| assert!(!program(&cluster, &line)));
+        // Closing the port makes the command fail.
+        peer(&{ listener })
+    })
+}
+
+#[test]
+fn an_operator_command_sends_the_client_password_to_its_target_only_if_it_has_no_admin_password() {
+    for command in ["cluster status", "backup -"] {
+        let received = |flags: &str| {
+            let listener = TcpListener::bind(free_ports(1)[0]).expect("a free port");
+            let commands = operate(&format!("{command} {flags}"), listener, |listener| {
+                converse(listener, |_| WRONGPASS.to_owned())
+            });
+            Vec::from_iter(commands.into_iter().filter(|words| words.concat().contains(PASSWORD)))
+        };
+        assert_eq!(received("--password-file password"), [["AUTH", PASSWORD]]);
+        assert_eq!(received("--admin-password-file admin-password"), [[""; 2]; 0]);
+        assert_eq!(received("--password-file password --admin-password-file admin-password"), [[""; 2]; 0]);
+    }
+}
+
+#[test]
+fn an_operator_command_that_reconnects_sends_the_password_only_if_the_node_was_an_older_one() {
+    // Nodes of version 0.1.1 report 0.1.0.
+    for (version, expected) in [("0.1.0", &[PASSWORD][..]), ("0.1.2", &[])] {
+        let address = free_ports(1)[0];
+        let node = serde_json::json!({
+            "id": 1, "address": format!("{address}@1"), "zone": "", "state": "active", "up": true,
+            "version": version, "epoch": 1, "groups": 1, "leads": 1,
+        });
+        let status = serde_json::json!({
+            "epoch": 1, "groups": 1, "replicas": 1, "nodes": [node], "removed": [], "next_id": 2,
+            "without_leader": 0, "moving": 0, "not_upgraded": [],
+        })
+        .to_string();
+        let listener = TcpListener::bind(address).expect("a free port");
+        let received = operate("cluster rebalance --password-file password", listener, |listener| {
+            let mut socket = accept(listener);
+            answer(&socket, |_| "+OK\r\n".to_owned());
+            write!(socket, "${}\r\n{status}\r\n", status.len()).expect("written");
+            drop(socket);
+            passwords_received(listener)
+        });
+        assert_eq!(received, expected, "{version}");
+    }
+}
+
 #[test]
 fn an_application_cannot_pose_as_a_node_once_there_is_an_admin_password() {
     let mut cluster = start_with(&["--password", PASSWORD, "--admin-password", "admin-s3cret"]);

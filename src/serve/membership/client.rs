@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Uses `access` from now on. If the admin passwords have changed, the next request logs in again to get the admin role.
-    pub(super) fn set_access(&mut self, access: Access) {
+    pub(in crate::serve) fn set_access(&mut self, access: Access) {
         if access.credentials.admin != self.access.credentials.admin {
             self.connection = None;
         }

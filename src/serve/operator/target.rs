@@ -65,7 +65,12 @@ impl Target {
             admin: password(args.admin_password_file.as_deref(), "--admin-password-file", "RAFTYARD_ADMIN_PASSWORD")?,
         };
         let tls = args.tls_ca.as_deref().map(tls::client_config).transpose()?;
-        let access = Access { fallback: credentials.client.current.clone(), credentials, tls, trust: Trust::Vouched };
+        // Earlier releases have no admin password, so every node of a cluster that has one can give a proof.
+        let (trust, fallback) = match credentials.admin.is_set() {
+            true => (Trust::Known, None),
+            false => (Trust::Vouched, credentials.client.current.clone()),
+        };
+        let access = Access { credentials, tls, trust, fallback };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = Client::new(args.target[0].clone(), access.clone());
         Ok(Target {
@@ -83,6 +88,8 @@ impl Target {
         let up = status.nodes.iter().filter(|node| node.up);
         self.others = up.filter_map(|node| Some(node.address.clone()?.clients)).collect();
         self.nodes = Some(status.nodes.clone());
+        // The client reconnects if it loses its connection, and another process may have the port by then.
+        self.client.set_access(self.access_to(&self.client.address));
         Ok(status)
     }
 
@@ -156,9 +163,13 @@ impl Target {
         }
     }
 
-    /// After the first status, the password goes only to a node that the status shows as running an earlier release, or
-    /// to a target that the status does not list under that name.
     fn client_of(&self, address: &Address) -> Client {
+        Client::new(address.clone(), self.access_to(address))
+    }
+
+    /// After the first status, the password goes only to a node that the status shows as running an earlier release. If
+    /// there is such a node, the password also goes to a target that the status does not list under that name.
+    fn access_to(&self, address: &Address) -> Access {
         let is_there = |node: &&NodeStatus| node.address.as_ref().is_some_and(|ports| ports.clients == *address);
         let nodes: Vec<_> = self.nodes.iter().flatten().filter(is_there).collect();
         let reporting = nodes.iter().find(|node| node.epoch.is_some() && !node.starting);
@@ -167,14 +178,16 @@ impl Target {
         let trust = match reporting {
             None if !nodes.is_empty() && self.named.contains(address) => Trust::Known,
             None if !nodes.is_empty() => Trust::Hearsay,
-            _ => Trust::Vouched,
+            _ => self.access.trust,
         };
-        let may_be_older = match reporting {
-            Some(node) => node.version == VERSION_WITHOUT_PROOF,
-            None => self.nodes.is_none() || (nodes.is_empty() && self.named.contains(address)),
+        let is_older = |node: &NodeStatus| node.version == VERSION_WITHOUT_PROOF;
+        let may_be_older = match (reporting, &self.nodes) {
+            (Some(node), _) => is_older(node),
+            (None, Some(all)) => nodes.is_empty() && self.named.contains(address) && all.iter().any(is_older),
+            (None, None) => true,
         };
         let fallback = self.access.fallback.clone().filter(|_| may_be_older);
-        Client::new(address.clone(), Access { trust, fallback, ..self.access.clone() })
+        Access { trust, fallback, ..self.access.clone() }
     }
 }
 
