@@ -359,6 +359,9 @@ pub(in crate::serve) struct Replica {
     pub(in crate::serve) last: (u64, u64),
     /// The sets of replica ids in which a decision needs a majority: one set, or two in a joint configuration.
     pub(in crate::serve) voters: Vec<Vec<u64>>,
+    /// Whether its disk has lost entries and it has no leader that could send them again.
+    #[serde(default)]
+    pub(in crate::serve) restricted: bool,
 }
 
 impl Replica {
@@ -366,7 +369,7 @@ impl Replica {
         let id_of = |member: Member| member.replica.0;
         let mut voters = vec![configuration.voters().map(id_of).collect()];
         voters.extend(configuration.is_joint().then(|| configuration.outgoing().map(id_of).collect()));
-        Replica { place, id: id.0, last, voters }
+        Replica { place, id: id.0, last, voters, restricted: false }
     }
 }
 

@@ -31,6 +31,9 @@ pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> 
 }
 
 /// Plans the recovery from the survivors' replicas. `groups` does not count the topology group.
+///
+/// A restricted replica does not count towards a majority. It cannot campaign, and it votes only for a candidate that
+/// has the entries that it lost. If such a candidate had survived, the replica would have a leader.
 pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
     let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
     replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
@@ -38,7 +41,7 @@ pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Pla
         let Some((node, best)) = held.iter().max_by_key(|(_, replica)| replica.last) else {
             return Some((place, None));
         };
-        let is_left = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id);
+        let is_left = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id && !replica.restricted);
         let has_majority = best.voters.iter().all(|voters| voters.iter().filter(is_left).count() * 2 > voters.len());
         (!has_majority).then_some((place, Some(*node)))
     };
@@ -49,10 +52,22 @@ pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Pla
 mod tests {
     use super::*;
 
+    fn held(place: usize, id: u64, last: (u64, u64), voters: u64) -> (Id, Replica) {
+        (id, Replica { place, id, last, voters: vec![(1..=voters).collect()], restricted: false })
+    }
+
     #[test]
     fn only_groups_without_a_majority_are_forced_from_their_newest_replica() {
-        let held = |place, id, last, voters| (id, Replica { place, id, last, voters: vec![(1..=voters).collect()] });
         let replicas = vec![held(0, 1, (1, 1), 3), held(0, 2, (1, 1), 3), held(1, 1, (3, 5), 5), held(1, 2, (2, 9), 5)];
         assert_eq!(plan(replicas, 2), [(1, Some(1)), (2, None)].into());
+    }
+
+    #[test]
+    fn a_restricted_replica_completes_no_majority_but_can_be_the_newest_replica() {
+        let mut replicas = vec![held(0, 1, (1, 9), 3), held(0, 2, (1, 5), 3), held(0, 3, (1, 5), 3)];
+        replicas[0].1.restricted = true;
+        assert_eq!(plan(replicas.clone(), 0), Plan::new());
+        replicas.pop();
+        assert_eq!(plan(replicas, 0), [(0, Some(1))].into());
     }
 }

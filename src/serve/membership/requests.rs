@@ -5,13 +5,27 @@ use super::recovery::{self, has_state};
 use super::{Membership, status};
 use crate::serve::reply::Reply;
 use bytes::Bytes;
-use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupHandle, Member, ReplicaId, RoleName};
+use raftyard::errors::NoCampaign;
+use raftyard::{CampaignError, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus};
+use raftyard::{Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 fn json(answer: impl Serialize) -> Vec<u8> {
     serde_json::to_vec(&answer).expect("plain data")
+}
+
+/// Returns whether a replica has lost entries and has no leader. Only a rejected campaign reveals the loss. An intact
+/// follower without a leader starts a pre-vote instead, as it does at every election timeout.
+async fn is_restricted(group: &GroupHandle, status: &GroupStatus) -> Result<bool, Failure> {
+    if status.role != RoleName::Follower || status.leader.is_some() {
+        return Ok(false);
+    }
+    match group.campaign().await {
+        Err(CampaignError::Unavailable(error)) => Err(Failure::later(error)),
+        result => Ok(result == Err(CampaignError::Refused(NoCampaign::Limited))),
+    }
 }
 
 impl Membership {
@@ -68,8 +82,10 @@ impl Membership {
                 )));
             }
             let Some(place) = slots.place_of(status.group).filter(|_| has_state(&status)) else { continue };
-            let last = self.group(place)?.last_position().await.map_err(Failure::later)?;
-            replicas.push(Replica::new(place, status.replica, (last.term.0, last.index.0), &status.configuration));
+            let group = self.group(place)?;
+            let last = group.last_position().await.map_err(Failure::later)?;
+            let replica = Replica::new(place, status.replica, (last.term.0, last.index.0), &status.configuration);
+            replicas.push(Replica { restricted: is_restricted(&group, &status).await?, ..replica });
         }
         Ok(replicas)
     }

@@ -60,14 +60,14 @@ fn a_stopped_survivor_is_backed_up_with_its_whole_log_and_restored_from_a_compre
 }
 
 /// Writes a value through whichever of these nodes is the leader.
-fn set(nodes: &[SocketAddr], value: &str) {
+pub(super) fn set(nodes: &[SocketAddr], value: &str) {
     let request = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
     let send = |address| TcpStream::connect(address).map(|to| ask(to, request.as_bytes()));
     eventually("the write is acknowledged", || nodes.iter().any(|node| send(node).is_ok_and(|said| said == "+OK\r\n")));
 }
 
 /// Flips a bit in the log record that contains `text`.
-fn corrupt_log(data_dir: &Path, text: &[u8]) {
+pub(super) fn corrupt_log(data_dir: &Path, text: &[u8]) {
     let files = |path: &Path| path.read_dir().into_iter().flatten().map(|entry| entry.expect("an entry").path());
     for path in files(data_dir).flat_map(|log| files(&log)) {
         let mut bytes = std::fs::read(&path).expect("a segment");

@@ -1,5 +1,6 @@
 //! Repair commands lose neither data nor availability, and can be previewed and cancelled.
 
+use super::backups::{corrupt_log, set};
 use crate::cluster::{Cluster, eventually, free_ports};
 use std::process::Command;
 
@@ -55,6 +56,35 @@ fn recover_waits_for_a_starting_node_and_reports_the_missing_copies_afterwards()
     });
     cluster.operate(0, "rebalance --replicas 1", 0);
     cluster.operate(0, "status", 0);
+}
+
+#[test]
+fn recover_restarts_a_group_whose_majority_depends_on_a_replica_that_lost_entries() {
+    let mut cluster = Cluster::new();
+    cluster.flags.fill(vec!["--groups=1".to_owned()]);
+    (0..3).for_each(|place| cluster.spawn(place));
+    cluster.fill();
+    // The check needs a reply from every replica, so all replicas have the keys afterwards.
+    let verify = format!("cluster verify --target {}", cluster.addresses[0]);
+    eventually("all replicas are equal", || cluster.run(&verify).status.success());
+    // Only nodes 1 and 2 get these writes. Corruption is detected only in a batch that later batches follow.
+    cluster.kill(2);
+    for value in ["corrupted", "second", "third", "fourth"] {
+        set(&cluster.addresses[..2], value);
+    }
+    (0..2).for_each(|place| cluster.kill(place));
+    corrupt_log(&cluster.home.path().join("raftyard-1"), b"corrupted");
+
+    // Node 1 may not campaign, and it may not vote for node 3, which lacks the entries that node 1 has lost.
+    [0, 2].into_iter().for_each(|place| cluster.spawn(place));
+    eventually("the preview lists the group", || {
+        let preview = cluster.run(&format!("cluster recover --dry-run --target {}", cluster.addresses[0])).stdout;
+        let preview = String::from_utf8_lossy(&preview);
+        preview.contains("removed permanently: 2.") && preview.contains("1 of 1 groups will continue")
+    });
+    cluster.operate(0, "recover --yes", 0);
+    cluster.assert_full(0);
+    assert_eq!(cluster.held(0), [(1, 1), (3, 1)]);
 }
 
 #[test]
