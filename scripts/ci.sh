@@ -19,6 +19,14 @@ step cargo fmt --all --check
 step bash scripts/lint.sh
 step cargo clippy --workspace --all-targets --locked -- -D warnings
 step cargo test --workspace --locked
+# Check the metrics and the example files with the tools that read them.
+for tool in promtool systemd-analyze; do
+    if command -v "$tool" >/dev/null; then
+        step cargo test --workspace --locked --test serve -- --ignored "admin::tools::${tool/-/_}_"
+    else
+        echo "== skipped the checks that need $tool"
+    fi
+done
 # Run the core's tests again, with engines instead of state machines that run on the core.
 RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core
 # Test the beacon against Python members, using the binary that the tests built. Skipped with a message if Python is missing.

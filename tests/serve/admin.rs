@@ -5,11 +5,13 @@ mod passwords;
 mod permissions;
 mod process;
 mod terminal;
+mod tools;
 
 use crate::cluster::{Cluster, ask, eventually, free_ports};
 use node::{Single, get, metric, status};
 use serde_json::Value;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use socket2::{Domain, Socket, Type};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
 /// Three nodes that don't run yet, and their admin ports.
 fn cluster() -> (Cluster, Vec<SocketAddr>) {
@@ -145,13 +147,14 @@ fn invalid_requests_and_idle_connections_do_not_block_probes() {
     assert_eq!((get(node.admin, "/nothing").0, get(node.admin, "/livez?verbose").0), (404, 200));
 }
 
-/// A free port for clients, and a listener on the default admin port that goes with it.
-fn default_ports() -> (SocketAddr, TcpListener) {
-    let pair = |_| {
-        let clients = free_ports(1)[0];
-        Some((clients, TcpListener::bind((clients.ip(), clients.port().checked_add(20_000)?)).ok()?))
-    };
-    (0..100).find_map(pair).expect("free ports")
+/// Reserves a port that `free_ports` does not manage. While the socket is open, the kernel does not give the port to an
+/// outgoing connection, and no other test can reserve it. A node can still listen on it.
+fn reserve(port: u16) -> Option<(SocketAddr, Socket)> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
+    socket.bind(&address.into()).ok()?;
+    socket.set_reuse_address(true).expect("a socket");
+    Some((address, socket))
 }
 
 #[test]
@@ -163,14 +166,15 @@ fn the_default_admin_port_is_on_loopback_and_never_prevents_startup() {
         node.wait_for_line(logged);
         eventually("it serves", || node.ask("SET a 1\r\n") == "+OK\r\n");
     };
-    let (clients, taken) = default_ports();
+    let with_default_port = |clients: SocketAddr| Some((clients, reserve(clients.port() + 20_000)?));
+    let (clients, (admin, _reserved)) = (0..100).find_map(|_| with_default_port(free_ports(1)[0])).expect("free ports");
+    let taken = TcpListener::bind(admin).expect("a reserved port");
     start(clients, free_ports(1)[0], "Address already in use");
-    let admin = taken.local_addr().expect("an address");
     drop(taken);
     start(clients, free_ports(1)[0], &format!("http://{admin}"));
     start(clients, admin, "the cluster already uses port");
-    let high = (61_000..u16::MAX).find_map(|port| TcpListener::bind((clients.ip(), port)).ok()?.local_addr().ok());
-    start(high.expect("a free port"), free_ports(1)[0], "the client port + 20000 is not a valid port");
+    let (high, _reserved) = (61_000..u16::MAX).find_map(reserve).expect("a free port");
+    start(high, free_ports(1)[0], "the client port + 20000 is not a valid port");
 }
 
 #[test]

@@ -83,6 +83,22 @@ mod tests {
         }
     }
 
+    /// Few kernels have a loopback transport for vsock, so Unix sockets of the same types stand in for it.
+    #[test]
+    fn a_message_reaches_a_listener_of_every_socket_type_that_vsock_uses() {
+        let home = tempfile::tempdir().expect("a directory");
+        for (scheme, listener_type) in
+            [("vsock", Type::SEQPACKET), ("vsock-seqpacket", Type::SEQPACKET), ("vsock-stream", Type::STREAM)]
+        {
+            let address = SockAddr::unix(home.path().join(scheme)).expect("a short path");
+            let manager = Socket::new(Domain::UNIX, listener_type, None).expect("a socket");
+            manager.bind(&address).and_then(|()| manager.listen(1)).expect("a free path");
+            let types = NotifySocket::parse(format!("{scheme}:2:1234").as_ref()).expect(scheme).types;
+            NotifySocket { domain: Domain::UNIX, address, types }.send("READY=1\n").expect(scheme);
+            assert_eq!(io::read_to_string(manager.accept().expect(scheme).0).expect(scheme), "READY=1\n");
+        }
+    }
+
     #[test]
     fn every_vsock_form_is_parsed() {
         for (value, types) in [

@@ -1,0 +1,70 @@
+//! Checks the metrics and the example files with the tools of Prometheus and systemd. `scripts/ci.sh` runs each test if
+//! its tool is installed.
+
+use super::node::{PROGRAM, Single, get, run, status};
+use crate::cluster::eventually;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::process::Command;
+
+/// Asserts that a command succeeds, and returns its standard error.
+fn check(command: &mut Command) -> String {
+    let output = command.output().expect("the tool is installed");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+    assert!(output.status.success(), "{command:?}: {stdout}{stderr}");
+    stderr
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_accepts_the_metrics_of_a_node() {
+    // Some metrics exist only with certificates.
+    let mut node = Single::new();
+    assert_eq!(run(&["certs", "--nodes=1", "--dir", &node.home.path().join("certs").to_string_lossy()]).0, Some(0));
+    node.spawn(node.command(&node.with_admin("groups = 2\ncores = 2\ntls_dir = 'certs/node-1'")));
+    node.wait_for_line("INFO ready");
+    eventually("the cores have answered", || status(node.admin)["cores"][1].is_object());
+    check_metrics(node.admin, "raftyard_certificate_expiry_timestamp_seconds{");
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_accepts_the_metrics_about_peers() {
+    let (mut cluster, admins) = super::cluster();
+    cluster.start_all();
+    check_metrics(admins[0], "raftyard_peer_up{");
+}
+
+/// Waits until the metrics contain `series`, and checks them.
+fn check_metrics(admin: SocketAddr, series: &str) {
+    let mut metrics = String::new();
+    eventually(series, || {
+        metrics = get(admin, "/metrics").1;
+        metrics.contains(series)
+    });
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, metrics).expect("written");
+    check(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(&file).expect("it exists")));
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_accepts_the_example_configuration_and_alerts() {
+    let examples = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
+    for arguments in ["check config prometheus.yml", "check rules alerts.yml", "test rules alerts.test.yml"] {
+        check(Command::new("promtool").args(arguments.split(' ')).current_dir(examples));
+    }
+}
+
+#[test]
+#[ignore = "needs systemd-analyze"]
+fn systemd_analyze_accepts_the_example_unit() {
+    const UNIT: &str = include_str!("../../../examples/deploy/raftyard.service");
+    let home = tempfile::tempdir().expect("a directory");
+    let unit = home.path().join("raftyard.service");
+    // The tool requires that the program exists.
+    fs::write(&unit, UNIT.replace("/usr/local/bin/raftyard", PROGRAM)).expect("written");
+    // An unknown setting causes only a warning. Warnings about the host's own units do not matter.
+    let warnings = check(Command::new("systemd-analyze").arg("verify").arg(&unit));
+    assert!(!warnings.contains("raftyard.service"), "{warnings}");
+}
