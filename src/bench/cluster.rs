@@ -119,6 +119,7 @@ impl Cluster {
                 cores: args.cores_per_node,
                 pin,
                 leases: args.read_mode == ReadModeArg::Lease || NodeConfig::default().leases,
+                retain_bytes: args.retain_bytes.unwrap_or(NodeConfig::default().retain_bytes),
                 durability: match args.durability {
                     DurabilityArg::Sync | DurabilityArg::Unknown => Durability::Sync,
                     DurabilityArg::None => Durability::None,
@@ -329,7 +330,7 @@ mod tests {
         let program = std::env::current_exe().expect("this program");
         let beside = program.parent().expect("a target folder, which is on a disk");
         let scratch = tempfile::tempdir_in(beside).expect("a directory");
-        let (ledger, barrier) = (Ledger::new(2, 1), Arc::new(Barrier::new(2)));
+        let (ledger, barrier) = (Ledger::new(2, 1, None), Arc::new(Barrier::new(2)));
         let listen = ports::free_runs(2, 1).expect("free ports");
         let peers = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
         let open = |(&node, &listen): (&NodeId, &std::net::SocketAddr)| {

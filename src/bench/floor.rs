@@ -163,7 +163,7 @@ impl Pair {
 
 impl Quantiles {
     /// Computes the quantiles of unsorted samples. They are zero if there are no samples.
-    fn of(mut samples: Vec<Duration>) -> Quantiles {
+    pub(super) fn of(mut samples: Vec<Duration>) -> Quantiles {
         samples.sort_unstable();
         let at = |percent: usize| {
             let rank = (samples.len() * percent).div_ceil(100).max(1);

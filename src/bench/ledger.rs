@@ -1,9 +1,11 @@
 //! A record of the commands that every replica applied, kept outside the nodes, and the state machine that writes the
 //! record.
 
+use super::bounded::{Folded, Settled};
 use super::verify::{AppliedSequence, GroupReplicas};
 use raftyard::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The applied sequences of all replicas. Each replica has a separate, uncontended lock that its core takes once per
@@ -12,28 +14,51 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub(super) struct Ledger {
     groups: usize,
     /// Indexed by node, then by group.
-    sequences: Vec<Mutex<AppliedSequence>>,
+    records: Vec<Mutex<Record>>,
+    /// Present only if the ledger uses bounded memory.
+    settled: Option<Arc<Settled>>,
+    snapshots: AtomicU64,
+}
+
+/// The operations that one replica has applied.
+#[derive(Debug, Default)]
+struct Record {
+    /// Stays empty unless the ledger uses bounded memory.
+    folded: Folded,
+    sequence: AppliedSequence,
 }
 
 impl Ledger {
-    /// Creates a ledger for node and group ids that start at 1.
-    pub(super) fn new(nodes: u16, groups: u32) -> Arc<Ledger> {
+    /// Creates a ledger for node and group ids that start at 1. With `settled`, the ledger keeps only the operations
+    /// whose outcome the client has not published yet, and a summary of all earlier operations.
+    pub(super) fn new(nodes: u16, groups: u32, settled: Option<Arc<Settled>>) -> Arc<Ledger> {
         let groups = groups as usize;
-        let sequences = (0..usize::from(nodes) * groups).map(|_| Mutex::default()).collect();
-        Arc::new(Ledger { groups, sequences })
+        let records = (0..usize::from(nodes) * groups).map(|_| Mutex::default()).collect();
+        Arc::new(Ledger { groups, records, settled, snapshots: AtomicU64::new(0) })
     }
 
     /// Creates the state machine of one replica. A reopened state machine replays its whole log, so it starts with an
     /// empty sequence.
     pub(super) fn machine(self: &Arc<Ledger>, node: NodeId, group: GroupId) -> RecordingMachine {
         let place = self.place(node, group);
-        *self.sequence(place) = AppliedSequence::default();
+        *self.record(place) = Record::default();
         RecordingMachine { ledger: Arc::clone(self), place }
     }
 
     /// Removes and returns all sequences, ordered by node and then by group.
     pub(super) fn take(&self) -> Vec<AppliedSequence> {
-        (0..self.sequences.len()).map(|place| std::mem::take(&mut *self.sequence(place))).collect()
+        (0..self.records.len()).map(|place| std::mem::take(&mut self.record(place).sequence)).collect()
+    }
+
+    /// Like [`take`](Self::take), for a ledger with bounded memory.
+    pub(super) fn take_folded(&self) -> Vec<(Folded, AppliedSequence)> {
+        let records = (0..self.records.len()).map(|place| std::mem::take(&mut *self.record(place)));
+        records.map(|record| (record.folded, record.sequence)).collect()
+    }
+
+    /// Returns the number of snapshots that all state machines have taken.
+    pub(super) fn snapshots(&self) -> u64 {
+        self.snapshots.load(Ordering::Relaxed)
     }
 
     /// Arranges the result of [`take`](Self::take) by group.
@@ -53,9 +78,9 @@ impl Ledger {
         node * self.groups + group
     }
 
-    fn sequence(&self, place: usize) -> MutexGuard<'_, AppliedSequence> {
+    fn record(&self, place: usize) -> MutexGuard<'_, Record> {
         // If a core panicked while recording, its sequence fails the comparison, which is the correct result.
-        self.sequences[place].lock().unwrap_or_else(PoisonError::into_inner)
+        self.records[place].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -68,14 +93,21 @@ pub(super) struct RecordingMachine {
 
 impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        let mut sequence = self.ledger.sequence(self.place);
+        let Record { folded, sequence } = &mut *self.ledger.record(self.place);
+        if let Some(settled) = &self.ledger.settled {
+            folded.fold(sequence, settled);
+        }
         for command in commands {
             sequence.push(command.index, command.data);
         }
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Picture(self.ledger.sequence(self.place).encode().into())))
+        self.ledger.snapshots.fetch_add(1, Ordering::Relaxed);
+        let record = self.ledger.record(self.place);
+        let mut bytes = record.folded.encode();
+        bytes.append(&mut record.sequence.encode());
+        Some(Box::new(Picture(bytes.into())))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
@@ -107,8 +139,9 @@ impl SnapshotSink for Staging {
     }
 
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
-        let sequence = AppliedSequence::decode(&self.bytes).ok_or(io::ErrorKind::InvalidData)?;
-        *self.machine.ledger.sequence(self.machine.place) = sequence;
+        let (folded, rest) = Folded::decode(&self.bytes).ok_or(io::ErrorKind::InvalidData)?;
+        let sequence = AppliedSequence::decode(rest).ok_or(io::ErrorKind::InvalidData)?;
+        *self.machine.ledger.record(self.machine.place) = Record { folded, sequence };
         Ok(Box::new(self.machine))
     }
 }
@@ -120,9 +153,9 @@ mod tests {
 
     #[test]
     fn sequences_are_found_by_group_and_node() {
-        let ledger = Ledger::new(3, 2);
+        let ledger = Ledger::new(3, 2, None);
         let machine = ledger.machine(NodeId(2), GroupId(2));
-        ledger.sequence(machine.place).push(LogIndex(5), b"operation");
+        ledger.record(machine.place).sequence.push(LogIndex(5), b"operation");
         let taken = ledger.take();
         let groups = ledger.by_group(&taken);
         let counts =
@@ -133,9 +166,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_restores_the_same_sequence_on_another_node() {
-        let ledger = Ledger::new(2, 1);
+        let ledger = Ledger::new(2, 1, None);
         let mut machine = ledger.machine(NodeId(1), GroupId(1));
-        ledger.sequence(machine.place).push(LogIndex(3), b"operation and more");
+        ledger.record(machine.place).sequence.push(LogIndex(3), b"operation and more");
         let mut source = machine.snapshot().expect("the state machine returns a snapshot");
         let mut sink = ledger.machine(NodeId(2), GroupId(1)).restore().expect("the state machine accepts a snapshot");
         while let Some(piece) = source.next(5).expect("in memory") {
@@ -150,9 +183,9 @@ mod tests {
 
     #[test]
     fn a_reopened_state_machine_starts_with_an_empty_sequence() {
-        let ledger = Ledger::new(1, 1);
+        let ledger = Ledger::new(1, 1, None);
         let machine = ledger.machine(NodeId(1), GroupId(1));
-        ledger.sequence(machine.place).push(LogIndex(1), b"operation");
+        ledger.record(machine.place).sequence.push(LogIndex(1), b"operation");
         ledger.machine(NodeId(1), GroupId(1));
         assert!(ledger.take()[0].operations.is_empty());
     }

@@ -3,15 +3,19 @@
 //! The benchmark uses only the library's public API. It owns the data directory of the run, and removes the directory
 //! however the run ends.
 
+mod bounded;
 mod cluster;
 mod data_dir;
+mod disk;
 mod environment;
 mod floor;
 mod histogram;
 mod ledger;
 mod load;
 mod local;
+mod long;
 mod options;
+mod paced;
 mod ports;
 #[cfg(test)]
 mod ports_tests;
@@ -28,6 +32,7 @@ mod verify;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::progress::Progress;
 use crate::cli::stdout::say;
+use bounded::Findings;
 use cluster::ClusterError;
 use data_dir::{DataDir, DataDirError};
 pub(crate) use options::BenchCommand;
@@ -150,6 +155,7 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     if let Some(contradiction) = args.contradiction() {
         return Err(BenchError::Contradiction(contradiction));
     }
+    args.apply_long_defaults();
     files::prepare(&args)?;
     let topology = (!args.target.is_empty()).then(|| Topology::discover(&args)).transpose()?;
     if let Some(topology) = &topology {
@@ -170,22 +176,22 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     };
     progress.clear();
     drop(data);
-    let Ended { report, verdict, failure } = measured?;
+    let Ended { report, findings, failure } = measured?;
     BenchError::check(&interrupt)?;
     // Write the files first, so that they are complete even if printing the table blocks or fails.
     let written = files::write_all(&report);
     let said = say(&table::of_run(&report)).map_err(BenchError::Stdout);
     // A violated guarantee takes precedence over the other errors.
-    judge(&report, &verdict).and(failure.map_or(Ok(()), |failure| Err(failure.into()))).and(written).and(said)
+    judge(&report, &findings).and(failure.map_or(Ok(()), |failure| Err(failure.into()))).and(written).and(said)
 }
 
-fn judge(report: &Report, verdict: &verify::Verdict) -> Result<(), BenchError> {
-    for fault in &verdict.told {
+fn judge(report: &Report, findings: &Findings) -> Result<(), BenchError> {
+    for fault in &findings.told {
         // Ignore write errors, because the exit code also reports the failure.
         let _ = writeln!(std::io::stderr(), "{fault}");
     }
-    if !verdict.replicas_equal() || !verdict.acknowledged_applied_once() {
-        return Err(BenchError::Unverified { unequal: verdict.unequal, broken: verdict.broken });
+    if !findings.replicas_equal() || !findings.acknowledged_applied_once() {
+        return Err(BenchError::Unverified { unequal: findings.unequal, broken: findings.broken });
     }
     if let Some(stale @ 1..) = report.verified.stale_reads {
         return Err(BenchError::StaleReads(stale));

@@ -3,6 +3,7 @@
 use super::floor::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use raftyard::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -18,6 +19,9 @@ pub(super) const NODES_MAX: usize = 9;
 pub(super) const RATE_MAX: u32 = 10_000_000;
 /// Maximum number of runs in a comparison, which equals the number of colours in the HTML report.
 const RUNS_MAX: usize = 9;
+/// By default, the groups on one core retain this many bytes in total during a long run. With the library's default,
+/// the logs of 1,000 groups could grow by tens of gigabytes before the first compaction.
+const LONG_RETAIN_BYTES_PER_CORE: u64 = 64 << 20;
 
 /// `raftyard bench`: a run, or a report of earlier ones.
 #[derive(Debug, Args)]
@@ -119,8 +123,9 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "step_duration_s", with = "seconds")]
     pub(super) step_duration: Duration,
 
-    /// How long to measure, such as 10s, 500ms or 2m
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration)]
+    /// How long to measure, such as 10s, 500ms or 2m. With --long, the default is 10m
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = positive_duration,
+          default_value_if("long", "true", "10m"))]
     #[serde(rename = "duration_s", with = "seconds")]
     pub(super) duration: Duration,
 
@@ -200,6 +205,17 @@ pub(crate) struct BenchArgs {
     /// Random seed for the choice of groups and values
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole(0..=u64::MAX))]
     pub(super) seed: u64,
+
+    /// Run without a pause while the logs are compacted, verify in bounded memory, and compare the last minute with the
+    /// first
+    #[arg(long, conflicts_with = "target")]
+    pub(super) long: bool,
+
+    /// Size of the applied entries that each group's log retains. A lower value makes compaction start sooner [default:
+    /// the library's default, or 64 MiB per core with --long]
+    #[arg(long, value_name = "BYTES", conflicts_with = "target",
+          value_parser = whole::<u64>(1..=NodeConfig::RETAIN_MAX))]
+    pub(super) retain_bytes: Option<u64>,
 }
 
 /// `--arrivals`.
@@ -279,6 +295,15 @@ impl BenchArgs {
             Some("--tls-ca and --password-file apply only to running nodes; specify the nodes with --target")
         } else {
             None
+        }
+    }
+
+    /// Fills in the settings that `--long` implies, so that the report shows them.
+    pub(super) fn apply_long_defaults(&mut self) {
+        if self.long {
+            let share = LONG_RETAIN_BYTES_PER_CORE / u64::from(self.groups.div_ceil(self.cores_per_node.into()));
+            self.retain_bytes.get_or_insert(share.min(NodeConfig::default().retain_bytes));
+            self.no_pause = true;
         }
     }
 

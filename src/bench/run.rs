@@ -2,22 +2,28 @@
 //! results.
 
 use super::BenchError;
+use super::bounded::{Findings, Settled};
 use super::cluster::Cluster;
 use super::data_dir::DataDir;
+use super::disk::{DiskMeter, Written};
 use super::environment::{self, Environment};
 use super::floor::{Floor, FloorMeter};
 use super::ledger::Ledger;
-use super::load::{Backend, Client, Measurement, Plan};
+use super::load::{Backend, Client, History, Measurement, Plan};
 use super::local::Local;
+use super::long::{LongRun, Monitor};
+use super::paced::{PacedFloor, PacedMeter};
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
-use super::verify::{self, Verdict};
+use super::verify;
 use crate::cli::interrupt::Interrupt;
 use crate::cli::memory::resident_bytes;
 use crate::cli::progress::Progress;
 use raftyard::Trace;
+use raftyard::floor::FloorError;
 use std::num::{NonZeroU32, NonZeroU64};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// After the load, the replicas are compared in their current state if they make no progress for this long.
@@ -43,12 +49,23 @@ pub(super) struct Measured {
     pub(super) floor: Floor,
     pub(super) environment: Environment,
     pub(super) rss_bytes: u64,
+    /// None for a closed loop.
+    pub(super) paced_floor: Option<PacedFloor>,
+    /// The bytes that were written during the load and its warm-ups. They are unknown for running nodes.
+    pub(super) written: Option<Written>,
+    pub(super) long_run: Option<LongRun>,
+}
+
+/// The measurements that are possible only if the nodes run in this process.
+struct Probe<'a> {
+    disk: DiskMeter,
+    ledger: &'a Ledger,
 }
 
 /// A finished run and its report.
 pub(super) struct Ended {
     pub(super) report: Report,
-    pub(super) verdict: Verdict,
+    pub(super) findings: Findings,
     /// Set if the running nodes failed before the end of the run.
     pub(super) failure: Option<TargetError>,
 }
@@ -57,7 +74,8 @@ impl Run<'_> {
     /// Runs against a new cluster in this process.
     pub(super) fn in_process(mut self) -> Result<Ended, BenchError> {
         let args = &self.config.args;
-        let ledger = Ledger::new(args.nodes, args.groups);
+        let settled = args.long.then(Arc::<Settled>::default);
+        let ledger = Ledger::new(args.nodes, args.groups, settled.clone());
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
         let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
@@ -67,28 +85,35 @@ impl Run<'_> {
         let growth = resident_bytes().saturating_sub(without_groups);
 
         let mut client = Client::new(args, Local::new(args, &cluster), leaders, trace);
-        let measured = self.measure(&mut client)?;
-        let (history, stale_reads) = (client.history, client.backend.stale_reads());
+        if let Some(settled) = settled {
+            client.history = History::bounded(args.groups, settled);
+        }
+        let disk = DiskMeter::new((1..=args.nodes).map(|node| self.data.of_node(node.into())));
+        let measured = self.measure(&mut client, Some(Probe { disk, ledger: &ledger }))?;
+        let (mut history, stale_reads) = (client.history, client.backend.stale_reads());
 
         self.progress.phase("verifying", 1);
         cluster.wait_for_replicas(CATCH_UP_PATIENCE, self.interrupt);
         cluster.shutdown()?;
-        let verdict = verify::verify(&history.writes, &ledger.by_group(&ledger.take()));
+        let findings = match history.expected.take() {
+            Some(expected) => expected.verify(&history.writes, ledger.take_folded()),
+            None => verify::verify(&history.writes, &ledger.by_group(&ledger.take())).into(),
+        };
         let verified = Verified {
-            replicas_equal: Some(verdict.replicas_equal()),
-            acknowledged_applied_once: Some(verdict.acknowledged_applied_once()),
+            replicas_equal: Some(findings.replicas_equal()),
+            acknowledged_applied_once: Some(findings.acknowledged_applied_once()),
             stale_reads,
         };
         let mut report = Report::new(self.config.clone(), measured, &history, verified);
         report.rss_bytes_per_replica = Some(growth as f64 / args.replicas() as f64);
-        Ok(Ended { report, verdict, failure: None })
+        Ok(Ended { report, findings, failure: None })
     }
 
     /// Runs against running nodes, whose replicas cannot be inspected.
     pub(super) fn on_target(mut self, topology: &Topology) -> Result<Ended, BenchError> {
         let args = &self.config.args;
         let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
-        let measured = self.measure(&mut client);
+        let measured = self.measure(&mut client, None);
         self.progress.phase("verifying", 1);
         // Run this even after an interruption, because it deletes the keys.
         let finished = client.backend.finish();
@@ -103,10 +128,14 @@ impl Run<'_> {
             .notes
             .extend(client.backend.last_error.map(|error| format!("the last error returned by a node: {error:.200}")));
         report.notes.extend(finished.as_ref().err().map(ToString::to_string));
-        Ok(Ended { report, verdict: Verdict::default(), failure: finished.err() })
+        Ok(Ended { report, findings: Findings::default(), failure: finished.err() })
     }
 
-    fn measure(&mut self, client: &mut Client<impl Backend>) -> Result<Measured, BenchError> {
+    fn measure(
+        &mut self,
+        client: &mut Client<impl Backend>,
+        mut probe: Option<Probe<'_>>,
+    ) -> Result<Measured, BenchError> {
         let args = &self.config.args;
         let directory = self.data.make_for_floor()?;
         let environment = environment::describe(&directory);
@@ -116,21 +145,61 @@ impl Run<'_> {
         let rate = sweep.as_ref().map(Sweep::half_rate).or(args.rate);
         let plan = Plan { rate, warmup: args.warmup, duration: args.duration / if args.no_pause { 1 } else { 2 } };
 
+        let paced = rate.map(|rate| PacedMeter::new(&directory, args, rate));
+        let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
         let mut meter = FloorMeter::new(directory, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {
             run.progress.phase("measuring the baseline", 1);
-            meter.measure(run.interrupt)
+            let probes = meter.measure(run.interrupt)?;
+            paced.as_mut().map(PacedMeter::measure).transpose().map_err(FloorError::from)?;
+            Ok::<_, BenchError>(probes)
         };
-        let (mut load, mut amid) = (Measurement::default(), None);
+        let (mut measured, mut amid) = (Measured { rate, sweep, environment, ..Measured::default() }, None);
         let before = floor(self)?;
-        self.load("load", client, plan, &mut load)?;
+        self.probed_load("load", client, plan, probe.as_mut(), &mut measured)?;
         if !args.no_pause {
             amid = Some(floor(self)?);
-            self.load("load, second half", client, plan, &mut load)?;
+            self.probed_load("load, second half", client, plan, probe.as_mut(), &mut measured)?;
         }
-        let rss_bytes = resident_bytes();
+        measured.rss_bytes = resident_bytes();
         let after = floor(self)?;
-        Ok(Measured { rate, load, sweep, floor: meter.finish(before, amid, after), environment, rss_bytes })
+        Ok(Measured {
+            floor: meter.finish(before, amid, after),
+            paced_floor: paced.map(PacedMeter::finish),
+            ..measured
+        })
+    }
+
+    /// Runs one phase of the measured load, and records how much the nodes write during it.
+    fn probed_load(
+        &mut self,
+        phase: &'static str,
+        client: &mut Client<impl Backend>,
+        plan: Plan,
+        probe: Option<&mut Probe<'_>>,
+        into: &mut Measured,
+    ) -> Result<(), BenchError> {
+        let Some(Probe { disk, ledger }) = probe else { return self.load(phase, client, plan, &mut into.load) };
+        // Discard the writes of the baseline and the sweep.
+        disk.take();
+        let written = into.written.get_or_insert_default();
+        if self.config.args.long {
+            let acknowledged = Arc::clone(&client.acknowledged);
+            let monitor = Monitor { disk, ledger, acknowledged: &acknowledged };
+            let (loaded, sampled) = std::thread::scope(|scope| {
+                let (stop, stopped) = mpsc::channel();
+                let monitor = scope.spawn(move || monitor.run(plan, &stopped));
+                let loaded = self.load(phase, client, plan, &mut into.load);
+                drop(stop);
+                (loaded, monitor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            });
+            loaded?;
+            (into.long_run, *written) = (Some(sampled.0), sampled.1);
+        } else {
+            self.load(phase, client, plan, &mut into.load)?;
+        }
+        *written += disk.take();
+        Ok(())
     }
 
     fn step(&mut self, client: &mut Client<impl Backend>, rate: u32) -> Result<Step, BenchError> {

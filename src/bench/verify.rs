@@ -91,17 +91,23 @@ pub(crate) struct GroupReplicas<'a> {
 const FAULTS_TOLD_MAX: usize = 20;
 
 /// The result of the verification.
-#[derive(Debug, Default)]
-pub(crate) struct Verdict {
+#[derive(Debug)]
+pub(crate) struct Verdict<F = Fault> {
     /// The first faults, to be printed.
-    pub(crate) told: Vec<Fault>,
+    pub(crate) told: Vec<F>,
     /// The number of faults in which replicas differ or applied entries out of order.
     pub(crate) unequal: u64,
     /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
     pub(crate) broken: u64,
 }
 
-impl Verdict {
+impl<F> Default for Verdict<F> {
+    fn default() -> Verdict<F> {
+        Verdict { told: Vec::new(), unequal: 0, broken: 0 }
+    }
+}
+
+impl<F> Verdict<F> {
     /// Whether all replicas of each group applied the same sequence.
     pub(crate) fn replicas_equal(&self) -> bool {
         self.unequal == 0
@@ -113,14 +119,21 @@ impl Verdict {
         self.broken == 0
     }
 
+    /// Keeps a fault for printing, unless enough faults have been kept.
+    pub(crate) fn list(&mut self, fault: F) {
+        if self.told.len() < FAULTS_TOLD_MAX {
+            self.told.push(fault);
+        }
+    }
+}
+
+impl Verdict {
     fn add(&mut self, fault: Fault) {
         match fault.kind {
             FaultKind::Differ { .. } | FaultKind::OutOfOrder { .. } => self.unequal += 1,
             _ => self.broken += 1,
         }
-        if self.told.len() < FAULTS_TOLD_MAX {
-            self.told.push(fault);
-        }
+        self.list(fault);
     }
 }
 

@@ -56,6 +56,9 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
     assert!(number("/latency_us/p50") > 0.0 && number("/latency_us/p50") <= number("/latency_us/max"));
     assert!(number("/floor/durable_write_us/p50") > 0.0 && number("/floor/loopback_rtt_us/p50") > 0.0);
     assert!(number("/cpu_us_per_op") > 0.0 && number("/rss_bytes") > 0.0);
+    assert!(number("/written/batch_bytes") >= number("/acknowledged") * 128.0 * 2.0, "a majority logs every value");
+    assert!(number("/device_bytes_per_batch_byte") > 0.9 && stdout.contains("device bytes per log byte"), "{stdout}");
+    assert!(stdout.contains("CPU per operation") && report["paced_floor"].is_null() && report["long_run"].is_null());
     assert_eq!((number("/config/groups"), number("/config/seed")), (8.0, 7.0));
     assert_eq!(entries(scratch.path()), [json], "the data directory is gone");
 }
@@ -169,8 +172,36 @@ fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
             assert!(count("") > 0.0 && count("") == count("/before") + count("/amid") + count("/after"));
         }
     }
+    assert_eq!((number(&report, "/paced_floor/offered_per_s"), number(&report, "/paced_floor/writers")), (350.0, 3.0));
+    assert!(number(&report, "/paced_floor/achieved_per_s") < 380.0, "the baseline's writers keep to the pace");
+    for percentile in ["p50", "p99"] {
+        let base = number(&report, &format!("/paced_floor/durable_write_us/{percentile}"));
+        let expected = number(&report, &format!("/write_latency_us/{percentile}")) / base;
+        assert!((number(&report, &format!("/{percentile}_over_paced_floor")) / expected - 1.0).abs() < 1e-9);
+    }
     let page = std::fs::read_to_string(scratch.path().join("a.html")).expect("written");
+    assert!(page.contains("p99 / paced write") && page.contains("CPU per operation"));
     assert!(page.contains("Latency over time") && page.contains("follower write") && !page.contains("://"));
+}
+
+#[test]
+fn long_run_compacts_its_logs_and_compares_the_last_period_with_the_first() {
+    let scratch = scratch();
+    let flags = "--long --groups 2 --duration 1s --warmup 200ms --retain-bytes 1 --json a.json --html a.html";
+    let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
+    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
+    assert!(stdout.contains("last / first") && stderr.contains("0.10 of 1.00 s: "), "{stdout}\n{stderr}");
+
+    let json = std::fs::read(scratch.path().join("a.json")).expect("written");
+    let report: Value = serde_json::from_slice(&json).expect("JSON");
+    assert!(report["verified"]["replicas_equal"] == true && report["verified"]["acknowledged_applied_once"] == true);
+    assert!(number(&report, "/long_run/snapshots") > 0.0 && report["floor"]["amid"].is_null());
+    let periods = report["long_run"]["periods"].as_array().expect("periods");
+    let memory = number(periods.last().expect("a period"), "/rss_bytes") / number(&periods[0], "/rss_bytes");
+    assert!((number(&report, "/long_run/rss_last_over_first") - memory).abs() < 1e-9);
+    let page = std::fs::read_to_string(scratch.path().join("a.html")).expect("written");
+    assert!(page.contains("Memory and disk") && page.contains("last / first"));
 }
 
 #[test]
@@ -213,6 +244,7 @@ fn invalid_number_error_states_the_allowed_range() {
 #[test]
 fn flags_that_would_be_ignored_are_rejected() {
     assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
+    assert!(refusal("--long --target 127.0.0.1:1", 2).contains("--long"));
     assert!(refusal("--groups 1 --password-file p", 2).contains("--target"));
     assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
 }

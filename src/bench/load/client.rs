@@ -4,6 +4,7 @@
 //! In an open loop, an operation is due at its scheduled time. Its latency is measured from that time, including any
 //! wait for a free slot.
 
+use super::history::History;
 use super::measurement::{Measurement, Window};
 use super::schedule::{Plan, Schedule};
 use super::workload::Workload;
@@ -11,11 +12,13 @@ use super::{Answer, Backend, Retry};
 use crate::bench::options::{Arrivals, BenchArgs};
 use crate::bench::random::Random;
 use crate::bench::stages::{ClientTimes, StageRecorders, Timelines};
-use crate::bench::verify::{Operation, OperationId, Outcome};
+use crate::bench::verify::{OperationId, Outcome};
 use crate::cli::interrupt::Interrupt;
 use crate::cli::progress::Progress;
 use raftyard::{GroupId, LogIndex, Trace};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The back-off before an operation is retried after overload or without a known leader.
@@ -35,6 +38,8 @@ const PACE_NANOS_MIN: u64 = 50_000;
 pub(in crate::bench) struct Client<B> {
     pub(in crate::bench) backend: B,
     pub(in crate::bench) history: History,
+    /// A copy of `history.acknowledged` for other threads.
+    pub(in crate::bench) acknowledged: Arc<AtomicU64>,
     workload: Workload,
     arrivals: Arrivals,
     /// Seeds the schedules.
@@ -48,17 +53,6 @@ pub(in crate::bench) struct Client<B> {
     /// The slots whose operation waits for a retry. The queue is ordered by time, because all operations back off
     /// equally long.
     waiting: VecDeque<(u64, usize)>,
-}
-
-/// All outcomes that the client received, including during warm-ups.
-#[derive(Default)]
-pub(in crate::bench) struct History {
-    /// Indexed by operation id.
-    pub(in crate::bench) writes: Vec<Operation>,
-    /// The number of acknowledged reads and writes.
-    pub(in crate::bench) acknowledged: u64,
-    /// The number of failed attempts, by kind of error.
-    pub(in crate::bench) errors: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -103,6 +97,7 @@ impl<B: Backend> Client<B> {
         Client {
             backend,
             history: History::default(),
+            acknowledged: Arc::default(),
             workload: Workload::new(args),
             arrivals: args.arrivals,
             random: Random::new(!args.seed),
@@ -196,11 +191,7 @@ impl<B: Backend> Client<B> {
             self.free.pop();
             stretch.paced_until = now + PACE_NANOS_MIN;
             let group = self.workload.next_group();
-            let write = (!self.workload.next_is_read()).then(|| {
-                let writes = &mut self.history.writes;
-                writes.push(Operation { group: GroupId(u64::from(group) + 1), outcome: Outcome::Unanswered });
-                OperationId(writes.len() as u64 - 1)
-            });
+            let write = (!self.workload.next_is_read()).then(|| self.history.begin(GroupId(u64::from(group) + 1)));
             let value_bytes = self.workload.next_value_bytes();
             self.under_way[slot] = UnderWay { write, value_bytes, group, due, submitted: due, asked: 0 };
             self.attempt(slot);
@@ -241,6 +232,7 @@ impl<B: Backend> Client<B> {
         let UnderWay { write, group, due, submitted, .. } = self.under_way[slot];
         self.settle(slot, Outcome::Acknowledged(index));
         self.history.acknowledged += 1;
+        self.acknowledged.store(self.history.acknowledged, Ordering::Relaxed);
         stretch.window.note_acknowledged(due, now);
         // An open loop counts every operation that was due in the window, however late it completes.
         let counts = stretch.window.contains(if stretch.schedule.is_some() { due } else { now });
@@ -264,7 +256,7 @@ impl<B: Backend> Client<B> {
 
     fn settle(&mut self, slot: usize, outcome: Outcome) {
         if let Some(id) = self.under_way[slot].write {
-            self.history.writes[id.0 as usize].outcome = outcome;
+            self.history.settle(id, outcome);
         }
         self.free.push(slot);
     }

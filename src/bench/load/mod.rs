@@ -2,15 +2,17 @@
 //! through [`Backend`].
 
 mod client;
+mod history;
 mod measurement;
 mod schedule;
 #[cfg(test)]
 pub(super) mod tests;
 mod workload;
 
-pub(super) use client::{Client, History};
+pub(super) use client::Client;
+pub(super) use history::History;
 pub(super) use measurement::{Interval, Measurement};
-pub(super) use schedule::Plan;
+pub(super) use schedule::{Plan, Schedule};
 
 use raftyard::{LogIndex, Trace};
 use std::time::Duration;

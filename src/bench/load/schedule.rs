@@ -16,7 +16,7 @@ pub(in crate::bench) struct Plan {
 
 /// The scheduled start times of an open loop, in nanoseconds. A backlog uses no memory, because start times are
 /// generated as they are taken.
-pub(super) struct Schedule {
+pub(in crate::bench) struct Schedule {
     arrivals: Arrivals,
     random: Random,
     gap_nanos: f64,
@@ -27,7 +27,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    pub(super) fn new(arrivals: Arrivals, rate: u32, seed: u64, first: u64, end: u64) -> Schedule {
+    pub(in crate::bench) fn new(arrivals: Arrivals, rate: u32, seed: u64, first: u64, end: u64) -> Schedule {
         Schedule { arrivals, random: Random::new(seed), gap_nanos: 1e9 / f64::from(rate), gaps: 0.0, first, end }
     }
 
@@ -35,7 +35,7 @@ impl Schedule {
         Some(self.first + (self.gaps * self.gap_nanos).round() as u64).filter(|next| *next < self.end)
     }
 
-    pub(super) fn pop_due(&mut self, now: u64) -> Option<u64> {
+    pub(in crate::bench) fn pop_due(&mut self, now: u64) -> Option<u64> {
         let due = self.peek().filter(|next| *next <= now)?;
         self.gaps += match self.arrivals {
             Arrivals::Fixed => 1.0,

@@ -128,6 +128,7 @@ fn an_unknown_outcome_is_never_proposed_again() {
         (Answer::Unknown("unknown"), 1000)
     });
     assert!(history.writes.iter().all(|write| write.outcome == Outcome::Unknown));
+    assert_eq!(history.unknown, 110);
     assert_eq!((history.errors["unknown"], measurement.unfinished.count(), measurement.acknowledged()), (110, 100, 0));
 }
 

@@ -10,7 +10,7 @@ use crate::numbers::figure;
 /// Extracts one figure from a run, if the run has it.
 type Figure = fn(&Report) -> Option<f64>;
 
-const FIGURES: [(&str, Figure); 14] = [
+const FIGURES: [(&str, Figure); 19] = [
     ("operations/s", |run| Some(run.throughput_ops_per_s)),
     ("knee, operations/s", |run| run.sweep.as_ref().filter(|sweep| sweep.saturated)?.knee_ops_per_s.map(f64::from)),
     ("p50, us", |run| Some(run.latency_us.p50)),
@@ -25,6 +25,11 @@ const FIGURES: [(&str, Figure); 14] = [
     ("p50 / baseline", |run| run.p50_over_floor),
     ("p99 / contended baseline", |run| run.p99_over_contended_floor),
     ("steal, %", |run| run.steal_percent),
+    ("p50 / paced write", |run| run.p50_over_paced_floor),
+    ("p99 / paced write", |run| run.p99_over_paced_floor),
+    ("device bytes per log byte", |run| run.device_bytes_per_batch_byte),
+    ("throughput, last / first", |run| run.long_run.as_ref()?.throughput_last_over_first),
+    ("memory, last / first", |run| run.long_run.as_ref()?.rss_last_over_first),
 ];
 
 /// A comparison of one or more runs.

@@ -5,6 +5,7 @@ mod chart;
 mod compare;
 mod config;
 pub(super) mod files;
+mod long_run;
 mod page;
 mod sections;
 pub(super) mod table;
@@ -12,14 +13,16 @@ pub(super) mod table;
 pub(super) use compare::Comparison;
 pub(super) use config::Config;
 
+use super::disk::Written;
 use super::environment::Environment;
 use super::floor::{Floor, Pair};
 use super::histogram::Latency;
 use super::load::{History, Interval};
+use super::long::LongRun;
+use super::paced::PacedFloor;
 use super::run::Measured;
 use super::stages::{Stage, StageRecorders, Traced};
 use super::sweep::Sweep;
-use super::verify::Outcome;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -72,6 +75,15 @@ pub(super) struct Report {
     /// Problems that occurred with running nodes.
     #[serde(default)]
     pub(super) notes: Vec<String>,
+    /// Open loop: bare durable writes at the pace of the load.
+    paced_floor: Option<PacedFloor>,
+    /// The latency divided by the duration of those writes, at the same percentile.
+    p50_over_paced_floor: Option<f64>,
+    p99_over_paced_floor: Option<f64>,
+    /// The bytes that the nodes wrote during the load and its warm-ups. They are unknown for running nodes.
+    written: Option<Written>,
+    device_bytes_per_batch_byte: Option<f64>,
+    long_run: Option<LongRun>,
 }
 
 /// The results of the verification. A field is `None` if that check was not performed.
@@ -106,7 +118,7 @@ struct Point {
 impl Report {
     /// Summarises a run.
     pub(super) fn new(config: Config, measured: Measured, history: &History, verified: Verified) -> Report {
-        let Measured { rate, load, sweep, floor, environment, rss_bytes } = measured;
+        let Measured { rate, load, sweep, floor, environment, rss_bytes, paced_floor, written, long_run } = measured;
         let (acknowledged, latency_us) = (load.acknowledged(), load.latencies().summary());
         let per_op = |cpu: Duration| ratio(cpu.as_secs_f64() * 1e6, acknowledged as f64).unwrap_or(0.0);
         let mixed = load.reads.count() > 0 && load.writes.count() > 0;
@@ -121,7 +133,7 @@ impl Report {
             acknowledged,
             acknowledged_in_all: history.acknowledged,
             errors: history.errors.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect(),
-            unknown: history.writes.iter().filter(|write| write.outcome == Outcome::Unknown).count() as u64,
+            unknown: history.unknown,
             p50_over_floor: None,
             p99_over_contended_floor: None,
             client_cpu_us_per_op: Some(per_op(load.usage.thread)),
@@ -144,6 +156,12 @@ impl Report {
             environment,
             stages,
             traced,
+            paced_floor,
+            p50_over_paced_floor: None,
+            p99_over_paced_floor: None,
+            written,
+            device_bytes_per_batch_byte: written.and_then(Written::ratio),
+            long_run,
         };
         report.divide_by_floor();
         report
@@ -153,6 +171,13 @@ impl Report {
         let floor = &self.floor.pooled;
         self.p50_over_floor = ratio(self.latency_us.p50, floor.own.p50());
         self.p99_over_contended_floor = ratio(self.latency_us.p99, floor.contended.map_or(0.0, Pair::p99));
+        let (writes, paced) = (self.write_latency(), self.paced_floor.map(|paced| paced.durable_write_us));
+        (self.p50_over_paced_floor, self.p99_over_paced_floor) =
+            paced.map_or((None, None), |paced| (ratio(writes.p50, paced.p50), ratio(writes.p99, paced.p99)));
+    }
+
+    fn write_latency(&self) -> &Latency {
+        self.write_latency_us.as_ref().unwrap_or(&self.latency_us)
     }
 
     fn label(&self) -> &str {
@@ -171,7 +196,8 @@ fn timeline(intervals: &[Interval]) -> Vec<Point> {
     points.collect()
 }
 
-fn ratio(value: f64, base: f64) -> Option<f64> {
+/// Returns `None` if `base` is zero.
+pub(super) fn ratio(value: f64, base: f64) -> Option<f64> {
     (base > 0.0).then(|| value / base)
 }
 
@@ -188,7 +214,7 @@ mod tests {
         let (mut load, mut history) = load::tests::run(None, |_, _, _| (Answer::Done(LogIndex(1)), 500));
         load.usage.process = Duration::from_millis(40);
         history.errors.insert("not_leader", 3);
-        history.writes[0].outcome = Outcome::Unknown;
+        history.unknown = 1;
         let quantiles = |p50, p99| Quantiles { p50, p99, count: 100 };
         let pair = |p50, p99| Pair { durable_write_us: quantiles(p50, p99), loopback_rtt_us: quantiles(95.0, 100.0) };
         let mut floor = Floor::default();

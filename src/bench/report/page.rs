@@ -5,6 +5,7 @@ use super::chart::{self, Scale, Series};
 use super::compare::letter;
 use super::sections::{Row, row};
 use super::{Comparison, Point, Report};
+use crate::bench::long::{MIB, Period};
 use crate::bench::stages::{STAGES, Stage};
 use crate::bench::sweep::Step;
 use crate::cli::html::escape;
@@ -24,7 +25,7 @@ struct Chart {
     lines: fn(&Report) -> [Points; 2],
 }
 
-const CHARTS: [Chart; 5] = [
+const CHARTS: [Chart; 6] = [
     Chart {
         title: "Latency by percentile",
         caption: "Both axes are logarithmic. Dashed: the hardware baseline (p50 of a durable write plus a round trip).",
@@ -55,6 +56,12 @@ const CHARTS: [Chart; 5] = [
         scales: (Scale::Linear, Scale::Linear),
         lines: |run| [over_time(run, |point| Some(point.cpus)), Vec::new()],
     },
+    Chart {
+        title: "Memory and disk",
+        caption: "MiB used by all nodes at each second of a long run. Solid: resident memory. Dashed: log files.",
+        scales: (Scale::Linear, Scale::Linear),
+        lines: |run| [over_periods(run, |period| period.rss_bytes), over_periods(run, |period| period.log_file_bytes)],
+    },
 ];
 
 pub(super) fn render(comparison: Comparison<'_>) -> String {
@@ -78,6 +85,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     let each = |body: fn(&Report) -> String| {
         runs.iter().map(|&(index, run)| card(&name(index, run), &body(run))).collect::<String>()
     };
+    page += &section("Long run", &each(|run| table(&run.long_run_rows())));
     page += &section("Stages", &each(stages));
     page += &section("Sweep", &each(|run| table(&run.sweep_rows())));
     page += &section("Hardware baseline", &each(|run| table(&run.floor_rows()) + &table(&run.ratio_rows())));
@@ -115,6 +123,14 @@ fn percentiles(run: &Report) -> [Points; 2] {
 
 fn over_time(run: &Report, value: fn(&Point) -> Option<f64>) -> Points {
     run.timeline.iter().map(|point| (point.end_s, value(point).unwrap_or(f64::NAN))).collect()
+}
+
+fn over_periods(run: &Report, bytes: fn(&Period) -> u64) -> Points {
+    run.long_run
+        .iter()
+        .flat_map(|long| &long.periods)
+        .map(|period| (period.end_s, bytes(period) as f64 / MIB))
+        .collect()
 }
 
 fn over_rate(run: &Report, value: fn(&Step) -> f64) -> Points {

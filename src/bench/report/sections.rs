@@ -79,6 +79,10 @@ impl Report {
                 rows.push(line(name, Some(pooled.p99), &|probes| Some(probes.all()[kind][way]?.p50)));
             }
         }
+        if let Some(paced) = &self.paced_floor {
+            let cells = [paced.durable_write_us.p50, paced.durable_write_us.p99].map(figure);
+            rows.push(row(&format!("write paced at {}/s", figure(paced.achieved_per_s)), cells));
+        }
         let steal = floor.moments().map(|moment| cell(moment.and_then(|probes| probes.steal_percent)));
         rows.push(row("steal, %", [String::new(), String::new()].into_iter().chain(steal)));
         rows
@@ -88,14 +92,26 @@ impl Report {
         let (latency, floor) = (&self.latency_us, &self.floor.pooled);
         let at_knee = self.sweep.as_ref().is_some_and(|sweep| sweep.saturated && sweep.knee_ops_per_s.is_some());
         let p99 = [self.p99_over_contended_floor, Some(latency.p99), floor.contended.map(Pair::p99)];
-        vec![
+        let mut rows = vec![
             row(
                 if at_knee { "at half the knee's rate" } else { "relative to the baseline" },
                 ["ratio", "run, us", "base, us"],
             ),
             row("p50 / (write + RTT)", [self.p50_over_floor, Some(latency.p50), Some(floor.own.p50())].map(cell)),
             row(&format!("p99 / (same, {})", self.writers()), p99.map(cell)),
-        ]
+        ];
+        if let Some(paced) = self.paced_floor.map(|paced| paced.durable_write_us) {
+            let writes = self.write_latency();
+            rows.push(row(
+                "p50 / paced write",
+                [self.p50_over_paced_floor, Some(writes.p50), Some(paced.p50)].map(cell),
+            ));
+            rows.push(row(
+                "p99 / paced write",
+                [self.p99_over_paced_floor, Some(writes.p99), Some(paced.p99)].map(cell),
+            ));
+        }
+        rows
     }
 
     fn writers(&self) -> String {
@@ -194,6 +210,10 @@ impl Report {
             (
                 sweep.is_some_and(|it| it.knee_ops_per_s.is_none()),
                 "no knee (saturation point) was found: no rate was sustained; sweep lower rates",
+            ),
+            (
+                self.long_run.as_ref().is_some_and(|it| it.snapshots == 0),
+                "no log was compacted during this long run; raise --duration or lower --retain-bytes",
             ),
         ];
         warnings

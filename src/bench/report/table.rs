@@ -17,13 +17,15 @@ pub(in crate::bench) fn of_run(report: &Report) -> String {
     let costs = [
         ("CPU per operation, us", report.cpu_us_per_op),
         ("client CPU, us", report.client_cpu_us_per_op),
+        ("device bytes per log byte", report.device_bytes_per_batch_byte),
         ("steal, %", report.steal_percent),
         ("resident bytes per replica", report.rss_bytes_per_replica),
     ];
     summary.extend(costs.into_iter().filter_map(|(name, cost)| Some(row(name, [figure(cost?)]))));
     let facts = report.facts().into_iter().map(|(name, fact)| row(&name, [format!("{fact:WIDTH$}")])).collect();
     let (sweep, stages, floor) = (report.sweep_rows(), report.stage_rows(), report.floor_rows());
-    lay_out(&[facts, sweep, summary, stages, floor, report.ratio_rows(), report.outcome_rows()], &report.warnings())
+    let (long_run, ratios) = (report.long_run_rows(), report.ratio_rows());
+    lay_out(&[facts, sweep, summary, long_run, stages, floor, ratios, report.outcome_rows()], &report.warnings())
 }
 
 pub(in crate::bench) fn of_comparison(comparison: Comparison<'_>) -> String {

@@ -1,0 +1,58 @@
+//! The outcomes that the client received.
+
+use crate::bench::bounded::{Expected, Settled};
+use crate::bench::verify::{Operation, OperationId, Outcome};
+use raftyard::GroupId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A bounded history folds its settled writes once per this many writes. Each fold invalidates a cache line that all
+/// cores read, so folding after every write would slow down the cluster.
+const FOLD_EVERY: u64 = 256;
+
+/// All outcomes that the client received, including during warm-ups.
+#[derive(Default)]
+pub(in crate::bench) struct History {
+    /// The writes that have not been folded into `expected`, in the order of their ids.
+    pub(in crate::bench) writes: Vec<Operation>,
+    /// The id of the first of `writes`.
+    first: u64,
+    /// Present only if the history uses bounded memory.
+    pub(in crate::bench) expected: Option<Expected>,
+    /// The number of acknowledged reads and writes.
+    pub(in crate::bench) acknowledged: u64,
+    /// The number of writes whose outcome stayed unknown.
+    pub(in crate::bench) unknown: u64,
+    /// The number of failed attempts, by kind of error.
+    pub(in crate::bench) errors: BTreeMap<&'static str, u64>,
+}
+
+impl History {
+    /// Creates a history that keeps only the most recent writes, and reports its progress to `settled`.
+    pub(in crate::bench) fn bounded(groups: u32, settled: Arc<Settled>) -> History {
+        History { expected: Some(Expected::new(groups, settled)), ..History::default() }
+    }
+
+    /// Records a new write, and returns its id.
+    pub(in crate::bench) fn begin(&mut self, group: GroupId) -> OperationId {
+        let id = self.first + self.writes.len() as u64;
+        if id.is_multiple_of(FOLD_EVERY) {
+            self.fold();
+        }
+        self.writes.push(Operation { group, outcome: Outcome::Unanswered });
+        OperationId(id)
+    }
+
+    pub(in crate::bench) fn settle(&mut self, id: OperationId, outcome: Outcome) {
+        self.writes[(id.0 - self.first) as usize].outcome = outcome;
+        self.unknown += u64::from(outcome == Outcome::Unknown);
+    }
+
+    /// Folds the writes that precede the oldest write in flight.
+    fn fold(&mut self) {
+        let Some(expected) = &mut self.expected else { return };
+        let count = self.writes.iter().take_while(|write| write.outcome != Outcome::Unanswered).count();
+        expected.fold(self.writes.drain(..count));
+        self.first += count as u64;
+    }
+}
