@@ -33,7 +33,7 @@ check_dockerignore() {
 [[ -x $tools/bin/pip ]] || step python3 -m venv "$tools"
 step "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile "${linters[@]}" redis==8.2.1
 
-step "$tools/bin/shellcheck" scripts/{clients,instructions,life,lint,mutants,page,publish,redis_benchmark,rivals}.sh tests/clients/drivers/*.sh
+step "$tools/bin/shellcheck" scripts/{clients,instructions,life,lint,mutants,page,publish,redis_benchmark,rivals,sysroot}.sh tests/clients/drivers/*.sh
 step "$tools/bin/ruff" format --no-cache --config "$rivals/ruff.toml" --diff "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/ruff" check --no-cache --config "$rivals/ruff.toml" "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_sources[@]}"
