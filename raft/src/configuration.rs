@@ -293,14 +293,17 @@ impl Configuration {
 
     /// Returns the position of `replica` in [`members`](Configuration::members).
     #[must_use]
+    #[inline]
     pub fn member_index(&self, replica: ReplicaId) -> Option<usize> {
-        self.members.binary_search_by_key(&replica, |m| m.replica).ok()
+        // Groups are small, so a scan is faster than a binary search.
+        self.members.iter().position(|member| member.replica == replica)
     }
 
     /// Returns the node that hosts `replica`.
     #[must_use]
+    #[inline]
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        self.member_index(replica).map(|seat| self.members[seat].node)
+        self.members.iter().find(|member| member.replica == replica).map(|member| member.node)
     }
 
     /// Returns the member on `node`. While a membership change replaces the node's replica, the configuration lists
@@ -421,16 +424,23 @@ impl Configuration {
 
     /// Returns the highest value that a majority has reached, in both sets if the configuration is joint. `of` returns the value
     /// for a seat.
+    #[inline]
     pub(crate) fn agreed<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
+        if self.voters == 0b111 && self.outgoing == 0 {
+            let (a, b, c) = (of(0), of(1), of(2));
+            return a.max(b).min(a.min(b).max(c));
+        }
+        self.agreed_by_sorting(of)
+    }
+
+    #[inline(never)]
+    fn agreed_by_sorting<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
         let half = |mut seats: u32| {
             let mut values = [T::default(); Self::MEMBERS_MAX];
             let count = seats.count_ones() as usize;
             for value in &mut values[..count] {
                 *value = of(seats.trailing_zeros() as usize);
                 seats &= seats - 1;
-            }
-            if let [a, b, c] = values[..count] {
-                return a.max(b).min(a.min(b).max(c));
             }
             values[..count].sort_unstable_by(|a, b| b.cmp(a));
             values[count / 2]

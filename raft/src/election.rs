@@ -282,14 +282,27 @@ impl Raft {
             self.deadline = now.after(max.saturating_mul(UNSURE_AFTER));
             return;
         }
-        let timeout = self.random.between(min, max);
-        let after_promise = self.promise.after(timeout.saturating_sub(min));
-        self.deadline = now.after(timeout).max(after_promise);
+        let (min, max) = (Instant(0).after(min).0, Instant(0).after(max).0);
+        let earliest = now.0.saturating_add(min).max(self.promise.0);
+        self.deadline = Instant(earliest.saturating_add(self.random.up_to(max.saturating_sub(min))));
     }
 
     /// Handles contact from the leader of the current term. This replica abandons any campaign (Raft paper, section 5.2) and
     /// promises not to elect another leader for the minimum election timeout.
     pub(crate) fn hear_leader(&mut self, now: Instant, leader: Member) {
+        // A follower of this leader has nothing to abandon. Its leader is a member, because an outsider is in `rare`.
+        let follows = self.leader == leader.replica && matches!(self.state, State::Follower(_));
+        if !follows || self.rare.is_some() || self.deadline == Instant::NEVER {
+            self.follow(now, leader);
+        }
+        self.flags.lower(Flag::Quiet);
+        self.flags.lower(Flag::SitsOut);
+        self.promise = self.promise.max(now.after(self.settings.election_timeout_min));
+        self.reset_deadline(now);
+    }
+
+    #[cold]
+    fn follow(&mut self, now: Instant, leader: Member) {
         assert!(!matches!(self.state, State::Leader(_)), "a term has one leader");
         self.become_follower(now);
         self.leader = leader.replica;
@@ -298,10 +311,6 @@ impl Raft {
             self.rare().outsider = outsider;
             self.tidy();
         }
-        self.flags.lower(Flag::Quiet);
-        self.flags.lower(Flag::SitsOut);
-        self.promise = self.promise.max(now.after(self.settings.election_timeout_min));
-        self.reset_deadline(now);
     }
 
     /// Forgets the current leader, and drops all pending replies and read requests.
@@ -334,10 +343,11 @@ impl Raft {
     /// Returns whether this replica is a voter, or was a voter before a latest configuration that may be uncommitted. In the
     /// second case, this replica may be the only one with that entry, and no replica that lacks the entry may be able to win an
     /// election (Raft thesis, section 4.2.2).
+    #[inline]
     fn may_lead(&self) -> bool {
-        let votes = |configuration: &Configuration| configuration.is_voter(self.replica);
+        let votes = (self.configuration.voters | self.configuration.outgoing) & self.own_bit() != 0;
         let pending = self.configuration_index > self.commit;
-        votes(&self.configuration) || (pending && self.former().is_some_and(|(_, former)| votes(former)))
+        votes || (pending && self.former().is_some_and(|(_, former)| former.is_voter(self.replica)))
     }
 
     /// Returns whether this replica campaigns when its election timer expires.

@@ -61,7 +61,24 @@ impl Raft {
     /// needed again ([`poll_fetch`](Raft::poll_fetch)). Returns the number of bytes ([`Entry::cost`]) freed. The running time is
     /// proportional to the number of evicted entries.
     pub fn evict(&mut self, upto: LogIndex) -> usize {
+        let freed = self.evict_keeping_capacity(upto);
+        if freed > 0 {
+            self.shrink_to_fit();
+        }
+        freed
+    }
+
+    /// Like [`evict`](Raft::evict), but keeps a small buffer for the next entries, so that a busy replica does not allocate a
+    /// buffer for each entry. Call [`shrink_to_fit`](Raft::shrink_to_fit) when the replica becomes idle.
+    #[inline]
+    pub fn evict_keeping_capacity(&mut self, upto: LogIndex) -> usize {
         self.log.evict(upto.min(self.applied).min(self.log.durable()))
+    }
+
+    /// Frees the buffer for entries if no entry is in memory.
+    #[inline]
+    pub fn shrink_to_fit(&mut self) {
+        self.log.free_if_empty();
     }
 
     /// Like [`evict`](Raft::evict), but evicts all durable entries, even if they are not applied. Use it when memory is full of
@@ -101,7 +118,17 @@ impl Raft {
     /// is issued for the same purpose. Poll this last in a turn, because it also frees fetched entries that are no longer needed.
     #[inline]
     pub fn poll_fetch(&mut self) -> Option<Fetch> {
-        if self.rare.is_none() && !self.log.is_paged() { None } else { self.next_fetch() }
+        if self.may_fetch() { self.next_fetch() } else { None }
+    }
+
+    /// Returns whether [`poll_fetch`](Raft::poll_fetch) may have an effect. There can be false positives.
+    #[must_use]
+    #[inline]
+    pub fn may_fetch(&self) -> bool {
+        let floor = self.log.floor().index;
+        let sends =
+            matches!(&self.state, State::Leader(leadership) if leadership.peers.iter().any(|p| p.next <= floor));
+        sends || self.applied < floor || self.rare.is_some()
     }
 
     #[inline(never)]

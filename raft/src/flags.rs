@@ -32,6 +32,11 @@ impl Flags {
         self.0 & flag as u8 != 0
     }
 
+    /// Whether the current leader is owed any response.
+    pub(crate) const fn owes_leader(self) -> bool {
+        self.0 & (Flag::AcceptedOwed as u8 | Flag::PartOwed as u8 | Flag::HeartbeatOwed as u8) != 0
+    }
+
     pub(crate) const fn raise(&mut self, flag: Flag) {
         self.0 |= flag as u8;
     }

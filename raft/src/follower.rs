@@ -4,10 +4,10 @@
 //! not conflict with the leader's log.
 
 use crate::flags::Flag;
-use crate::message::{Body, Entries};
+use crate::message::Body;
 use crate::output::OwedAnswer;
 use crate::raft::{Raft, State};
-use crate::types::{EntryKind, Instant, LogIndex, LogPosition, Member};
+use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member};
 use alloc::sync::Arc;
 
 impl Raft {
@@ -19,7 +19,7 @@ impl Raft {
         peer: Member,
         previous: LogPosition,
         commit: LogIndex,
-        entries: Entries<'_>,
+        entries: impl Iterator<Item = Entry>,
     ) {
         if previous.index < self.log.base().index {
             // Entries below the base are committed, so the leader has them too (Raft paper, section 5.4.3).
@@ -29,11 +29,17 @@ impl Raft {
             let answer = self.rejection(peer, previous);
             return self.owe(answer);
         }
-        let count = (entries.0.len() + entries.1.len()) as u64;
-        let matched = LogIndex(previous.index.0 + count);
-        let members = Arc::clone(&self.configuration);
-        self.take(entries);
-        if !Arc::ptr_eq(&members, &self.configuration) {
+        let (mut matched, mut members) = (previous.index, None);
+        for entry in entries {
+            matched = entry.index;
+            if entry.index > self.log.last_index() && entry.kind != EntryKind::Configuration {
+                self.log.push(entry);
+            } else {
+                members.get_or_insert_with(|| Arc::clone(&self.configuration));
+                self.reconcile(entry);
+            }
+        }
+        if members.is_some_and(|before| !Arc::ptr_eq(&before, &self.configuration)) {
             // This replica may have gained or lost its vote.
             self.reset_deadline(now);
         }
@@ -87,22 +93,22 @@ impl Raft {
         self.commit = self.commit.max(index);
     }
 
-    /// Appends the entries that are new. Truncates the log only at the first conflicting entry. A delayed append may end before
-    /// the log does, and truncating there would lose acknowledged entries (Raft paper, figure 2).
-    fn take(&mut self, entries: Entries<'_>) {
-        for entry in entries.0.iter().chain(entries.1) {
-            if self.log.contains(entry.position()) {
-                continue;
-            }
-            if entry.index <= self.log.last_index() {
-                assert!(entry.index > self.commit, "committed entries are never truncated");
-                self.log.truncate(entry.index);
-                self.revert(entry.index);
-            }
-            self.log.push(entry.clone());
-            if entry.kind == EntryKind::Configuration {
-                self.adopt_entry(entry);
-            }
+    /// Handles an entry that overlaps the log or changes the configuration. The log is truncated only at the first conflicting
+    /// entry. A delayed append may end before the log does, and truncating there would lose acknowledged entries (Raft paper,
+    /// figure 2).
+    #[cold]
+    fn reconcile(&mut self, entry: Entry) {
+        if self.log.contains(entry.position()) {
+            return;
+        }
+        if entry.index <= self.log.last_index() {
+            assert!(entry.index > self.commit, "committed entries are never truncated");
+            self.log.truncate(entry.index);
+            self.revert(entry.index);
+        }
+        self.log.push(entry.clone());
+        if entry.kind == EntryKind::Configuration {
+            self.adopt_entry(&entry);
         }
     }
 

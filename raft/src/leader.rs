@@ -129,6 +129,7 @@ impl Leadership {
     }
 
     /// Returns whether any peer has a message waiting to be sent.
+    #[inline]
     pub(crate) fn owes(&self, last: LogIndex, settings: &Settings) -> bool {
         let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now;
         self.peers.iter().any(|peer| owed(peer) || (peer.next <= last && peer.may_send(settings)))
@@ -184,7 +185,8 @@ impl Raft {
     /// Records that the peer's durable log matches this log up to `matched`.
     pub(crate) fn handle_append_accepted(&mut self, replica: ReplicaId, matched: LogIndex) {
         let Some(peer) = self.peer(replica) else { return };
-        if peer.accepted(matched) {
+        // An acknowledgement of committed entries cannot advance the commit index.
+        if peer.accepted(matched) && matched > self.commit {
             self.advance_commit();
         }
         self.push_transfer();

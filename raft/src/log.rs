@@ -11,7 +11,7 @@ use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// A non-empty log does not shrink its buffer if the capacity is at most this many entries.
+/// A busy log does not shrink its buffer if the capacity is at most this many entries.
 const ROOM_KEPT: usize = 4;
 
 /// A replica's log. The entries after the base, up to the floor, are only on disk. The entries after the floor are in memory.
@@ -145,7 +145,24 @@ impl Log {
     }
 
     /// The entries from `first` to `last`, both included, as far as they are in memory.
+    #[inline]
     pub(crate) fn slice(&self, first: LogIndex, last: LogIndex) -> Entries<'_> {
+        match self.single(first, last) {
+            Some(entry) => (core::slice::from_ref(entry), &[]),
+            None => self.slice_of_many(first, last),
+        }
+    }
+
+    /// The only entry from `first` to `last`, if the range has one entry and that entry is in memory. On a node with many groups,
+    /// most groups handle one entry at a time.
+    #[inline]
+    fn single(&self, first: LogIndex, last: LogIndex) -> Option<&Entry> {
+        let place = first.0.wrapping_sub(self.floor.index.0).wrapping_sub(1);
+        if first == last { self.entries.get(usize::try_from(place).ok()?) } else { None }
+    }
+
+    #[inline(never)]
+    fn slice_of_many(&self, first: LogIndex, last: LogIndex) -> Entries<'_> {
         let place = |index: LogIndex| index.0.saturating_sub(self.floor.index.0) as usize;
         let end = place(last.min(self.last_index()));
         let start = place(first.previous()).min(end);
@@ -158,21 +175,29 @@ impl Log {
     /// `bytes_max` bytes. The range has at least one entry. `first` must be in memory and not after `last`.
     #[inline]
     pub(crate) fn prefix(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> (LogIndex, usize) {
-        // Fast path: on a node with many groups, most groups handle one entry at a time.
-        if let Some(newest) = self.newest().filter(|newest| newest.index == first && first == last) {
-            return (first, newest.cost());
+        match self.single(first, last) {
+            Some(entry) => (first, entry.cost()),
+            None => self.prefix_of_many(first, last, bytes_max),
         }
-        let (left, right) = self.slice(first, last);
+    }
+
+    #[inline(never)]
+    fn prefix_of_many(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> (LogIndex, usize) {
+        let (left, right) = self.slice_of_many(first, last);
         prefix(left.iter().chain(right), first, bytes_max)
     }
 
     /// Bytes of the entries after `after`, up to and including `last`, as far as they are in memory.
     pub(crate) fn bytes_between(&self, after: LogIndex, last: LogIndex) -> usize {
-        let (left, right) = self.slice(after.next(), last);
+        if let Some(entry) = self.single(after.next(), last) {
+            return entry.cost();
+        }
+        let (left, right) = self.slice_of_many(after.next(), last);
         left.iter().chain(right).map(Entry::cost).sum()
     }
 
     /// Adds an entry at the end.
+    #[inline]
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "entries are contiguous");
         assert!(entry.term >= self.last().term, "terms never go down");
@@ -214,14 +239,24 @@ impl Log {
         self.entries.drain(..(index.0 - self.floor.index.0) as usize);
         (self.floor, self.paged) = (base, None);
         self.give_back_room();
+        self.free_if_empty();
+    }
+
+    /// Frees the buffer of a log that has no entries in memory.
+    #[inline]
+    pub(crate) fn free_if_empty(&mut self) {
+        if self.entries.is_empty() {
+            self.entries = VecDeque::new();
+        }
     }
 
     /// Shrinks the buffer only when it is mostly empty. A busy log soon needs the capacity again, and moving its remaining
     /// entries would cost more than the memory is worth.
+    #[inline]
     fn give_back_room(&mut self) {
         let (len, capacity) = (self.entries.len(), self.entries.capacity());
         // Under steady writes, a follower alternates between one and two entries.
-        if len == 0 || (len <= capacity / 4 && capacity > ROOM_KEPT) {
+        if capacity > ROOM_KEPT && len <= capacity / 4 {
             self.entries.shrink_to_fit();
         }
     }
@@ -232,7 +267,8 @@ impl Log {
         let Some(count) = index.0.checked_sub(self.floor.index.0).filter(|count| *count > 0) else { return 0 };
         let floor = self.floor;
         let mut freed = 0;
-        for entry in self.entries.drain(..count as usize) {
+        for _ in 0..count {
+            let entry = self.entries.pop_front().expect("durable entries after the floor are in memory");
             freed += entry.cost();
             match &mut self.paged {
                 Some(runs) => runs.extend(self.floor.term, entry.position()),
@@ -322,6 +358,20 @@ mod tests {
                     assert_eq!(got, want, "{first}..={last}");
                 }
             }
+        }
+    }
+
+    #[test]
+    fn eviction_keeps_a_small_buffer_until_it_is_freed() {
+        for (entries, capacity) in [(1, 1), (100, 0)] {
+            let mut log = log(&[1; 100][..entries]);
+            let last = log.last_index();
+            log.hand_out(last);
+            log.persisted(log.generation(), last);
+            log.evict(last);
+            assert_eq!(log.entries.capacity(), capacity);
+            log.free_if_empty();
+            assert_eq!(log.entries.capacity(), 0);
         }
     }
 

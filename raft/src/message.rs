@@ -22,6 +22,19 @@ pub struct Message<'a> {
     pub body: Body<'a>,
 }
 
+impl<'a> Message<'a> {
+    /// Returns a copy of an append that has these entries. Any other message is returned unchanged.
+    #[must_use]
+    #[inline]
+    pub const fn with_entries(&self, entries: &'a [Entry]) -> Message<'a> {
+        let mut message = *self;
+        if let Body::Append { entries: carried, .. } = &mut message.body {
+            *carried = (entries, &[]);
+        }
+        message
+    }
+}
+
 /// The kinds of message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body<'a> {

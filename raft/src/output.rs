@@ -107,7 +107,31 @@ impl Raft {
     /// Returns the next message to send. A leader's appends are built here, one at a time, and borrow their entries from the log.
     /// A message that waits for durability is returned only after [`poll_persist`](Raft::poll_persist) has handed out the state
     /// that it depends on.
+    #[inline]
     pub fn poll_message(&mut self) -> Option<Outgoing<'_>> {
+        if self.may_send() { self.next_message() } else { None }
+    }
+
+    /// Returns whether [`poll_message`](Raft::poll_message) may return something. There can be false positives.
+    #[must_use]
+    #[inline]
+    pub fn may_send(&self) -> bool {
+        self.rare.is_some()
+            || match &self.state {
+                State::Follower(_) => self.flags.owes_leader(),
+                State::PreCandidate(ballot) | State::Candidate(ballot) => ballot.requests != 0,
+                State::Leader(leadership) => leadership.owes(self.log.last_index(), &self.settings),
+            }
+    }
+
+    /// Returns whether [`poll_persist`](Raft::poll_persist) may return something. There can be false positives.
+    #[must_use]
+    #[inline]
+    pub fn may_persist(&self) -> bool {
+        !self.all_handed_out() || self.rare.as_ref().is_some_and(|rare| rare.lifted.is_some())
+    }
+
+    fn next_message(&mut self) -> Option<Outgoing<'_>> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
                 (self.seat, &self.configuration),
@@ -118,14 +142,22 @@ impl Raft {
         {
             return Some(self.form(next));
         }
+        let only_acknowledges = self.rare.is_none() && matches!(self.state, State::Follower(_));
+        let (to, durability, term, body) =
+            if only_acknowledges { self.next_answer_to_leader() } else { self.next_draft() }?;
+        Some(self.outgoing(to, durability, term, body))
+    }
+
+    #[inline(never)]
+    fn next_draft(&mut self) -> Option<Draft> {
         let draft = self.next_request().or_else(|| self.next_answer_to_leader()).or_else(|| self.next_answer());
-        let draft = draft.or_else(|| self.next_doubt());
-        draft.map(|(to, durability, term, body)| self.outgoing(to, durability, term, body))
+        draft.or_else(|| self.next_doubt())
     }
 
     /// Returns the next entries to apply. They are committed and also locally durable, so that a state machine is never ahead of
     /// its log. They total at most `bytes_max` bytes, but a single entry may exceed that. Returned entries count as applied.
     /// Entries that are only on disk are returned once they have been fetched ([`poll_fetch`](Raft::poll_fetch)).
+    #[inline]
     pub fn poll_committed(&mut self, bytes_max: usize) -> Option<Entries<'_>> {
         let last = self.commit.min(self.log.durable());
         let last = self.rare.as_ref().and_then(|rare| rare.apply_limit).map_or(last, |limit| last.min(limit));
@@ -268,6 +300,7 @@ impl Raft {
 
     /// Returns the next reply to the current leader. Every reply waits for the term to be handed out. An acknowledgement also
     /// waits for the entries that it covers, but not for later entries, which may keep arriving.
+    #[inline]
     fn next_answer_to_leader(&mut self) -> Option<Draft> {
         let State::Follower(following) = &self.state else { return None };
         if !self.is_state_handed_out() {

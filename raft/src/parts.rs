@@ -3,9 +3,6 @@
 
 use crate::raft::{Raft, State};
 
-/// Maximum number of bytes of an entry to prefetch. The hardware prefetcher loads the rest.
-const DATA_BYTES_MAX: usize = 128;
-
 /// Receives references to parts of a replica. Only their addresses matter, not their contents.
 pub trait Viewer {
     /// Visits one part.
@@ -27,11 +24,11 @@ impl Raft {
     /// Visits the allocations that those parts point to.
     pub fn show_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
-            viewer.view(&*leadership.peers);
+            leadership.peers.iter().for_each(|peer| viewer.view(peer));
         }
-        if let Some(newest) = self.log.newest() {
-            // This entry is usually the next to be applied.
-            viewer.view(&newest.data[..newest.data.len().min(DATA_BYTES_MAX)]);
+        // This entry is usually the next to be applied. The hardware prefetcher loads the rest of its data.
+        if let Some(first) = self.log.newest().and_then(|newest| newest.data.first()) {
+            viewer.view(first);
         }
     }
 }

@@ -324,6 +324,33 @@ impl Raft {
         Ok(())
     }
 
+    /// Like [`handle_message`](Raft::handle_message) for `message.with_entries(entries)`, but may move the data out of `entries`
+    /// instead of cloning it. The first clone of a `Bytes` allocates.
+    ///
+    /// # Errors
+    ///
+    /// Returns the same errors as [`handle_message`](Raft::handle_message).
+    #[inline]
+    pub fn handle_message_taking(
+        &mut self,
+        now: Instant,
+        from: Sender,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) -> Result<(), MessageError> {
+        match message.body {
+            Body::Append { previous, commit, .. } if message.term == self.term && !self.is_limited() => {
+                self.check(from, &message.with_entries(entries))?;
+                let peer = Member { replica: message.from, node: from.node };
+                self.hear_leader(now, peer);
+                let taken = entries.iter_mut().map(|entry| Entry { data: core::mem::take(&mut entry.data), ..*entry });
+                self.handle_append(now, peer, previous, commit, taken);
+                Ok(())
+            }
+            _ => self.handle_message(now, from, message.with_entries(entries)),
+        }
+    }
+
     /// Handles an expired deadline. A follower or candidate campaigns, and a leader checks that it is still in contact with a
     /// majority. An early call has no effect.
     pub fn handle_deadline(&mut self, now: Instant) {
@@ -406,7 +433,7 @@ impl Raft {
             }
             Body::Append { previous, commit, entries } => {
                 self.hear_leader(now, peer);
-                self.handle_append(now, peer, previous, commit, entries);
+                self.handle_append(now, peer, previous, commit, entries.0.iter().chain(entries.1).cloned());
             }
             Body::Heartbeat { commit, sent } => {
                 self.hear_leader(now, peer);

@@ -1,8 +1,6 @@
 //! A small pseudo-random number generator for election timeouts and read request ids. The seed is an input, so runs are
 //! reproducible.
 
-use core::time::Duration;
-
 /// A Weyl sequence and a mixing function. The state has only four bytes, because every replica has a generator. It is not
 /// cryptographically secure, and does not need to be.
 #[derive(Debug)]
@@ -21,14 +19,10 @@ impl Random {
         z ^ (z >> 15)
     }
 
-    /// Uniform in `[min, max]`. Times longer than 584 years count as that.
-    pub(crate) fn between(&mut self, min: Duration, max: Duration) -> Duration {
-        let nanos = |d: Duration| u64::try_from(d.as_nanos()).unwrap_or(u64::MAX);
-        let (min, max) = (nanos(min), nanos(max));
-        let span = u128::from(max.saturating_sub(min)) + 1;
+    /// Uniform in `[0, max]`.
+    pub(crate) fn up_to(&mut self, max: u64) -> u64 {
         // The high half of the product maps the generator's range on the span without a division.
-        let offset = (u128::from(self.next()) * span) >> 32;
-        Duration::from_nanos(min + offset as u64)
+        ((u128::from(self.next()) * (u128::from(max) + 1)) >> 32) as u64
     }
 }
 
@@ -39,12 +33,9 @@ mod tests {
     #[test]
     fn covers_the_range_and_stays_inside() {
         let mut random = Random::new(7);
-        let (min, max) = (Duration::from_nanos(10), Duration::from_nanos(13));
         let mut seen = [0u32; 4];
         for _ in 0..4_000 {
-            let d = random.between(min, max);
-            assert!(d >= min && d <= max);
-            seen[d.as_nanos() as usize - 10] += 1;
+            seen[random.up_to(3) as usize] += 1;
         }
         assert!(seen.iter().all(|n| *n > 800), "{seen:?}");
     }

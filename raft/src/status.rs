@@ -85,6 +85,13 @@ impl Raft {
         self.hard_state().vote
     }
 
+    /// Returns whether the leader of the current term is known. This is cheaper than [`leader`](Raft::leader).
+    #[must_use]
+    #[inline]
+    pub fn has_leader(&self) -> bool {
+        self.leader != NOBODY
+    }
+
     /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<Member> {
