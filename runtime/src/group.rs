@@ -690,6 +690,10 @@ impl Responses {
         self.responses.resize(count, Bytes::new());
     }
 
+    pub(crate) fn clear(&mut self) {
+        self.responses.clear();
+    }
+
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Bytes> + '_ {
         self.responses.drain(..)
     }

@@ -32,13 +32,17 @@ impl Host {
     /// Reports leader and membership changes that a group's state machine has learned of since `before`.
     #[inline]
     pub(super) fn report_news(&mut self, slot: Slot, before: Told) {
-        let held = &self.groups[slot];
-        let (leader, term) = held.notified_leader();
-        if (leader, term) != before.leader {
-            let group = held.raft.group();
-            self.cx.report(Event::LeaderChanged { group, leader, term });
+        if self.groups[slot].notified_leader() != before.leader {
+            self.report_leader(slot);
         }
         self.report_members(slot, before.applied);
+    }
+
+    #[cold]
+    fn report_leader(&mut self, slot: Slot) {
+        let held = &self.groups[slot];
+        let (leader, term) = held.notified_leader();
+        self.cx.report(Event::LeaderChanged { group: held.raft.group(), leader, term });
     }
 
     /// Reports the members of a group if they were applied after `before`.

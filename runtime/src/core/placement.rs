@@ -13,7 +13,7 @@ pub fn core_of(group: GroupId, cores: u16) -> CoreId {
     assert!(cores > 0, "a node has a core");
     // Fibonacci hashing: consecutive ids spread evenly, and the high bits depend on the whole id.
     let mixed = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    CoreId((mixed % u64::from(cores)) as u16)
+    CoreId((mixed as u32 % u32::from(cores)) as u16)
 }
 
 /// The nodes that should lead a group, most preferred first. The configuration's preferred leader comes first, if one is set. The

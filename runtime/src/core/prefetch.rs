@@ -13,6 +13,13 @@ impl Host {
     /// Maximum number of groups per prefetch. More groups would evict each other from the cache.
     pub(super) const PREFETCH_MAX: usize = 32;
 
+    /// A core with at most this many groups keeps them all in its cache, and does not prefetch.
+    const CACHED_GROUPS: Slot = 128;
+
+    pub(super) fn prefetches(&self) -> bool {
+        self.groups.count() > Self::CACHED_GROUPS
+    }
+
     pub(super) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId>) {
         self.prefetch(groups.take(Self::PREFETCH_MAX).filter_map(|group| self.groups.index.get(&group).copied()));
     }
@@ -29,14 +36,17 @@ impl Host {
 
     /// Prefetches in three rounds. Each round follows pointers that the previous one has brought into the cache.
     pub(super) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
-        let mut seen = [0; Self::PREFETCH_MAX];
+        if !self.prefetches() {
+            return;
+        }
+        let mut seen = [&self.groups[0]; Self::PREFETCH_MAX];
         let mut count = 0;
         for (place, slot) in seen.iter_mut().zip(slots) {
-            *place = slot;
+            *place = &self.groups[slot];
             count += 1;
-            prefetch(&self.groups[slot]);
+            prefetch(*place);
         }
-        let groups = || seen[..count].iter().map(|&slot| &self.groups[slot]);
+        let groups = || seen[..count].iter().copied();
         groups().for_each(Replica::prefetch_parts);
         groups().for_each(|group| group.raft.show_peers(&Prefetcher));
     }

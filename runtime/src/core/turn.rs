@@ -171,7 +171,7 @@ impl Core {
             if !cramped && !self.host.log.wal.has_room() {
                 break;
             }
-            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 {
+            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.prefetches() {
                 let next = dirty[place..].iter().take(Self::PREFETCH_MAX);
                 self.host.log.wal.look_ahead(next.map(|&slot| self.host.groups[slot].raft.group()));
             }
@@ -185,17 +185,30 @@ impl Core {
         self.host.groups.dirty = dirty;
     }
 
+    /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
     fn poll_group(&mut self, slot: Slot, budget: &mut Duration) {
-        if !self.host.groups[slot].runs() {
+        let group = &mut self.host.groups[slot];
+        if !group.runs() {
             return;
         }
-        self.host.groups[slot].taken = 0;
-        self.poll_persist(slot);
-        self.poll_messages(slot);
-        self.apply(slot, budget);
+        group.taken = 0;
+        if group.raft.may_persist() {
+            self.poll_persist(slot);
+        }
+        if self.host.groups[slot].raft.may_send() {
+            self.poll_messages(slot);
+        }
+        let group = &self.host.groups[slot];
+        if group.engine.is_some() {
+            self.host.feed_engine(slot);
+        } else if group.may_apply() {
+            self.apply(slot, budget);
+        }
         if self.host.groups[slot].runs() {
             self.host.evict_applied(slot);
-            self.host.poll_fetches(slot);
+            if self.host.groups[slot].raft.may_fetch() {
+                self.host.poll_fetches(slot);
+            }
             self.snapshots.check_log_length(&mut self.host, slot);
             if self.host.groups[slot].kept.queued {
                 self.durability.note_long_log(self.host.cx.now, slot);
@@ -204,21 +217,23 @@ impl Core {
         self.host.groups[slot].check_leadership(&mut self.host.cx.outputs);
         self.host.end_poll(slot);
         self.leadership.note_leader(&mut self.host, slot);
-        self.host.hand_over_as_witness(slot);
+        if self.host.groups[slot].is_witness {
+            self.host.hand_over_as_witness(slot);
+        }
         self.host.resume_takeover(slot);
         self.host.report_former_member(slot);
     }
 
     fn apply(&mut self, slot: Slot, budget: &mut Duration) {
-        if self.host.groups[slot].engine.is_some() {
-            return self.host.feed_engine(slot);
-        }
         let group = &mut self.host.groups[slot];
         let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
         let (before, told) = (group.raft.applied(), group.told());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
-        let mut apply = || group.apply(APPLY_BYTES_MAX, budget, responses, outputs);
-        let applied = if applies { self.admission.account(id, apply) } else { apply() };
+        let began = if applies { self.admission.start_timing(id) } else { None };
+        let applied = group.apply(APPLY_BYTES_MAX, budget, responses, outputs);
+        if let Some(began) = began {
+            self.admission.finish_timing(id, began);
+        }
         match applied {
             Ok(answered) => {
                 let raft = &group.raft;
@@ -380,6 +395,9 @@ impl Core {
             }
             self.host.log.durable.push(seq, Waiting::Receipt(slot, receipt));
             self.host.note_recorded(slot, seq, bytes as usize);
+            if !self.host.groups[slot].raft.may_persist() {
+                return;
+            }
         }
         // The batch is full. The rest goes into the next one.
         self.host.poll_again(slot);

@@ -69,6 +69,7 @@ impl BatchWriter {
     }
 
     /// Adds a message. The data of its entries is copied straight into `out`.
+    #[inline]
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
         if self.start.is_none() {
             self.start = Some(start_frame(out));
@@ -226,6 +227,18 @@ impl Batch<'_> {
     /// # Errors
     /// Fails if a message or the end of the batch is malformed. Earlier messages have already been returned.
     pub fn read(&mut self) -> Result<Option<Message<'_>>, FrameError> {
+        Ok(self.read_apart()?.map(|message| message.with_entries(self.entries)))
+    }
+
+    /// The entries of the last append that was read.
+    pub(crate) fn entries(&mut self) -> &mut [Entry] {
+        self.entries
+    }
+
+    /// Like [`read`](Batch::read), but leaves the entries of an append in [`entries`](Batch::entries), from where the
+    /// caller can move their data.
+    #[inline]
+    pub(crate) fn read_apart(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
         let Some((message, rest)) = self.messages.split_first() else {
             return match self.unclaimed.is_empty() && self.payload.is_empty() {
@@ -247,7 +260,7 @@ impl Batch<'_> {
             from: ReplicaId(message.from.to_native()),
             to: ReplicaId(message.to.to_native()),
             term: Term(message.term.to_native()),
-            body: read_body(&message.body, self.entries),
+            body: read_body(&message.body),
         }))
     }
 }
@@ -276,7 +289,8 @@ fn read_entries<'a>(
     Ok(rest)
 }
 
-fn read_body<'a>(body: &ArchivedWireBody, entries: &'a [Entry]) -> Body<'a> {
+#[inline]
+fn read_body(body: &ArchivedWireBody) -> Body<'static> {
     match body {
         ArchivedWireBody::PreVote { last_index, last_term, priority } => {
             Body::PreVote { last: position(last_index.to_native(), last_term.to_native()), priority: *priority }
@@ -289,7 +303,7 @@ fn read_body<'a>(body: &ArchivedWireBody, entries: &'a [Entry]) -> Body<'a> {
         ArchivedWireBody::Append { previous_index, previous_term, commit, .. } => Body::Append {
             previous: position(previous_index.to_native(), previous_term.to_native()),
             commit: LogIndex(commit.to_native()),
-            entries: (entries, &[]),
+            entries: (&[], &[]),
         },
         ArchivedWireBody::AppendAccepted { matched } => Body::AppendAccepted { matched: LogIndex(matched.to_native()) },
         ArchivedWireBody::AppendRejected { rejected, last, hint_index, hint_term, lost } => Body::AppendRejected {

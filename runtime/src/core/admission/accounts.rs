@@ -18,9 +18,13 @@ const WINDOW: Duration = Duration::from_secs(10);
 pub(super) struct Accounts {
     /// The group and the weight of each account. The weight is in nanoseconds. A byte counts as one nanosecond, roughly the time
     /// to record it. The weight includes that of the accounts which this account replaced. These vectors are separate from
-    /// `loads`, because most proposals scan them completely.
+    /// `loads`, so that they can be scanned quickly.
     groups: Vec<GroupId>,
     weights: Vec<u64>,
+    /// A Bloom filter with one bit for each group in `groups`. It lets most groups without an account skip the scan.
+    filter: u128,
+    /// The number of accounts that were replaced.
+    replaced: usize,
     loads: Vec<GroupLoad>,
     began: Instant,
     /// Decides which work of groups without an account is counted.
@@ -35,7 +39,7 @@ impl Accounts {
     /// Whether to count a group's next unit of work. When all accounts are in use, groups without an account are only sampled. A
     /// busy group is sampled soon, and with a thousand equally busy groups, exact accounting would cost more than it is worth.
     pub(super) fn counts(&mut self, group: GroupId) -> bool {
-        if self.groups.len() < ACCOUNTS_MAX || self.groups.contains(&group) {
+        if self.groups.len() < ACCOUNTS_MAX || (self.filter & filter_bit(group) != 0 && self.groups.contains(&group)) {
             return true;
         }
         // Golden-ratio steps do not synchronise with any periodic pattern in the load.
@@ -63,6 +67,7 @@ impl Accounts {
         let load = GroupLoad { group, bytes: 0, apply_time: Duration::ZERO };
         if self.loads.len() < ACCOUNTS_MAX {
             self.groups.push(group);
+            self.filter |= filter_bit(group);
             self.weights.push(0);
             self.loads.push(load);
             return self.loads.len() - 1;
@@ -70,6 +75,12 @@ impl Accounts {
         let least = self.weights.iter().copied().min().unwrap_or_default();
         let place = self.weights.iter().position(|weight| *weight == least).unwrap_or_default();
         (self.groups[place], self.loads[place]) = (group, load);
+        self.filter |= filter_bit(group);
+        self.replaced += 1;
+        // The bits of replaced groups only cause needless scans, so they are cleared in bulk.
+        if self.replaced.is_multiple_of(ACCOUNTS_MAX) {
+            self.filter = self.groups.iter().fold(0, |filter, group| filter | filter_bit(*group));
+        }
         place
     }
 
@@ -78,6 +89,7 @@ impl Accounts {
         if now.since(self.began) >= WINDOW {
             self.last = Some(busiest(&self.loads));
             self.groups.clear();
+            self.filter = 0;
             self.weights.clear();
             self.loads.clear();
             self.began = now;
@@ -87,6 +99,10 @@ impl Accounts {
     pub(in crate::core) fn status(&self) -> Vec<GroupLoad> {
         self.last.clone().unwrap_or_else(|| busiest(&self.loads))
     }
+}
+
+const fn filter_bit(group: GroupId) -> u128 {
+    1 << (group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 57)
 }
 
 fn busiest(loads: &[GroupLoad]) -> Vec<GroupLoad> {

@@ -49,13 +49,15 @@ impl Admission {
         self.accounts.clock = Some(clock);
     }
 
-    /// Runs `work` for a group, and adds the time to the group's account if a clock was set.
-    pub(super) fn account<T>(&mut self, group: GroupId, work: impl FnOnce() -> T) -> T {
-        let Some(clock) = self.accounts.clock.filter(|_| self.accounts.counts(group)) else { return work() };
-        let began = clock();
-        let done = work();
-        self.accounts.add(group, 0, clock().since(began));
-        done
+    /// Returns the current time if a clock was set and the group's next work is to be measured.
+    pub(super) fn start_timing(&mut self, group: GroupId) -> Option<Instant> {
+        self.accounts.clock.filter(|_| self.accounts.counts(group)).map(|clock| clock())
+    }
+
+    /// Adds the time since [`start_timing`](Admission::start_timing) to the group's account.
+    pub(super) fn finish_timing(&mut self, group: GroupId, began: Instant) {
+        let took = self.accounts.clock.map_or(Duration::ZERO, |clock| clock().since(began));
+        self.accounts.add(group, 0, took);
     }
 
     pub(super) fn note_bytes(&mut self, group: GroupId, bytes: u64) {

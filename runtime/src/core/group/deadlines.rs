@@ -12,23 +12,27 @@ pub(in crate::core) type Slot = u32;
 #[derive(Debug, Default)]
 pub(in crate::core) struct Deadlines {
     heap: BinaryHeap<Reverse<(Instant, Slot)>>,
-    /// By slot: the time of the valid entry in the heap.
-    ///
-    /// Invariant: if it is `Some(t)`, the heap holds `(t, slot)`.
-    scheduled: Vec<Option<Instant>>,
+    /// By slot: the time of the valid entry in the heap, or [`Instant::NEVER`] if there is none.
+    scheduled: Vec<Instant>,
 }
 
 impl Deadlines {
     /// Makes sure that `slot` becomes due at `at` or earlier.
+    #[inline]
     pub(in crate::core) fn schedule(&mut self, slot: Slot, at: Instant) {
+        if at < self.scheduled.get(slot as usize).copied().unwrap_or(Instant::NEVER) {
+            self.push(slot, at);
+        }
+    }
+
+    #[inline(never)]
+    fn push(&mut self, slot: Slot, at: Instant) {
         let place = slot as usize;
         if self.scheduled.len() <= place {
-            self.scheduled.resize(place + 1, None);
+            self.scheduled.resize(place + 1, Instant::NEVER);
         }
-        if self.scheduled[place].is_none_or(|earlier| at < earlier) {
-            self.scheduled[place] = Some(at);
-            self.heap.push(Reverse((at, slot)));
-        }
+        self.scheduled[place] = at;
+        self.heap.push(Reverse((at, slot)));
     }
 
     /// Removes and returns the next slot that is due at `now`. The caller must schedule the slot's next deadline.
@@ -38,8 +42,8 @@ impl Deadlines {
                 return None;
             }
             self.heap.pop();
-            if self.scheduled[slot as usize] == Some(at) {
-                self.scheduled[slot as usize] = None;
+            if self.scheduled[slot as usize] == at {
+                self.scheduled[slot as usize] = Instant::NEVER;
                 return Some(slot);
             }
         }

@@ -93,6 +93,7 @@ impl Groups {
     }
 
     /// Updates the total of entry bytes after a change to one group.
+    #[inline]
     pub(super) fn count_log_bytes(&mut self, slot: Slot) {
         let replica = &mut self.table[slot as usize];
         let log_bytes = replica.raft.log_bytes();
@@ -101,9 +102,13 @@ impl Groups {
     }
 
     /// Updates the totals of waiting reads and proposals after a change to one group.
+    #[inline]
     pub(super) fn count_waiting(&mut self, slot: Slot) {
         let replica = &mut self.table[slot as usize];
         let counts = (replica.reads_waiting(), replica.proposals());
+        if counts == (replica.reads_counted as usize, replica.proposals_counted as usize) {
+            return;
+        }
         self.reads = self.reads + counts.0 - replica.reads_counted as usize;
         self.proposals = self.proposals + counts.1 - replica.proposals_counted as usize;
         let counted = |count| u32::try_from(count).expect("fewer than 2^32 requests are pending");

@@ -7,6 +7,7 @@ use raftyard_storage::prefetch::prefetch;
 pub(in crate::core) struct Prefetcher;
 
 impl Viewer for Prefetcher {
+    #[inline]
     fn view<T: ?Sized>(&self, part: &T) {
         prefetch(part);
     }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use raftyard_raft::{
     Base, DiskLoss, Entries, EntryKind, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term,
 };
-use raftyard_storage::prefetch::prefetch;
+use raftyard_storage::prefetch::{prefetch, prefetch_start};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -143,9 +143,10 @@ impl Replica {
     }
 
     /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::show_parts`].
+    #[inline]
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.show_parts(&Prefetcher);
-        prefetch(&*self.machine);
+        prefetch_start(&*self.machine);
         if let Some(first) = self.pending.front() {
             prefetch(first);
         }
@@ -168,9 +169,9 @@ impl Replica {
 
     /// Fails the pending proposals of a leader that stepped down without a successor. No other leader exists to commit or
     /// overwrite their entries, so the callers should turn to the next leader instead of waiting.
+    #[inline]
     pub(in crate::core) fn check_leadership(&mut self, answers: &mut impl Extend<Answer>) {
-        let led = self.led.since != Instant(0) && self.raft.role() != Role::Leader;
-        if led && self.raft.leader().is_none() && self.raft.term() == self.notified_leader.1 {
+        if !self.raft.has_leader() && self.led.since != Instant(0) && self.raft.term() == self.notified_leader.1 {
             self.give_up_proposals(Unknown::LeaderChanged, answers);
         }
     }
@@ -213,11 +214,17 @@ impl Replica {
     }
 
     /// When the next waiting request expires.
+    #[inline]
     pub(in crate::core) fn next_expiry(&self) -> Option<Instant> {
         let proposal = self.pending.front().map(|pending| pending.expires);
         if self.control.is_none() && self.engine.is_none() && self.reads.len() == 0 {
             return proposal;
         }
+        self.next_expiry_of_any(proposal)
+    }
+
+    #[inline(never)]
+    fn next_expiry_of_any(&self, proposal: Option<Instant>) -> Option<Instant> {
         let control = self.control.as_ref().and_then(|control| control.next_expiry());
         let engine = self.engine.as_ref().and_then(|engine| engine.next_expiry());
         proposal.into_iter().chain(self.reads.next_expiry()).chain(control).chain(engine).min()
@@ -250,8 +257,17 @@ impl Replica {
     }
 
     /// Fails the pending proposals, because this replica will not learn their outcome soon.
+    #[cold]
     pub(in crate::core) fn give_up_proposals(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         answers.extend(self.pending.drain(..).map(|lost| Answer::Propose(lost.reply, Err(ProposeError::Unknown(why)))));
+    }
+
+    /// Whether [`apply`](Replica::apply) may have an effect.
+    #[inline]
+    pub(in crate::core) fn may_apply(&self) -> bool {
+        let has_entries = self.raft.commit().min(self.raft.durable()) > self.raft.applied();
+        let has_requests = self.reads.len() > 0 || self.reads.freshness.is_some() || self.control.is_some();
+        has_entries || has_requests || self.leader_may_have_changed()
     }
 
     /// Applies the next committed entries, if any, and responds to the requests that they complete. If entries were applied,
@@ -278,7 +294,7 @@ impl Replica {
             let first = entries.0.first().or(entries.1.first()).map_or(0, |entry| entry.index.0);
             let taken = AtomicU64::new(first);
             if let Err(failed) = contain(|| feed(machine, entries, responses, &taken)) {
-                drop(responses.drain());
+                responses.clear();
                 return Err(MachineFailed { at: Some(LogIndex(taken.into_inner())), ..failed });
             }
             answered = complete(&mut self.pending, &mut self.control, entries, responses, answers);
@@ -351,10 +367,23 @@ impl Replica {
     }
 
     /// The current leader and term, if they differ from those of which the state machine was last notified.
+    #[inline]
     pub(super) fn changed_leader(&self) -> Option<(Option<NodeId>, Term)> {
+        if !self.leader_may_have_changed() {
+            return None;
+        }
         let leader = self.raft.leader().map(|leader| leader.node);
         let known = (leader, if leader.is_some() { self.raft.term() } else { self.notified_leader.1 });
         (known != self.notified_leader).then_some(known)
+    }
+
+    /// A term has only one leader, so the leader's node need not be looked up.
+    #[inline]
+    fn leader_may_have_changed(&self) -> bool {
+        match self.notified_leader {
+            (Some(_), term) => term != self.raft.term() || !self.raft.has_leader(),
+            (None, _) => self.raft.has_leader(),
+        }
     }
 
     /// Prepares a replica that moved here from another core. Resets the state that refers to the old core's log and lists.
@@ -509,6 +538,7 @@ pub(in crate::core) enum Snapshot {
 }
 
 /// Responds to every request that these applied entries complete. Returns the deadline of the oldest proposal that was pending.
+#[inline]
 pub(super) fn complete(
     pending: &mut VecDeque<Pending>,
     control: &mut Option<Box<Control>>,
@@ -517,7 +547,11 @@ pub(super) fn complete(
     answers: &mut impl Extend<Answer>,
 ) -> Option<Instant> {
     let oldest = pending.front().map(|front| front.expires);
-    answer_applied(pending, entries, responses, answers);
+    if oldest.is_some() {
+        answer_applied(pending, entries, responses, answers);
+    } else {
+        responses.clear();
+    }
     if let Some(control) = control {
         for entry in entries.0.iter().chain(entries.1) {
             let held = configuration_of(entry);

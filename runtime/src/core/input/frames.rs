@@ -11,7 +11,7 @@ use crate::wire::{
     BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
-use raftyard_raft::{Body, GroupId, Instant, Member, Message, MessageError, NodeId, Sender};
+use raftyard_raft::{Body, Entry, GroupId, Instant, Member, Message, MessageError, NodeId, Sender};
 
 impl Core {
     pub(in crate::core) fn handle_bytes(&mut self, now: Instant, link: LinkId, bytes: &[u8]) {
@@ -91,8 +91,8 @@ impl Core {
                         self.host.prefetch_groups(batch.groups());
                     }
                     let identity = batch.identity();
-                    let Some(message) = batch.read()? else { break };
-                    self.handle_message(now, speaker, identity, &message);
+                    let Some(message) = batch.read_apart()? else { break };
+                    self.handle_message(now, speaker, identity, &message, batch.entries());
                 }
                 Ok(())
             }
@@ -193,13 +193,15 @@ impl Core {
         admitted
     }
 
-    /// Handles a message for a group from a node that has completed the handshake.
-    pub(in crate::core) fn handle_message(
+    /// Handles a message for a group from a node that has completed the handshake. The entries of an append are passed
+    /// separately, so that the replica can take their data.
+    fn handle_message(
         &mut self,
         now: Instant,
         speaker: Speaker,
         identity: GroupIdentity,
         message: &Message<'_>,
+        entries: &mut [Entry],
     ) {
         let Some(&slot) = self.host.groups.index.get(&message.group) else {
             // The group may not be created here yet. No message creates a replica: only a creation record does.
@@ -234,29 +236,36 @@ impl Core {
         self.leadership.draining.note_candidate(&self.host, slot, message);
         let favoured = self.leadership.draining.favour_candidate(&mut self.host, slot, message);
         let message = favoured.as_ref().unwrap_or(message);
-        self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message));
+        self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message, entries));
     }
 }
 
 impl Host {
     /// Passes a message to its replica. Returns whether the replica has work to do now. Most acknowledgements change nothing,
     /// because they either follow the quorum or do not complete one yet.
-    fn take_message(&mut self, now: Instant, speaker: Speaker, slot: Slot, message: &Message<'_>) -> bool {
-        if !self.takes_entries(message) {
+    fn take_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        slot: Slot,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) -> bool {
+        if !entries.is_empty() && !self.takes_entries() {
             return false;
         }
         let group = &mut self.groups[slot];
         if let Some(tracer) = &self.cx.tracer {
-            tracer.note_message(&group.raft, speaker.from.node, message);
+            tracer.note_message(&group.raft, speaker.from.node, &message.with_entries(entries));
         }
-        if let Err(error) = group.raft.handle_message(now, speaker.from, *message) {
+        if let Err(error) = group.raft.handle_message_taking(now, speaker.from, message, entries) {
             self.cx.counters.messages_refused += 1;
             self.log_rejected(now, speaker.from.node, message.group, error);
             return false;
         }
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
         if group.is_witness {
-            self.answer_as_witness(speaker, message);
+            self.answer_as_witness(speaker, &message.with_entries(entries));
         }
         self.learn_from(speaker, message.group);
         if quiet {
@@ -282,14 +291,10 @@ impl Host {
         }
     }
 
-    /// Whether this core has capacity for the entries of a message, if it has any. A rejected append gets no response, so the
+    /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
     /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
     /// log creates a longer segment if necessary.
-    fn takes_entries(&mut self, message: &Message<'_>) -> bool {
-        let Body::Append { entries: (left, right), .. } = message.body else { return true };
-        if left.is_empty() && right.is_empty() {
-            return true;
-        }
+    fn takes_entries(&mut self) -> bool {
         if self.log.wal.is_full() || self.groups.log_bytes > self.cx.config.follower_log_bytes_max() {
             self.cx.counters.appends_refused += 1;
             return false;

@@ -144,13 +144,20 @@ impl Host {
 
 impl Leadership {
     /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
+    #[inline]
     pub(in crate::core) fn note_leader(&mut self, host: &mut Host, slot: Slot) {
-        let held = &mut host.groups[slot];
+        let held = &host.groups[slot];
         let leads = held.runs() && held.raft.role() == Role::Leader;
-        let members = held.raft.configuration_index();
-        if leads == (held.led.since != Instant(0)) && (!leads || members == held.led.members && !held.led.stale) {
-            return;
+        let is_current = || held.raft.configuration_index() == held.led.members && !held.led.stale;
+        if leads != (held.led.since != Instant(0)) || (leads && !is_current()) {
+            self.note_change(host, slot, leads);
         }
+    }
+
+    #[cold]
+    fn note_change(&mut self, host: &mut Host, slot: Slot, leads: bool) {
+        let held = &mut host.groups[slot];
+        let members = held.raft.configuration_index();
         let since = if held.led.since == Instant(0) { host.cx.now.max(Instant(1)) } else { held.led.since };
         let witnesses = if members == held.led.members { held.led.witnesses } else { held.witnesses_after_change() };
         self.balancing.forget(&mut held.led);

@@ -145,8 +145,15 @@ impl Host {
     /// Reports, once, that a replica has learned of its removal.
     #[inline]
     pub(in crate::core) fn report_former_member(&mut self, slot: Slot) {
+        if self.groups[slot].is_former_member() {
+            self.report_removal(slot);
+        }
+    }
+
+    #[cold]
+    fn report_removal(&mut self, slot: Slot) {
         let held = &mut self.groups[slot];
-        if held.is_former_member() && !std::mem::replace(&mut held.removal_reported, true) {
+        if !std::mem::replace(&mut held.removal_reported, true) {
             let (group, replica) = (held.raft.group(), held.raft.replica());
             self.cx.report(Event::ReplicaRemoved { group, replica });
         }

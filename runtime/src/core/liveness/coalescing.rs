@@ -210,25 +210,22 @@ impl Host {
     }
 
     /// Releases a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
+    #[inline]
     pub(super) fn revalidate(&mut self, slot: Slot) {
-        let Replica { raft, coalescing, life, .. } = &mut self.groups[slot];
-        if !coalescing.follows && coalescing.asked == 0 {
-            return;
+        if !self.groups[slot].is_coalescing_valid() {
+            self.release_group(slot);
         }
-        let same = life.runs() && raft.term() == coalescing.term;
+    }
+
+    #[cold]
+    fn release_group(&mut self, slot: Slot) {
+        let Replica { raft, coalescing, .. } = &mut self.groups[slot];
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
-            if same && raft.role() == Role::Follower && raft.leader().is_some() && raft.limit() == DiskLoss::None {
-                return;
-            }
             coalescing.follows = false;
             let place = coalescing.session;
             self.send_release(place, group, replica, term);
             return self.schedule(slot);
-        }
-        let members = coalescing.members.as_ref().is_some_and(|members| Arc::ptr_eq(members, raft.configuration()));
-        if same && raft.role() == Role::Leader && members {
-            return;
         }
         let asked = std::mem::take(&mut coalescing.asked);
         (coalescing.seats, coalescing.commit_known, coalescing.last) = (0, 0, LogIndex(0));
@@ -341,6 +338,26 @@ impl Host {
 }
 
 impl Replica {
+    /// Whether the replica is still in the state in which it was coalesced, or is not coalesced.
+    #[inline]
+    fn is_coalescing_valid(&self) -> bool {
+        let Replica { raft, coalescing, life, .. } = self;
+        let same = life.runs() && raft.term() == coalescing.term;
+        if coalescing.follows {
+            return same && raft.role() == Role::Follower && raft.has_leader() && raft.limit() == DiskLoss::None;
+        }
+        let members = || coalescing.members.as_ref().is_some_and(|members| Arc::ptr_eq(members, raft.configuration()));
+        coalescing.asked == 0 || (same && raft.role() == Role::Leader && members())
+    }
+
+    /// Whether this replica leads, and has replicated entries after `last` to all of its followers, which are coalesced. Those
+    /// appends have told the followers that the leader is alive, and have carried the commit index.
+    pub(super) fn is_replicating_since(&self, last: LogIndex) -> bool {
+        let followers = self.raft.configuration().members().len().saturating_sub(1);
+        let coalesced = self.coalescing.seats.count_ones() as usize >= followers;
+        self.runs() && self.raft.role() == Role::Leader && coalesced && self.raft.needed_by_none() > last
+    }
+
     /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
     pub(in crate::core) fn commit_known(&self) -> u32 {
         let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);

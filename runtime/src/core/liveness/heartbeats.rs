@@ -18,7 +18,7 @@ use crate::core::transport::links::{LinkError, Received, Speaker};
 use crate::mail::Unknown;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, Reluctance};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
+use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role, Sender, Settings};
 use raftyard_storage::wal::BatchSeq;
 use rustc_hash::FxHashSet;
 use std::collections::{BTreeMap, VecDeque};
@@ -80,6 +80,14 @@ pub(in crate::core) struct Session {
     reluctance: (Reluctance, Instant),
 }
 
+/// A coalesced group that changed at `since`, when its log ended at `last`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Idling {
+    pub(super) since: Instant,
+    pub(super) slot: Slot,
+    pub(super) last: LogIndex,
+}
+
 /// The coalesced heartbeats of a core.
 #[derive(Debug, Default)]
 pub(in crate::core) struct Heartbeats {
@@ -96,7 +104,7 @@ pub(in crate::core) struct Heartbeats {
     pub(super) active: VecDeque<(Instant, Slot)>,
     /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
     /// stale entry here.
-    pub(super) idling: VecDeque<(Instant, Slot)>,
+    pub(super) idling: VecDeque<Idling>,
     /// The earliest time of the next check of `idling`. The check does not trigger a turn.
     idle_at: Instant,
     /// The last batch that the log released, and when the log last made progress or had nothing to write.
@@ -258,15 +266,21 @@ impl Host {
             return;
         }
         self.heartbeats.idle_at = now.after(interval / IDLE_CHECKS);
-        let is_quiet = |since: Instant| now.since(since) >= interval;
+        let is_due = |idling: &Idling| idling.since.after(interval) <= now;
         for looked in 0..self.heartbeats.idling.len() {
             if looked % Self::PREFETCH_MAX == 0 {
-                let next = self.heartbeats.idling.iter().take_while(|(since, _)| is_quiet(*since));
-                self.prefetch(next.map(|(_, slot)| *slot));
+                let next = self.heartbeats.idling.iter().take_while(|idling| is_due(idling));
+                self.prefetch(next.map(|idling| idling.slot));
             }
-            let next = self.heartbeats.idling.pop_front_if(|(since, _)| is_quiet(*since));
-            let Some((_, slot)) = next else { break };
-            if self.groups[slot].coalescing.listed == Listed::Later {
+            let next = self.heartbeats.idling.pop_front_if(|idling| is_due(idling));
+            let Some(Idling { slot, last, .. }) = next else { break };
+            let held = &self.groups[slot];
+            if held.coalescing.listed != Listed::Later {
+                continue;
+            }
+            if held.is_replicating_since(last) {
+                self.heartbeats.idling.push_back(Idling { since: now, slot, last: held.raft.last().index });
+            } else {
                 self.heartbeat_group(now, slot);
             }
         }
@@ -330,6 +344,7 @@ impl Host {
         } else if waits || behind != Behind::Nothing {
             self.enlist(slot);
         } else {
+            self.groups[slot].raft.shrink_to_fit();
             self.cx.counters.groups_settled += u64::from(leads);
         }
         needs_heartbeat

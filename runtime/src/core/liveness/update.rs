@@ -5,6 +5,7 @@
 //! The other functions are for changes that need only some of these steps. Each one documents why.
 
 use super::coalescing::members_at;
+use super::heartbeats::Idling;
 use crate::core::context::Context;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::life::{Life, MoveStep};
@@ -13,7 +14,7 @@ use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::mail::{Unavailable, Unknown};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{GroupId, NodeId, Receipt, Role};
+use raftyard_raft::{GroupId, Instant, NodeId, Receipt, Role};
 use std::sync::Arc;
 
 /// The result of an update. A replica that did not change does not need to be polled.
@@ -59,9 +60,12 @@ impl Host {
 
     /// Changes a replica together with other state of its core.
     pub(in crate::core) fn update_with<T: Outcome>(&mut self, slot: Slot, change: impl FnOnce(&mut Host) -> T) -> T {
-        self.sync_heartbeats(slot);
+        let synced = self.groups[slot].coalescing.told != self.heartbeats.news && self.apply_heartbeats(slot);
+        if synced {
+            self.revalidate(slot);
+        }
         let outcome = change(self);
-        if outcome.changed() {
+        if synced || outcome.changed() {
             self.groups.count_log_bytes(slot);
             self.groups.count_waiting(slot);
             self.mark_dirty(slot);
@@ -214,7 +218,7 @@ impl Host {
         if coalescing.follows || coalescing.seats.count_ones() as usize + 1 >= raft.configuration().members().len() {
             if coalescing.listed == Listed::No {
                 coalescing.listed = Listed::Later;
-                self.heartbeats.idling.push_back((self.cx.now, slot));
+                self.heartbeats.idling.push_back(Idling { since: self.cx.now, slot, last: raft.last().index });
             }
         } else {
             coalescing.listed = Listed::Next;
@@ -223,6 +227,7 @@ impl Host {
     }
 
     /// Schedules a replica's next deadline, so that it is handled even while the replica waits to be polled.
+    #[inline]
     pub(super) fn schedule(&mut self, slot: Slot) {
         let group = &self.groups[slot];
         if !group.runs() {
@@ -230,9 +235,8 @@ impl Host {
             return;
         }
         let deadline = if self.has_coalesced_deadline(slot) { None } else { group.raft.deadline() };
-        if let Some(at) = deadline.into_iter().chain(group.next_expiry()).min() {
-            self.groups.deadlines.schedule(slot, at);
-        }
+        let at = deadline.unwrap_or(Instant::NEVER).min(group.next_expiry().unwrap_or(Instant::NEVER));
+        self.groups.deadlines.schedule(slot, at);
     }
 
     /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the

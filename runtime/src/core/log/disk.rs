@@ -6,7 +6,7 @@ use crate::core::group::deadlines::Slot;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{DiskLoss, Fetch, Instant, LogIndex, ReplicaId};
+use raftyard_raft::{DiskLoss, Fetch, Instant, LogIndex, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchError, FetchId, Fetched, FetchedData, RecoveredGroup};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -82,6 +82,7 @@ impl Host {
     }
 
     /// Reads the entries that a replica needs and does not have in memory.
+    #[cold]
     pub(in crate::core) fn poll_fetches(&mut self, slot: Slot) {
         let raft = &mut self.groups[slot].raft;
         let mut known = false;
@@ -133,11 +134,17 @@ impl Host {
     /// Evicts the applied entries of a busy group from memory when no peer is known to need them, or when there are
     /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
     /// which would delay every group of the core by milliseconds.
+    #[inline]
     pub(in crate::core) fn evict_applied(&mut self, slot: Slot) {
         let raft = &mut self.groups[slot].raft;
         let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
         if upto >= raft.first_in_memory() {
-            raft.evict(upto);
+            // A leader's log empties after each write, and its buffer is freed when the group becomes idle. A follower's log
+            // is empty only while the group is idle.
+            raft.evict_keeping_capacity(upto);
+            if raft.role() != Role::Leader {
+                raft.shrink_to_fit();
+            }
         }
     }
 

@@ -101,6 +101,7 @@ pub(in crate::core) struct DurableQueue {
 impl DurableQueue {
     /// Queues `what` until batch `seq` is durable. If an earlier item waits for a later batch, `what` waits for that batch too,
     /// so that the queue stays in order.
+    #[inline]
     pub(in crate::core) fn push(&mut self, seq: BatchSeq, what: Waiting) {
         let seq = self.waiting.back().map_or(seq, |&(last, _)| last.max(seq));
         self.waiting.push_back((seq, what));
@@ -116,6 +117,7 @@ impl DurableQueue {
     }
 
     /// Removes the next item whose batch is durable. `released` is the newest durable batch.
+    #[inline]
     pub(in crate::core) fn pop_released(&mut self, released: BatchSeq) -> Option<Waiting> {
         if self.waiting.front()?.0 > released {
             return None;

@@ -109,6 +109,9 @@ pub(in crate::core) struct Links {
     out: Vec<OutLink>,
     out_by_place: FxHashMap<(NodeId, CoreId, Purpose), usize>,
     out_by_link: FxHashMap<LinkId, usize>,
+    /// Caches `out_by_place` for messages: by node, and then by that node's core. It is cleared whenever `out` loses a
+    /// connection or a peer's number of cores changes.
+    routes: FxHashMap<NodeId, Box<[Option<usize>]>>,
     accepted: BTreeMap<LinkId, InLink>,
     dialled: u64,
     /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
@@ -164,6 +167,7 @@ impl Links {
             out: Vec::new(),
             out_by_place: FxHashMap::default(),
             out_by_link: FxHashMap::default(),
+            routes: FxHashMap::default(),
             accepted: BTreeMap::new(),
             dialled: 0,
             moved: FxHashMap::default(),
@@ -218,6 +222,7 @@ impl Links {
     pub(in crate::core) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
         self.peers.insert(node, Peer { cores: None, ..peer });
+        self.routes.remove(&node);
         self.swept.1.remove(&node);
         self.dial_node(node, now, outputs);
     }
@@ -236,7 +241,7 @@ impl Links {
     /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
     /// because that core is unreachable or the buffer is full.
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let Some(place) = self.route(node, message.group, Purpose::Messages) else { return false };
+        let Some(place) = self.message_route(node, message.group) else { return false };
         let out = &mut self.out[place];
         if !matches!(out.state, Dialled::Up { .. }) {
             return false;
@@ -362,24 +367,6 @@ impl Links {
     pub(in crate::core) fn connect_back(&mut self, link: LinkId) {
         if let Some((node, core)) = self.message_sender(link) {
             self.link_to(node, core, Purpose::Messages);
-        }
-    }
-
-    fn route(&mut self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<usize> {
-        let Some(core) = self.core_hosting(node, group) else {
-            if node != self.hello.node && !self.peers.contains_key(&node) {
-                self.wanted.add(node);
-            }
-            return None;
-        };
-        Some(self.link_to(node, core, purpose))
-    }
-
-    fn link_to(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
-        match self.out_by_place.get(&(node, core, purpose)) {
-            Some(&place) => place,
-            // Dialled at the next deadline.
-            None => self.out_link(node, core, purpose),
         }
     }
 

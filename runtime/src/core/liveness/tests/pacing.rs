@@ -38,6 +38,46 @@ fn coalesced_group_sends_its_commit_index_only_after_an_idle_interval() {
     assert_eq!(requests, [0, 1]);
 }
 
+/// Writes twice in each of a number of heartbeat intervals. All frames arrive.
+fn keep_writing(pair: &mut Pair, intervals: usize) {
+    for _ in 0..intervals {
+        for _ in 0..2 {
+            propose(pair);
+            pair.leader.bring_to(&mut pair.follower);
+            pair.follower.turn();
+            pair.follower.bring_to(&mut pair.leader);
+            pair.leader.turn();
+        }
+        pair.run(1);
+    }
+}
+
+#[test]
+fn continuously_written_group_needs_no_coalescing_requests() {
+    let mut pair = Pair::coalesced();
+    let round = pair.leader.groups[0].raft.round();
+    let last_request = pair.follower.groups[0].coalescing.number;
+    keep_writing(&mut pair, 20);
+    assert_eq!(pair.follower.groups[0].coalescing.number, last_request);
+    assert_eq!(pair.leader.groups[0].raft.round(), round, "there was no individual heartbeat either");
+    pair.run(2);
+    assert_eq!(pair.follower.groups[0].raft.commit(), pair.leader.groups[0].raft.last().index);
+}
+
+#[test]
+fn continuously_written_group_sends_heartbeats_if_its_appends_are_lost() {
+    let mut pair = Pair::coalesced();
+    keep_writing(&mut pair, 4);
+    let lost_since = pair.leader.cx.now;
+    for _ in 0..2 {
+        propose(&mut pair);
+        drop(pair.leader.sent());
+        pair.tick();
+        pair.leader.turn();
+    }
+    assert!(pair.leader.groups[0].raft.round() > lost_since);
+}
+
 #[test]
 fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
     let (mut leader, mut follower) = super::at_rest(3);

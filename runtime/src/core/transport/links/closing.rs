@@ -62,6 +62,7 @@ impl Links {
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
         self.out.retain(stays);
         self.out_by_place.clear();
+        self.routes.clear();
         for (place, out) in self.out.iter().enumerate() {
             self.out_by_place.insert((out.node, out.core, out.purpose), place);
             if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
