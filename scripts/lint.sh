@@ -11,6 +11,7 @@ rivals=benches/rivals
 python_sources=("$rivals/runner" scripts/*.py tests/clients/*.py)
 # These import client libraries, and their types are checked separately.
 with_libraries=(tests/clients/drivers tests/life)
+mapfile -t shell_scripts < <(find . -name target -prune -o -name node_modules -prune -o -name "*.sh" -print)
 
 step() {
     echo "== $*"
@@ -33,7 +34,7 @@ check_dockerignore() {
 [[ -x $tools/bin/pip ]] || step python3 -m venv "$tools"
 step "$tools/bin/pip" install --quiet --disable-pip-version-check --no-compile "${linters[@]}" redis==8.2.1
 
-step "$tools/bin/shellcheck" scripts/{clients,instructions,life,lint,mutants,page,publish,redis_benchmark,rivals,sysroot}.sh tests/clients/drivers/*.sh
+step "$tools/bin/shellcheck" --external-sources .ci/run "${shell_scripts[@]}"
 step "$tools/bin/ruff" format --no-cache --config "$rivals/ruff.toml" --diff "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/ruff" check --no-cache --config "$rivals/ruff.toml" "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_sources[@]}"

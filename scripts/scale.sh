@@ -29,7 +29,7 @@ done
 printf '\ndurable, 64 clients, 128 B, medians of %s rounds\n%8s %10s %8s %8s %14s\n' "$rounds" groups ops/s 'p50 us' 'p99 us' 'write p50 us'
 for many in 1 10000; do
     files=("$work/$many-"*.json)
-    ops[$many]=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
+    ops[many]=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
     printf '%8d %10.0f %8.0f %8.0f %14.0f\n' "$many" "${ops[$many]}" "$(scripts/median.sh p50 1 "${files[@]}")" \
         "$(scripts/median.sh p99 1 "${files[@]}")" "$(scripts/median.sh p50 2 "${files[@]}")"
 done
