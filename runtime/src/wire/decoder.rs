@@ -1,14 +1,14 @@
 //! Splits a byte stream into frames. A frame that arrives in a single read is parsed in place. Only a frame that spans
 //! several reads is copied.
 
-use super::frame::{Frame, FrameError};
+use super::frame::{Frame, FrameError, HEADER_BYTES};
 
 /// The receiving end of one connection.
 #[derive(Debug, Default)]
 pub struct Decoder {
     /// The first part of a frame that has not arrived completely.
     ///
-    /// Invariant: shorter than `frame_bytes_max` plus one read, because a header that announces more is rejected.
+    /// Invariant: shorter than `bytes_max`, because a header that announces more is rejected.
     partial: Vec<u8>,
 }
 
@@ -23,23 +23,41 @@ impl Decoder {
         bytes_max: usize,
         mut each: impl FnMut(Frame<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.partial.is_empty() {
-            let used = read_frames(bytes, bytes_max, &mut each)?;
-            self.partial.extend_from_slice(&bytes[used..]);
-            return Ok(());
+        let mut bytes = bytes;
+        // Copy only the bytes that the partial frame lacks: first the rest of its header, then the rest of the frame.
+        while !self.partial.is_empty() && !bytes.is_empty() {
+            let missing = frame_len(&self.partial) - self.partial.len();
+            let (part, rest) = bytes.split_at(missing.min(bytes.len()));
+            self.partial.reserve(missing.min(PARTIAL_KEPT_BYTES));
+            self.partial.extend_from_slice(part);
+            bytes = rest;
+            if read_frames(&self.partial, bytes_max, &mut each)? > 0 {
+                self.partial.clear();
+                if self.partial.capacity() > PARTIAL_KEPT_BYTES {
+                    self.partial = Vec::new();
+                }
+            }
         }
-        self.partial.extend_from_slice(bytes);
-        let used = read_frames(&self.partial, bytes_max, &mut each)?;
-        self.partial.drain(..used);
-        if self.partial.is_empty() && self.partial.capacity() > PARTIAL_KEPT_BYTES {
-            self.partial = Vec::new();
+        let used = read_frames(bytes, bytes_max, &mut each)?;
+        if used < bytes.len() {
+            self.partial.reserve(frame_len(&bytes[used..]).min(PARTIAL_KEPT_BYTES));
+            self.partial.extend_from_slice(&bytes[used..]);
         }
         Ok(())
     }
 }
 
-/// If a large frame has grown the buffer beyond this size, the buffer is freed once it is empty.
-const PARTIAL_KEPT_BYTES: usize = 1 << 20;
+/// If a large frame has grown the buffer beyond this size, the buffer is freed once it is empty. A header also reserves
+/// at most this much memory for bytes that have not arrived.
+const PARTIAL_KEPT_BYTES: usize = 4 << 20;
+
+/// Returns the length of the incomplete frame that starts with `bytes`, or the length of a header if the header is
+/// incomplete too. [`Frame::parse`] must have accepted the bytes.
+fn frame_len(bytes: &[u8]) -> usize {
+    let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return HEADER_BYTES };
+    let len_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]) as usize;
+    HEADER_BYTES + len_at(8) + len_at(12)
+}
 
 fn read_frames<E: From<FrameError>>(
     bytes: &[u8],
@@ -80,6 +98,42 @@ mod tests {
                     .unwrap();
             }
             assert_eq!(seen, [(0, 0), (1, 3), (2, 6), (3, 9), (4, 12)], "reads of {read_bytes}");
+        }
+    }
+
+    fn frame_of(payload_bytes: usize) -> Vec<u8> {
+        let mut frame = Vec::new();
+        let start = start_frame(&mut frame);
+        frame.resize(HEADER_BYTES + payload_bytes, 7);
+        finish_frame(&mut frame, start, FrameKind::Messages, &[1]);
+        frame
+    }
+
+    #[test]
+    fn only_a_frame_that_spans_reads_is_copied_and_its_buffer_is_reused() {
+        let (large, small) = (frame_of(2 << 20), frame_of(10));
+        let stream = [&large[..], &small, &large, &small].concat();
+        let (mut decoder, mut payloads) = (Decoder::default(), Vec::new());
+        for bytes in stream.chunks(100_000) {
+            let note = |frame: Frame<'_>| {
+                payloads.push((frame.payload.as_ptr(), stream.as_ptr_range().contains(&frame.payload.as_ptr())));
+                Ok(())
+            };
+            decoder.feed::<FrameError>(bytes, usize::MAX, note).unwrap();
+        }
+        assert_eq!(payloads.iter().map(|(_, in_place)| *in_place).collect::<Vec<_>>(), [false, true, false, true]);
+        assert_eq!(payloads[0], payloads[2]);
+        assert_eq!(decoder.partial.capacity(), large.len());
+    }
+
+    #[test]
+    fn an_oversized_frame_is_rejected_before_memory_is_reserved_for_it() {
+        let frame = frame_of(100_000);
+        for first in 0..HEADER_BYTES {
+            let mut decoder = Decoder::default();
+            decoder.feed::<FrameError>(&frame[..first], 256, |_| Ok(())).unwrap();
+            let result = decoder.feed::<FrameError>(&frame[first..1000], 256, |_| Ok(()));
+            assert!(matches!(result, Err(FrameError::TooLarge { .. })) && decoder.partial.capacity() <= 256);
         }
     }
 }
