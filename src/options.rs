@@ -56,6 +56,12 @@ pub struct NodeOptions {
     /// they take longer, [`Node::shutdown`](crate::Node::shutdown) returns an error, and the shutdown continues in the
     /// background. Default: 1 min.
     pub engine_close_timeout: Duration,
+    /// How long a core keeps polling for input after its last input, before it sleeps. Polling removes the wake-up
+    /// latency from each step of a request, but a core uses its whole CPU while it polls. Enable it only if every core
+    /// has a dedicated CPU (see [`NodeConfig::pin`]). Heartbeats count as input, so with a value above
+    /// [`NodeConfig::heartbeat_interval`], a core that has peers may never sleep. Zero disables polling.
+    /// Default: 0 ns.
+    pub busy_poll: Duration,
     /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
     /// Certificates for TLS between nodes. Without TLS, traffic is unencrypted and the node trusts anyone who can reach
@@ -77,6 +83,7 @@ impl Default for NodeOptions {
             engine_stall_timeout: None,
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
+            busy_poll: Duration::ZERO,
             trace: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -98,6 +105,7 @@ impl NodeOptions {
             ("engine_stall_timeout", self.engine_stall_timeout),
             ("engine_open_timeout", Some(self.engine_open_timeout)),
             ("engine_close_timeout", Some(self.engine_close_timeout)),
+            ("busy_poll", Some(self.busy_poll).filter(|period| !period.is_zero())),
         ] {
             if let Some(value) = value.filter(|value| value.is_zero() || *value > NodeConfig::DURATION_MAX) {
                 return Err(ConfigError::Duration { field, value });
@@ -137,6 +145,7 @@ impl NodeOptions {
         let mut options = CoreOptions::default();
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
+        options.busy_poll = self.busy_poll;
         options.trace.clone_from(&self.trace);
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
@@ -167,6 +176,7 @@ impl fmt::Debug for NodeOptions {
             .field("engine_stall_timeout", &self.engine_stall_timeout)
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)
+            .field("busy_poll", &self.busy_poll)
             .finish_non_exhaustive()
     }
 }

@@ -5,10 +5,14 @@
 //! receive, sleep and close.
 //!
 //! **Waking.** Waking a core costs a system call, so only the first sender after the core went to sleep makes it. The
-//! core sets `asleep` and then checks the queue again; a sender pushes and then checks `asleep`. Each side has a
+//! core sets `state` and then checks the queue again; a sender pushes and then checks `state`. Each side has a
 //! sequentially consistent fence between its write and its read, so at least one of them sees the other's write: either
 //! the core finds the request, or the sender finds the core asleep and wakes it. If both happen, one wake-up was
 //! unnecessary.
+//!
+//! **Holding.** Under load, the core leaves proposals in the queue while its log is writing, and they do not wake it.
+//! Any other request ends the hold, and so does a large backlog. The core then takes the whole queue in order. Both
+//! sides evaluate this condition after their fence, so the argument above applies to it too.
 //!
 //! **Closing.** The same argument ensures that no request remains in a closed mailbox. The core sets `closed` and then
 //! drains the queue. A sender pushes and then checks `closed`, and drains the queue itself if the flag is set. Dropping
@@ -24,7 +28,7 @@ use crate::mail::{Limit, Mail, Overload};
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -32,17 +36,33 @@ use std::time::Duration;
 /// heartbeat makes up for it.
 const AGGREGATES_MAX: usize = 1024;
 
+/// Maximum total size of the proposals that are held. Large proposals gain more from being replicated during the
+/// current write than from sharing a send.
+const HELD_BYTES_MAX: usize = 256 << 10;
+/// Held proposals may use at most one in this many of the mailbox's slots and bytes, so that holding them does not make
+/// the mailbox reject requests.
+const HELD_SHARE: usize = 4;
+
+/// The core checks the queue without being woken.
+const AWAKE: u8 = 0;
+/// Any request must wake the core.
+const ASLEEP: u8 = 1;
+/// The core sleeps, and must be woken only by a request that ends the hold.
+const HOLDING: u8 = 2;
+
 /// The bounded queue of requests to one core.
 pub struct Mailbox {
     queue: ArrayQueue<Mail>,
     /// The total size of the queued requests, in bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
+    /// The number of queued requests that are not proposals. A sender increments it before it pushes.
+    others: AtomicUsize,
     /// The delay suggested to rejected senders, in nanoseconds.
     retry_after: AtomicU64,
     aggregates: ArrayQueue<Aggregate>,
-    /// Set by the core before it sleeps: from then on it must be woken to check the queue.
-    asleep: AtomicBool,
+    /// [`AWAKE`], [`ASLEEP`] or [`HOLDING`]. The core sets it before it sleeps.
+    state: AtomicU8,
     /// Set once, when the core stops.
     closed: AtomicBool,
     /// Shutdown requests and messages from other cores. Their senders limit how many they send. They bypass the main
@@ -78,9 +98,10 @@ impl Mailbox {
             queue: ArrayQueue::new(mails_max.max(1)),
             bytes: AtomicUsize::new(0),
             bytes_max,
+            others: AtomicUsize::new(0),
             retry_after: AtomicU64::new(RETRY_AFTER_AT_FIRST.as_nanos() as u64),
             aggregates: ArrayQueue::new(AGGREGATES_MAX),
-            asleep: AtomicBool::new(true),
+            state: AtomicU8::new(ASLEEP),
             closed: AtomicBool::new(false),
             urgent: Mutex::new(VecDeque::new()),
             is_urgent: AtomicBool::new(false),
@@ -107,7 +128,9 @@ impl Mailbox {
             self.discard();
             return Ok(());
         }
-        self.wake_if_asleep();
+        if !self.is_holding() || self.ends_hold() {
+            self.wake_if_asleep();
+        }
         Ok(())
     }
 
@@ -140,19 +163,44 @@ impl Mailbox {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             return refused(Limit::MailboxBytes, mail);
         }
+        if !may_be_held(&mail) {
+            self.others.fetch_add(1, Ordering::Relaxed);
+        }
         self.queue.push(mail).or_else(|mail| {
-            self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.subtract(&mail);
             refused(Limit::Mailbox, mail)
         })
     }
 
     fn pop(&self) -> Option<Mail> {
-        let mail = self.queue.pop()?;
+        self.queue.pop().inspect(|mail| self.subtract(mail))
+    }
+
+    /// Removes a request from the counters.
+    fn subtract(&self, mail: &Mail) {
         let bytes = mail.bytes();
         if bytes > 0 {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
-        Some(mail)
+        if !may_be_held(mail) {
+            self.others.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether the core is sleeping and holds proposals.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.state.load(Ordering::Relaxed) == HOLDING
+    }
+
+    /// Whether the core must take the queued requests even if it holds proposals.
+    pub(crate) fn ends_hold(&self) -> bool {
+        self.others.load(Ordering::Relaxed) > 0
+            || self.exceeds_hold(self.queue.len(), self.bytes.load(Ordering::Relaxed))
+    }
+
+    /// Whether `count` proposals with a total size of `bytes` are too many to hold.
+    pub(crate) fn exceeds_hold(&self, count: usize, bytes: usize) -> bool {
+        count > self.capacity() / HELD_SHARE || bytes > HELD_BYTES_MAX.min(self.bytes_max / HELD_SHARE)
     }
 
     /// The number of requests that the queue can hold.
@@ -215,39 +263,57 @@ impl Mailbox {
 
     /// For the core: it is about to check the queue, so senders need not wake it.
     pub fn stay_awake(&self) {
-        if self.asleep.load(Ordering::Relaxed) {
-            self.asleep.store(false, Ordering::Relaxed);
+        if self.state.load(Ordering::Relaxed) != AWAKE {
+            self.state.store(AWAKE, Ordering::Relaxed);
         }
     }
 
     /// For the core: returns the next request.
     #[must_use]
     pub fn receive(&self) -> Option<Mail> {
-        if self.is_urgent.load(Ordering::Relaxed) {
-            // Check these requests first, so that senders that keep the main queue full cannot prevent a shutdown.
-            let mut waiting = self.urgent.lock().unwrap_or_else(PoisonError::into_inner);
-            let mail = waiting.pop_front();
-            self.is_urgent.store(!waiting.is_empty(), Ordering::Relaxed);
-            if mail.is_some() {
-                return mail;
-            }
+        // Check the posted requests first, so that senders that keep the main queue full cannot prevent a shutdown.
+        self.receive_posted().or_else(|| self.pop())
+    }
+
+    /// For the core: returns the next request that was [posted](Mailbox::post). These requests are never held.
+    pub(crate) fn receive_posted(&self) -> Option<Mail> {
+        if !self.is_urgent.load(Ordering::Relaxed) {
+            return None;
         }
-        self.pop()
+        let mut waiting = self.urgent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mail = waiting.pop_front();
+        self.is_urgent.store(!waiting.is_empty(), Ordering::Relaxed);
+        mail
     }
 
     /// For the core: announces that it is about to sleep. Returns false if input is already waiting, in which case the
     /// core must stay awake.
     #[must_use]
     pub fn may_sleep(&self) -> bool {
-        self.asleep.store(true, Ordering::Relaxed);
+        self.may_enter(ASLEEP)
+    }
+
+    /// Like [`may_sleep`](Mailbox::may_sleep), but proposals neither prevent nor end the sleep. The core must wake by
+    /// itself to take them.
+    pub(crate) fn may_sleep_holding(&self) -> bool {
+        self.may_enter(HOLDING)
+    }
+
+    fn may_enter(&self, state: u8) -> bool {
+        self.state.store(state, Ordering::Relaxed);
         // Pairs with the fences of the senders.
         fence(Ordering::SeqCst);
-        let nothing = self.queue.is_empty() && self.aggregates.is_empty();
-        if nothing && !self.is_urgent.load(Ordering::Relaxed) {
-            return true;
+        let has_input = self.has_input(state == HOLDING);
+        if has_input {
+            self.state.store(AWAKE, Ordering::Relaxed);
         }
-        self.asleep.store(false, Ordering::Relaxed);
-        false
+        !has_input
+    }
+
+    /// For the core: whether input is waiting. If the core `holds` proposals, they do not count.
+    pub(crate) fn has_input(&self, holds: bool) -> bool {
+        let has_requests = if holds { self.ends_hold() } else { !self.queue.is_empty() };
+        has_requests || !self.aggregates.is_empty() || self.is_urgent.load(Ordering::Relaxed)
     }
 
     /// For the core: closes the mailbox when the core stops. This drops the queued requests, which notifies their
@@ -262,7 +328,7 @@ impl Mailbox {
     fn wake_if_asleep(&self) {
         // While the core is awake, senders only load the flag and do not compete for its cache line. If several senders
         // find the core asleep, the swap selects a single sender to wake it.
-        if self.asleep.load(Ordering::Relaxed) && self.asleep.swap(false, Ordering::AcqRel) {
+        if self.state.load(Ordering::Relaxed) != AWAKE && self.state.swap(AWAKE, Ordering::AcqRel) != AWAKE {
             (self.wake)();
         }
     }
@@ -276,12 +342,17 @@ impl Mailbox {
     }
 }
 
+/// Whether a request can wait for the log's write in flight. A proposal cannot commit before that write completes.
+pub(crate) const fn may_be_held(mail: &Mail) -> bool {
+    matches!(mail, Mail::Propose { .. })
+}
+
 impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailbox")
             .field("len", &self.queue.len())
             .field("capacity", &self.queue.capacity())
-            .field("asleep", &self.asleep)
+            .field("asleep", &(self.state.load(Ordering::Relaxed) != AWAKE))
             .field("closed", &self.closed)
             .finish_non_exhaustive()
     }
@@ -348,6 +419,62 @@ mod tests {
         assert!(mailbox.may_sleep());
         mailbox.send(question(4).0).expect("there is free space");
         assert_eq!(wakes.load(Ordering::Relaxed), 2);
+    }
+
+    /// Returns a mailbox whose core sleeps and holds proposals, and the number of times that the core was woken.
+    fn holding(mails_max: usize, bytes_max: usize) -> (Mailbox, impl Fn() -> u64) {
+        let wakes = Arc::new(AtomicU64::new(0));
+        let counter = Arc::clone(&wakes);
+        let mailbox = Mailbox::new(mails_max, bytes_max, move || {
+            counter.fetch_add(1, Ordering::Relaxed);
+        });
+        assert!(mailbox.may_sleep_holding());
+        (mailbox, move || wakes.load(Ordering::Relaxed))
+    }
+
+    fn propose(mailbox: &Mailbox, bytes: usize) {
+        let mail = Mail::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply: oneshot::channel().0 };
+        mailbox.send(mail).expect("there is free space");
+    }
+
+    #[test]
+    fn any_request_other_than_a_proposal_ends_a_hold() {
+        let (mailbox, wakes) = holding(64, usize::MAX);
+        propose(&mailbox, 1);
+        assert!(wakes() == 0 && mailbox.may_sleep_holding());
+        mailbox.send(question(1).0).expect("there is free space");
+        assert!(wakes() == 1 && !mailbox.may_sleep_holding());
+        assert!(matches!(mailbox.receive(), Some(Mail::Propose { .. })), "the order is kept");
+        assert!(matches!(mailbox.receive(), Some(Mail::Status { .. })));
+
+        assert!(mailbox.may_sleep_holding());
+        propose(&mailbox, 1);
+        drop(mailbox.shut_down());
+        assert!(wakes() == 2 && !mailbox.may_sleep_holding());
+        assert!(matches!(mailbox.receive_posted(), Some(Mail::Shutdown { .. })));
+        assert!(mailbox.receive_posted().is_none() && !mailbox.may_sleep(), "the proposal is still queued");
+    }
+
+    #[test]
+    fn a_backlog_ends_a_hold_long_before_the_mailbox_is_full() {
+        for (mails_max, bytes_max, bytes) in [(8, usize::MAX, 0), (64, 800, 100), (64, usize::MAX, HELD_BYTES_MAX / 2)]
+        {
+            let (mailbox, wakes) = holding(mails_max, bytes_max);
+            propose(&mailbox, bytes);
+            propose(&mailbox, bytes);
+            assert_eq!(wakes(), 0);
+            propose(&mailbox, bytes);
+            assert!(wakes() == 1 && !mailbox.may_sleep_holding());
+        }
+    }
+
+    #[test]
+    fn a_rejected_request_does_not_prevent_later_holds() {
+        let (mailbox, _) = holding(1, usize::MAX);
+        propose(&mailbox, 1);
+        assert!(mailbox.send(question(1).0).is_err());
+        drop(mailbox.receive());
+        assert!(mailbox.may_sleep_holding());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Tests of the group API on in-memory nodes.
 
 mod backup;
+mod busy_polling;
 mod consistency;
 mod counter;
 mod engines_edges;

@@ -1,4 +1,4 @@
-//! Wakes a sleeping core through an eventfd, called the bell. Other threads and the log's device signal it. Several
+//! Wakes a sleeping core through an eventfd, called the bell. Other threads signal it. Several
 //! signals before the core wakes count as a single signal.
 
 use rustix::event::{EventfdFlags, eventfd};

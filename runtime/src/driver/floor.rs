@@ -128,38 +128,43 @@ fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), F
     disk.execute(IoOp::SyncDirectory(Directory::Root))?;
 
     let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd())?;
-    disk.register_eventfd(bell.as_fd())?;
+    let mut ring = Ring::new(bell.as_fd(), Some(disk))?;
     let mut buffer = AlignedBuf::zeroed(BLOCK_BYTES);
     for round in 0.. {
         let offset = (round * BLOCK_BYTES) as u64 % FILE_BYTES;
         buffer.fill(u8::try_from(round % 251).expect("below 251"));
         let begin = Instant::now();
-        disk.submit(IoId(round as u64), IoOp::Write { file, offset, buffer, mode: WriteMode::Dsync });
-        disk.flush()?;
-        let mut written = None;
-        while written.is_none() {
-            ring.wait(WAIT_MAX)?;
-            ring.events(|_| ())?;
-            disk.completions(|_, result| written = Some(result))?;
-        }
+        let written = execute(&mut ring, IoOp::Write { file, offset, buffer, mode: WriteMode::Dsync })?;
         if !go_on(begin.elapsed()) {
             break;
         }
-        buffer = match written.expect("the loop exits only with a result")? {
+        buffer = match written {
             IoOutput::Buffer(buffer) => buffer,
             _ => unreachable!("a write gives its buffer back"),
         };
     }
-    disk.execute(IoOp::Close(file))?;
-    disk.execute(IoOp::Remove(path))?;
+    execute(&mut ring, IoOp::Close(file))?;
+    execute(&mut ring, IoOp::Remove(path))?;
     Ok(())
+}
+
+/// Executes a disk operation in the way that a core does, and waits for its result.
+fn execute(ring: &mut Ring, op: IoOp) -> Result<IoOutput, FloorError> {
+    ring.submit_to_disk(IoId(0), op);
+    let mut done = None;
+    loop {
+        ring.wait(WAIT_MAX)?;
+        ring.disk_completions(|_, result| done = Some(result));
+        if let Some(result) = done {
+            return Ok(result?);
+        }
+    }
 }
 
 /// Echoes every message until the other side closes the connection.
 fn echo(socket: TcpStream) -> Result<(), FloorError> {
     let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd())?;
+    let mut ring = Ring::new(bell.as_fd(), None)?;
     let place = ring.open(socket.into())?;
     loop {
         ring.wait(WAIT_MAX)?;
@@ -181,7 +186,7 @@ fn echo(socket: TcpStream) -> Result<(), FloorError> {
 
 fn round_trips(socket: TcpStream, go_on: Rounds<'_>) -> Result<(), FloorError> {
     let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd())?;
+    let mut ring = Ring::new(bell.as_fd(), None)?;
     let place = ring.open(socket.into())?;
     let mut message = vec![7; MESSAGE_BYTES];
     loop {

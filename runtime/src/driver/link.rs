@@ -171,7 +171,7 @@ impl Driver {
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
             return tls.send(&mut self.ring, place, buffer);
         }
-        self.ring.send(place, buffer)
+        self.ring.queue_send(place, buffer)
     }
 
     /// Closes a link after the send in flight has completed.

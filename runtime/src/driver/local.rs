@@ -4,7 +4,7 @@
 
 use super::tasks::wake_here;
 use crate::mail::{Limit, Mail};
-use crate::mailbox::{Mailbox, SendError};
+use crate::mailbox::{Mailbox, SendError, may_be_held};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ptr;
@@ -12,8 +12,26 @@ use std::ptr;
 thread_local! {
     /// The mailbox of this thread's core, while the core runs tasks. The pointer is only compared, never dereferenced.
     static OWNER: Cell<*const Mailbox> = const { Cell::new(ptr::null()) };
-    /// The queued requests and their total size in bytes.
-    static QUEUE: RefCell<(VecDeque<Mail>, usize)> = const { RefCell::new((VecDeque::new(), 0)) };
+    static QUEUE: RefCell<Queue> = const { RefCell::new(Queue { mails: VecDeque::new(), bytes: 0, others: 0 }) };
+}
+
+#[derive(Default)]
+struct Queue {
+    mails: VecDeque<Mail>,
+    /// The total size of the requests, in bytes.
+    bytes: usize,
+    /// The number of requests that are not proposals.
+    others: usize,
+}
+
+impl Queue {
+    fn has_input(&self, mailbox: &Mailbox, holds: bool) -> bool {
+        if holds {
+            self.others > 0 || mailbox.exceeds_hold(self.mails.len(), self.bytes)
+        } else {
+            !self.mails.is_empty()
+        }
+    }
 }
 
 /// Redirects this thread's future requests for `mailbox` to the local queue.
@@ -34,25 +52,60 @@ pub(crate) fn is_own(mailbox: &Mailbox) -> bool {
 }
 
 pub(crate) fn send(mailbox: &Mailbox, mail: Mail) -> Result<(), SendError> {
-    QUEUE.with_borrow_mut(|(mails, bytes)| {
-        if mails.len() >= mailbox.capacity() {
+    let wakes = QUEUE.with_borrow_mut(|queue| {
+        if queue.mails.len() >= mailbox.capacity() {
             return Err(SendError::Full(mail, mailbox.overload(Limit::Mailbox)));
         }
-        if !mailbox.has_room(*bytes, mail.bytes()) {
+        if !mailbox.has_room(queue.bytes, mail.bytes()) {
             return Err(SendError::Full(mail, mailbox.overload(Limit::MailboxBytes)));
         }
-        *bytes += mail.bytes();
-        mails.push_back(mail);
-        Ok(())
+        queue.bytes += mail.bytes();
+        queue.others += usize::from(!may_be_held(&mail));
+        queue.mails.push_back(mail);
+        Ok(queue.has_input(mailbox, mailbox.is_holding()))
     })?;
-    wake_here();
+    if wakes {
+        wake_here();
+    }
     Ok(())
 }
 
-pub(super) fn receive() -> Option<Mail> {
-    QUEUE.with_borrow_mut(|(mails, bytes)| mails.pop_front().inspect(|mail| *bytes -= mail.bytes()))
+/// Moves up to `count_max` requests to `mails`, unless the core `holds` proposals and all requests can wait.
+pub(super) fn receive(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>, count_max: usize) {
+    QUEUE.with_borrow_mut(|queue| {
+        if !queue.has_input(mailbox, holds) {
+            return;
+        }
+        for mail in queue.mails.drain(..count_max.min(queue.mails.len())) {
+            queue.bytes -= mail.bytes();
+            queue.others -= usize::from(!may_be_held(&mail));
+            mails.push_back(mail);
+        }
+    });
 }
 
-pub(super) fn is_empty() -> bool {
-    QUEUE.with_borrow(|(mails, _)| mails.is_empty())
+/// Whether [`receive`] would return a request.
+pub(super) fn has_input(mailbox: &Mailbox, holds: bool) -> bool {
+    QUEUE.with_borrow(|queue| queue.has_input(mailbox, holds))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftyard_raft::GroupId;
+
+    #[test]
+    fn proposals_of_tasks_are_held_until_another_request_arrives() {
+        let (mailbox, group, mut mails) = (Mailbox::new(64, usize::MAX, || {}), GroupId(1), VecDeque::new());
+        let propose = || send(&mailbox, Mail::Propose { group, data: "x".into(), reply: oneshot::channel().0 });
+        propose().expect("there is free space");
+        receive(&mailbox, true, &mut mails, 8);
+        assert!(mails.is_empty() && has_input(&mailbox, false));
+
+        send(&mailbox, Mail::Status { group, reply: oneshot::channel().0 }).expect("there is free space");
+        receive(&mailbox, true, &mut mails, 8);
+        assert!(matches!(mails.make_contiguous(), [Mail::Propose { .. }, Mail::Status { .. }]));
+        propose().expect("there is free space");
+        assert!(!has_input(&mailbox, true));
+    }
 }

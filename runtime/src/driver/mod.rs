@@ -6,6 +6,7 @@
 //! The node starts and stops the driver.
 
 mod addresses;
+mod batching;
 mod bell;
 pub mod clock;
 #[cfg(feature = "executor")]
@@ -17,6 +18,7 @@ pub(crate) mod local;
 pub mod memory;
 mod opening;
 mod pace;
+mod polling;
 mod ring;
 mod socket;
 mod state;
@@ -111,6 +113,8 @@ pub struct CoreOptions {
     pub engine_stall_timeout: Option<Duration>,
     /// Maximum time that [`opened`] waits for the engine of one group. `None` means no limit.
     pub engine_open_timeout: Option<Duration>,
+    /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.
+    pub busy_poll: Duration,
     /// The certificates for connections with other nodes.
     #[cfg(feature = "tls")]
     pub tls: Option<tls::NodeTls>,

@@ -1,31 +1,30 @@
 //! The io_uring ring that a core sleeps on, with a read on its wake-up eventfd, a poll on its listening socket, and a
-//! receive on each connection. A single system call submits new operations and sleeps until one completes. This file
-//! owns the memory that the kernel reads from and writes to.
+//! receive on each connection. The log's device uses the same ring, so a single system call submits sends and disk
+//! operations, and sleeps until any operation completes. This file owns the memory of all operations except the disk's.
 
 use super::socket;
-use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
-use io_uring::{EnterFlags, IoUring, opcode, squeue};
-use raftyard_storage::device::explain_ring_error;
+use io_uring::types::Fd;
+#[cfg(feature = "executor")]
+use io_uring::types::Timespec;
+use io_uring::{opcode, squeue};
+use raftyard_storage::device::{SharedRing, UringDisk};
+use raftyard_storage::io::{IoId, IoOp, IoResult};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::time::Duration;
 
 /// The size of a connection's receive buffer.
 pub(super) const RECEIVE_BYTES: usize = 128 * 1024;
-/// Size of the submission queue. A larger number of operations is submitted in several steps.
-const ENTRIES: u32 = 256;
-/// Size of the completion queue.
-const COMPLETIONS: u32 = 4096;
 /// How long a stopping core waits for the kernel to release the buffers of cancelled operations.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
-const BELL: u64 = 1 << 56;
-const LISTENER: u64 = 2 << 56;
-const RECEIVE: u64 = 3 << 56;
-const SEND: u64 = 4 << 56;
-const CONNECT: u64 = 5 << 56;
-#[cfg(feature = "executor")]
-const ALARM: u64 = 6 << 56;
+const BELL: u64 = SharedRing::CALLER | 1 << 56;
+const LISTENER: u64 = SharedRing::CALLER | 2 << 56;
+const RECEIVE: u64 = SharedRing::CALLER | 3 << 56;
+const SEND: u64 = SharedRing::CALLER | 4 << 56;
+const CONNECT: u64 = SharedRing::CALLER | 5 << 56;
+const ALARM: u64 = SharedRing::CALLER | 6 << 56;
 const KIND: u64 = 0xff << 56;
 
 /// The index of a connection in the ring.
@@ -44,7 +43,7 @@ pub(super) enum Event<'a> {
     Connected(ConnectionIndex),
     /// Bytes were received.
     Received(ConnectionIndex, &'a [u8]),
-    /// The rest of a buffer was sent. The buffer is returned.
+    /// A buffer was sent. The buffer is returned.
     Sent(ConnectionIndex, Vec<u8>),
     /// The connection has closed or could not be established, and its slot is free.
     Ended(ConnectionIndex),
@@ -67,30 +66,33 @@ struct Connection {
 
 /// The ring of one core.
 pub(super) struct Ring {
-    ring: IoUring,
+    ring: SharedRing,
     bell: OwnedFd,
     rung: Box<[u8; 8]>,
     listener: Option<OwnedFd>,
     /// Invariant: a slot is reused only when none of its operations is in flight.
     connections: Vec<Option<Box<Connection>>>,
+    /// The number of operations whose completions have not been handled, not counting disk operations.
     in_flight: usize,
+    /// Whether completions signal an eventfd.
+    notifies: bool,
+    /// Whether a send was queued since the last flush.
+    has_sends: bool,
     /// The time at which the pending timeout wakes the ring.
     #[cfg(feature = "executor")]
     alarm: Option<std::time::Instant>,
     /// The duration of the timeout. The kernel copies it on submission.
     #[cfg(feature = "executor")]
     alarm_after: Box<Timespec>,
-    /// Completions taken from the ring that are not reported yet. They still count as in flight.
+    /// The completions that are being handled. It is empty between calls, and is kept only for its allocation.
     taken: Vec<(u64, i32)>,
 }
 
 impl Ring {
-    /// Creates a ring that wakes when `bell` is signalled. Only the thread that creates it may use it.
-    pub(super) fn new(bell: BorrowedFd<'_>) -> io::Result<Ring> {
-        // Completions are processed when this thread asks for them, instead of interrupting it.
-        let ring =
-            IoUring::builder().setup_single_issuer().setup_defer_taskrun().setup_cqsize(COMPLETIONS).build(ENTRIES);
-        let ring = ring.map_err(explain_ring_error)?;
+    /// Creates a ring that wakes when `bell` is signalled, and that executes the operations of `disk`. Only the thread
+    /// that creates it may use it.
+    pub(super) fn new(bell: BorrowedFd<'_>, disk: Option<UringDisk>) -> io::Result<Ring> {
+        let ring = disk.map_or_else(SharedRing::without_disk, SharedRing::new)?;
         let bell = bell.try_clone_to_owned()?;
         let mut ring = Ring {
             ring,
@@ -99,6 +101,8 @@ impl Ring {
             listener: None,
             connections: Vec::new(),
             in_flight: 0,
+            notifies: false,
+            has_sends: false,
             #[cfg(feature = "executor")]
             alarm: None,
             #[cfg(feature = "executor")]
@@ -174,6 +178,63 @@ impl Ring {
         Ok(None)
     }
 
+    /// Like [`send`](Ring::send), but the send usually waits for the next [`flush`](Ring::flush), which covers all
+    /// connections and the disk with one system call.
+    pub(super) fn queue_send(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        // The completion of a queued send would signal the eventfd, and wake the thread for nothing.
+        if self.notifies {
+            return self.send(place, buffer);
+        }
+        let Some(connection) = self.connection(place).filter(|connection| !connection.over) else { return Ok(None) };
+        assert!(connection.sending.is_none(), "a connection has at most one send in flight");
+        connection.sending = Some((buffer, 0));
+        self.has_sends = true;
+        self.send_rest(place).map(|()| None)
+    }
+
+    /// Whether a send is waiting for a [`flush`](Ring::flush).
+    pub(super) const fn has_sends(&self) -> bool {
+        self.has_sends
+    }
+
+    /// Submits all queued operations without waiting.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.has_sends = false;
+        self.ring.flush()
+    }
+
+    /// Returns the buffer of a send that the kernel has accepted in full. Most sends complete during the
+    /// [`flush`](Ring::flush), and their completions would otherwise end the next sleep immediately.
+    pub(super) fn poll_sent(&mut self) -> Option<(ConnectionIndex, Vec<u8>)> {
+        let connections = &mut self.connections;
+        let completions = self.ring.completions();
+        let (at, sent) = completions.iter().enumerate().find_map(|(at, &(data, outcome))| {
+            let place = Some(place_of(data)).filter(|_| data & KIND == SEND)?;
+            let connection = connections[place.0 as usize].as_mut().filter(|connection| !connection.over)?;
+            let sending = &mut connection.sending;
+            let (buffer, _) = sending.take_if(|(buffer, sent)| usize::try_from(outcome) == Ok(buffer.len() - *sent))?;
+            Some((at, (place, buffer)))
+        })?;
+        completions.remove(at);
+        self.in_flight -= 1;
+        Some(sent)
+    }
+
+    /// Queues an operation of the log's device.
+    pub(super) fn submit_to_disk(&mut self, id: IoId, op: IoOp) {
+        self.ring.submit(id, op);
+    }
+
+    /// Reports the completed disk operations to `each`, in order.
+    pub(super) fn disk_completions(&mut self, each: impl FnMut(IoId, IoResult)) {
+        self.ring.disk_completions(each);
+    }
+
+    /// The directory of the log's device.
+    pub(super) fn data_dir(&self) -> &Path {
+        self.ring.root()
+    }
+
     /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the slot is free.
     pub(super) fn close(&mut self, place: ConnectionIndex) {
         if let Some(connection) = self.connection(place) {
@@ -192,45 +253,20 @@ impl Ring {
 
     /// Submits new operations, and sleeps until one completes, but no longer than `timeout`.
     pub(super) fn wait(&mut self, timeout: Duration) -> io::Result<()> {
-        let time = Timespec::from(timeout);
-        let entered = if timeout.is_zero() {
-            self.poll()
-        } else {
-            self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&time))
-        };
-        match entered {
-            Ok(_) => Ok(()),
-            Err(error) => match error.raw_os_error() {
-                Some(errno::ETIME | errno::EINTR | errno::EBUSY | errno::EAGAIN) => Ok(()),
-                _ => Err(error),
-            },
-        }
+        self.ring.wait(timeout)
     }
 
-    /// Submits new operations and collects completions. A time-out of zero would do the same, but sets a hardware timer,
-    /// which takes microseconds in a virtual machine.
-    #[expect(unsafe_code)]
-    fn poll(&mut self) -> io::Result<usize> {
-        let entries = self.ring.submission().len() as u32;
-        // SAFETY: no argument pointer is passed to the kernel, and `push` guarantees that the queued entries are valid.
-        unsafe { self.ring.submitter().enter::<()>(entries, 0, EnterFlags::GETEVENTS.bits(), None) }
+    /// Whether an operation has completed. This makes no system call.
+    pub(super) fn has_completions(&mut self) -> bool {
+        self.ring.has_completions()
     }
 
     /// Makes the kernel signal `eventfd` on every completion, for a thread that sleeps outside this ring.
-    ///
-    /// Some kernels signal a deferred completion only after an RCU grace period, which takes about 20 ms. All
-    /// operations therefore move to a new ring that does not defer completions. They are cancelled here, and
-    /// [`events`](Ring::events) resubmits them.
     #[cfg(feature = "executor")]
     pub(super) fn notify(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
-        let prompt =
-            IoUring::builder().setup_single_issuer().setup_coop_taskrun().setup_cqsize(COMPLETIONS).build(ENTRIES);
-        let prompt = prompt.map_err(explain_ring_error)?;
-        if !self.cancel_all() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        self.ring = prompt;
-        self.ring.submitter().register_eventfd(eventfd.as_raw_fd())
+        self.ring.register_eventfd(eventfd)?;
+        self.notifies = true;
+        Ok(())
     }
 
     /// Submits new operations. Returns whether the thread may sleep until it is [notified](Ring::notify), which happens
@@ -243,25 +279,19 @@ impl Ring {
             self.push(opcode::Timeout::new(&raw const *self.alarm_after).build().user_data(ALARM))?;
             self.alarm = Some(wake_by);
         }
-        self.wait(Duration::ZERO)?;
-        let submitted = self.ring.submission().is_empty();
-        Ok(submitted && self.taken.is_empty() && self.ring.completion().is_empty())
+        self.flush()?;
+        Ok(!self.has_completions())
     }
 
     /// Reports the completed operations to `each`, in order.
     pub(super) fn events(&mut self, mut each: impl FnMut(Event<'_>)) -> io::Result<()> {
         let mut taken = std::mem::take(&mut self.taken);
-        taken.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
+        taken.append(self.ring.completions());
         let mut result = Ok(());
         for (data, outcome) in taken.drain(..) {
             self.in_flight -= 1;
-            let place = ConnectionIndex((data & u64::from(u32::MAX)) as u32);
-            let cancelled = -outcome == errno::ECANCELED;
+            let place = place_of(data);
             let handled = match data & KIND {
-                LISTENER if cancelled => self.poll_listener(),
-                CONNECT if cancelled => self.poll_connection(place),
-                RECEIVE if cancelled => self.receive(place),
-                SEND if cancelled => self.send_rest(place),
                 BELL => {
                     each(Event::Bell);
                     self.read_bell()
@@ -397,41 +427,33 @@ impl Ring {
 
     #[expect(unsafe_code)]
     fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
-        while self.ring.submission().is_full() {
-            match self.ring.submit() {
-                Ok(_) => {}
-                // The kernel is short of memory or of space in the completion queue. Both are temporary.
-                Err(error) if matches!(error.raw_os_error(), Some(errno::EAGAIN | errno::EBUSY | errno::EINTR)) => {
-                    std::thread::yield_now();
-                }
-                Err(error) => return Err(error),
-            }
-        }
         // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
         // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, a connection's receive
         // buffer, or a send buffer. A receive buffer is moved out of its connection only between two receives. A
         // connection owns its send buffer while the send is in flight. A connection's slot is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
-        // the descriptors in the same way.
-        let pushed = unsafe { self.ring.submission().push(&entry) };
-        pushed.map_err(|_| io::Error::from_raw_os_error(errno::EBUSY))?;
+        // the descriptors in the same way. No entry is linked.
+        unsafe { self.ring.push(&entry) }?;
         self.in_flight += 1;
         Ok(())
     }
 
-    /// Cancels all operations and waits until the kernel has released their buffers. Returns false if that does not
-    /// happen in time.
+    /// Cancels all operations except the disk's, and waits until the kernel has released their buffers. Returns false
+    /// if that does not happen in time.
     fn cancel_all(&mut self) -> bool {
         let begin = std::time::Instant::now();
-        while self.in_flight > self.taken.len() && begin.elapsed() < CANCEL_MAX {
-            // The result does not matter: only the completions show what was cancelled.
-            drop(self.ring.submitter().register_sync_cancel(None, CancelBuilder::any()));
+        while self.in_flight > 0 && begin.elapsed() < CANCEL_MAX && self.flush().is_ok() {
+            let places = 0..self.connections.len() as u64;
+            let of_connections = places.flat_map(|place| [CONNECT | place, RECEIVE | place, SEND | place]);
+            [BELL, LISTENER, ALARM].into_iter().chain(of_connections).for_each(|data| self.ring.cancel(data));
             if self.wait(Duration::from_millis(10)).is_err() {
                 break;
             }
-            self.taken.extend(self.ring.completion().map(|entry| (entry.user_data(), entry.result())));
+            self.in_flight -= self.ring.completions().drain(..).count();
+            // A result that is left in the ring would end every wait immediately.
+            self.ring.disk_completions(|_, _| {});
         }
-        self.in_flight == self.taken.len()
+        self.in_flight == 0
     }
 
     /// Closes all connections and stops listening. No more events are reported.
@@ -443,7 +465,6 @@ impl Ring {
         if self.cancel_all() {
             self.connections.clear();
         }
-        self.in_flight -= self.taken.drain(..).count();
     }
 }
 
@@ -458,6 +479,10 @@ impl Drop for Ring {
     }
 }
 
+fn place_of(user_data: u64) -> ConnectionIndex {
+    ConnectionIndex((user_data & u64::from(u32::MAX)) as u32)
+}
+
 const POLLIN: u32 = 1;
 const POLLOUT: u32 = 4;
 const MSG_NOSIGNAL: i32 = 0x4000;
@@ -466,9 +491,6 @@ const MSG_NOSIGNAL: i32 = 0x4000;
 mod errno {
     pub(super) const EINTR: i32 = 4;
     pub(super) const EAGAIN: i32 = 11;
-    pub(super) const EBUSY: i32 = 16;
-    pub(super) const ETIME: i32 = 62;
-    pub(super) const ECANCELED: i32 = 125;
 }
 
 #[cfg(test)]
@@ -499,23 +521,57 @@ mod tests {
     fn switching_to_eventfd_notifications_keeps_connections_and_signals_promptly() {
         let bell = Bell::new().expect("an eventfd");
         let notified = rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd()).expect("a ring");
+        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
         let (own, other) = std::os::unix::net::UnixStream::pair().expect("sockets");
         ring.open(own.into()).expect("the ring works");
-        ring.notify(notified.as_fd()).expect("another ring");
-        ring.events(|event| assert!(matches!(event, Event::Bell), "{event:?}")).expect("the ring works");
+        ring.notify(notified.as_fd()).expect("the ring works");
         assert!(ring.begin_sleep(Duration::from_secs(600)).expect("the ring works"));
         rustix::io::write(&other, b"x").expect("there is free space");
         rustix::io::read(&notified, &mut [0; 8]).expect("the eventfd was signalled");
         let mut received = false;
         ring.events(|event| received = matches!(event, Event::Received(_, b"x"))).expect("the ring works");
         assert!(received);
+        ring.end();
+        assert_eq!(ring.in_flight, 0, "the timeout is cancelled too");
+    }
+
+    #[test]
+    fn a_queued_send_returns_its_buffer_only_when_all_of_it_was_sent() {
+        let bell = Bell::new().expect("an eventfd");
+        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
+        let place = ring.open(own.into()).expect("the ring works");
+        let send = |ring: &mut Ring, buffer: Vec<u8>| {
+            assert_eq!(ring.queue_send(place, buffer).expect("the ring works"), None);
+            ring.flush().expect("the ring works");
+            ring.poll_sent()
+        };
+        assert_eq!(send(&mut ring, vec![1; 3]), Some((place, vec![1; 3])));
+        assert!(!ring.has_completions(), "a completed send must not end the next sleep");
+
+        // This buffer exceeds the socket's buffer, so the send completes only after the other end has read from it.
+        let large: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(32 << 10);
+        assert!(send(&mut ring, large.clone()).is_none());
+        let mut received = vec![0; 3 + large.len()];
+        let reader =
+            std::thread::spawn(move || io::Read::read_exact(&mut other, &mut received).map(|()| (received, other)));
+        let mut returned = None;
+        while returned.is_none() {
+            ring.wait(Duration::from_secs(1)).expect("the ring works");
+            let sent = |event: Event<'_>| match event {
+                Event::Sent(_, buffer) => returned = Some(buffer),
+                event => panic!("{event:?}"),
+            };
+            ring.events(sent).expect("the ring works");
+        }
+        let (received, _) = reader.join().expect("no panic").expect("all bytes arrive");
+        assert!(received[3..] == large && returned == Some(large));
     }
 
     #[test]
     fn a_connection_attempt_succeeds_fails_or_is_aborted() {
         let bell = Bell::new().expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd()).expect("a ring");
+        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::from(socket::bind(nowhere).expect("a free port"));
         let address = listener.local_addr().expect("bound");

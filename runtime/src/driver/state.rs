@@ -1,7 +1,9 @@
 //! The state of a core's driver, which stays on the core's thread.
 
+use super::batching::Batching;
 use super::link::Links;
 use super::pace::Pace;
+use super::polling::Polling;
 use super::ring::Ring;
 use super::{CoreLost, Resolver};
 use crate::core::Core;
@@ -11,7 +13,7 @@ use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Mail};
 use crate::mailbox::Mailbox;
 use raftyard_raft::Instant;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::io::{IoId, IoOp};
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -23,9 +25,7 @@ pub(super) struct Driver {
     pub(super) id: CoreId,
     /// The core itself.
     pub(super) core: Core,
-    /// Its log's device.
-    pub(super) disk: UringDisk,
-    /// The ring that the core sleeps on.
+    /// The ring that the core sleeps on, which also executes the operations of its log's device.
     pub(super) ring: Ring,
     /// Requests from other threads.
     pub(super) mailbox: Arc<Mailbox>,
@@ -56,6 +56,12 @@ pub(super) struct Driver {
     /// The executor, if engines run on this core. Otherwise the executor is created for the first task.
     #[cfg(feature = "executor")]
     pub(super) engines: Option<super::tasks::EnginesHere>,
+    /// Decides when new proposals wait for the log's write in flight.
+    pub(super) batching: Batching,
+    /// Decides how long the core polls before it sleeps.
+    pub(super) polling: Polling,
+    /// Disk operations to submit after the turn's sends; empty between turns.
+    pub(super) disk_operations: Vec<(IoId, IoOp)>,
     /// Replies to deliver at the end of the turn; empty between turns.
     pub(super) answers: Vec<Answer>,
     /// Replies to shutdown requests, which are delivered once the core has stopped.

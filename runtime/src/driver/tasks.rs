@@ -7,7 +7,7 @@
 
 use super::fibers::{self, Fiber};
 use super::state::Driver;
-use super::turn::{SHUTDOWN_MAX, mails_max};
+use super::turn::SHUTDOWN_MAX;
 use super::watchdog::run_watched;
 use super::{CoreLost, clock, local};
 use crate::core::jobs::{Done, Job};
@@ -47,6 +47,17 @@ const TASKS_END_MAX: Duration = Duration::from_secs(1);
 thread_local! {
     /// Wakes this thread's event loop, if the loop runs as a task.
     static LOOP: RefCell<Option<Rc<Wake>>> = const { RefCell::new(None) };
+}
+
+/// What the core's event loop does until its next turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Idle {
+    /// The loop has more work.
+    No,
+    /// The loop lets the tasks run, but keeps the thread awake.
+    Polls,
+    /// The loop waits until it is woken.
+    Sleeps,
 }
 
 /// The signal that wakes the core's event loop.
@@ -182,18 +193,11 @@ impl Driver {
         local::open(&self.mailbox);
         let mut tasks_ran_at = clock::now();
         while !self.ending {
-            let turn = |driver: &mut Driver| {
-                // Local requests fill at most half of a turn, so that other threads are served too.
-                let share = mails_max(&driver.core) / 2;
-                driver.mails.extend(std::iter::from_fn(local::receive).take(share));
-                let sleep = driver.turn()?;
-                Ok(!sleep.is_zero() && local::is_empty() && driver.ring.begin_sleep(sleep)?)
-            };
-            let sleeps = self.contain(turn).unwrap_or_default();
+            let idle = self.contain(Driver::turn_beside_tasks).unwrap_or(Idle::No);
             self.tasks.drain(..).for_each(|task| spawn(task, &running));
             // If this turn has woken the loop already, waiting would return at once and let no task run.
-            let sleeps = !wake.woken.take() && sleeps;
-            let yields = !sleeps && clock::now().since(tasks_ran_at) > TASKS_WAIT_MAX;
+            let sleeps = !wake.woken.take() && idle == Idle::Sleeps;
+            let yields = !sleeps && (idle == Idle::Polls || clock::now().since(tasks_ran_at) > TASKS_WAIT_MAX);
             if yields {
                 // Signal the loop's own eventfd, so that the loop resumes once the executor has polled for completed
                 // I/O.
@@ -217,6 +221,26 @@ impl Driver {
         running.end(self.id).await;
         // The watcher closes its eventfd before it exits.
         watcher.await;
+    }
+
+    /// Runs one turn and submits its operations, because the tasks may run for a long time before the next turn.
+    fn turn_beside_tasks(&mut self) -> io::Result<Idle> {
+        let pause = self.turn()?;
+        let idle = if local::has_input(&self.mailbox, pause.holds) {
+            Idle::No
+        } else if !self.polling.part_of(pause.from, pause.length).is_zero() {
+            Idle::Polls
+        } else if self.may_sleep(pause) && self.ring.begin_sleep(pause.length)? {
+            Idle::Sleeps
+        } else {
+            Idle::No
+        };
+        self.ring.flush()?;
+        if idle == Idle::Polls {
+            // Let the kernel's workers run, which complete disk writes on this CPU.
+            std::thread::yield_now();
+        }
+        Ok(idle)
     }
 
     /// Keeps running engine jobs until the other cores have stopped. A group that moved to another core leaves its

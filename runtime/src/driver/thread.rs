@@ -1,9 +1,11 @@
 //! The thread of a core: it opens the log, serves, and shuts down.
 
+use super::batching::Batching;
 use super::bell::Bell;
 use super::link::Links;
 use super::opening::Opening;
 use super::pace::Pace;
+use super::polling::Polling;
 use super::ring::Ring;
 use super::state::Driver;
 #[cfg(feature = "executor")]
@@ -28,7 +30,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// Size of the ring of the log's device, in operations.
+/// Size of the ring that the log's device uses during startup, in operations.
 const RING_ENTRIES: u32 = 64;
 
 /// How long to wait for a port that is in use. The kernel closes the ports of a killed process within milliseconds.
@@ -92,13 +94,12 @@ pub(super) fn run(
     }
     #[cfg(feature = "tls")]
     let opened = Opened { tls, ..opened };
-    serve(opened, cores, report)
+    serve(opened, Polling::new(options.busy_poll), cores, report)
 }
 
 /// A core whose groups are open, before it serves.
 struct Opened {
     core: Core,
-    disk: UringDisk,
     socket: Socket,
     mailbox: Arc<Mailbox>,
     ring: Ring,
@@ -113,6 +114,7 @@ struct Parts {
     resolver: Arc<dyn super::Resolver>,
     machines: Arc<dyn StateMachineFactory>,
     connect_timeout: Duration,
+    wal_depth: usize,
     #[cfg(feature = "executor")]
     engines: Option<tasks::EnginesHere>,
 }
@@ -159,9 +161,9 @@ impl Read {
             (core, disk)
         };
         #[cfg(feature = "executor")]
-        let (engines, (core, mut disk)) = tasks::open_core(id, &*start.machines, open).map_err(StartError::Executor)?;
+        let (engines, (core, disk)) = tasks::open_core(id, &*start.machines, open).map_err(StartError::Executor)?;
         #[cfg(not(feature = "executor"))]
-        let (core, mut disk) = open();
+        let (core, disk) = open();
         let mut core = core.map_err(StartError::Core)?;
         core.measure_with(clock::now);
         if !lost.is_empty() {
@@ -172,9 +174,8 @@ impl Read {
             );
             core.forget();
         }
-        // Until now the device was used synchronously. From now on its completions signal the wake-up eventfd.
-        disk.register_eventfd(bell.as_fd()).map_err(StartError::Ring)?;
-        let ring = Ring::new(bell.as_fd()).map_err(StartError::Ring)?;
+        // Until now the device was used synchronously. From now on it shares the core's ring.
+        let ring = Ring::new(bell.as_fd(), Some(disk)).map_err(StartError::Ring)?;
         let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, bell.waker()));
         let CoreStart { resolver, machines, connect_timeout, .. } = start;
         let start = Parts {
@@ -182,12 +183,12 @@ impl Read {
             resolver,
             machines,
             connect_timeout,
+            wal_depth: start.wal.depth,
             #[cfg(feature = "executor")]
             engines,
         };
         Ok(Opened {
             core,
-            disk,
             socket,
             mailbox,
             ring,
@@ -200,10 +201,11 @@ impl Read {
 
 fn serve(
     opened: Opened,
+    polling: Polling,
     cores: Arc<Cores>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
 ) -> Result<(), CoreLost> {
-    let Opened { core, disk, socket, mailbox, mut ring, start, .. } = opened;
+    let Opened { core, socket, mailbox, mut ring, start, .. } = opened;
     let listening = socket.local_addr().and_then(|address| {
         let address = address.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
         let listener = socket::listen(socket)?;
@@ -220,7 +222,6 @@ fn serve(
     let mut driver = Driver {
         id: start.id,
         core,
-        disk,
         ring,
         mailbox: Arc::clone(&mailbox),
         cores,
@@ -238,6 +239,9 @@ fn serve(
         tasks: Vec::new(),
         #[cfg(feature = "executor")]
         engines: start.engines,
+        batching: Batching::new(start.wal_depth),
+        polling,
+        disk_operations: Vec::new(),
         answers: Vec::new(),
         shutdown_answers: Vec::new(),
         end_by: None,

@@ -9,8 +9,10 @@ use crate::core::Core;
 use crate::core::jobs::Job;
 use crate::core::port::{Input, Notice, Output};
 use crate::mail::{Answer, Mail};
+use crate::mailbox::Mailbox;
 use raftyard_raft::Instant;
 use raftyard_storage::device::UringDisk;
+use raftyard_storage::io::IoOp;
 use raftyard_storage::starts::Starts;
 use std::io;
 use std::path::Path;
@@ -36,6 +38,17 @@ pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 /// Maximum time to sleep, so that the core notices a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
+/// The time between two turns.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pause {
+    /// When the last turn started.
+    pub(super) from: Instant,
+    /// The time until the next turn if no input arrives.
+    pub(super) length: Duration,
+    /// Whether new proposals wait for the log's write in flight, instead of starting a turn.
+    pub(super) holds: bool,
+}
+
 impl Driver {
     /// Runs turns until the core stops.
     pub(super) fn run(&mut self) {
@@ -52,12 +65,40 @@ impl Driver {
     /// ring between turns.
     fn run_alone(&mut self) {
         while !self.ending && !self.has_tasks() {
-            let slept =
-                self.turn().and_then(|sleep| self.receive(if self.has_tasks() { Duration::ZERO } else { sleep }));
+            let slept = self.turn().and_then(|pause| {
+                let sleep = if self.has_tasks() { Duration::ZERO } else { self.prepare_sleep(pause)? };
+                self.receive(sleep)
+            });
             if let Err(error) = slept {
                 return self.lose(CoreLost::Ring { core: self.id, error });
             }
         }
+    }
+
+    /// Busy-polls if that is enabled, and otherwise announces the sleep to the mailbox. Returns how long to sleep.
+    fn prepare_sleep(&mut self, pause: Pause) -> io::Result<Duration> {
+        let polls = self.polling.part_of(pause.from, pause.length);
+        if polls.is_zero() {
+            return Ok(if self.may_sleep(pause) { pause.length } else { Duration::ZERO });
+        }
+        self.ring.flush()?;
+        let until = pause.from.after(polls);
+        while !self.ring.has_completions() && !self.mailbox.has_input(pause.holds) && clock::now() < until {
+            // The kernel posts completions when this system call returns. Yielding also lets the kernel's workers run,
+            // which complete disk writes on this CPU.
+            std::thread::yield_now();
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Asks the senders to wake the core. Returns false if the core must stay awake.
+    pub(super) fn may_sleep(&self, pause: Pause) -> bool {
+        !pause.length.is_zero() && if pause.holds { self.mailbox.may_sleep_holding() } else { self.mailbox.may_sleep() }
+    }
+
+    /// The time until which new proposals stay in the mailbox, if the core holds them.
+    fn holds_until(&self, now: Instant) -> Option<Instant> {
+        self.batching.holds_until(now).filter(|_| self.end_by.is_none())
     }
 
     #[cfg(not(feature = "executor"))]
@@ -71,10 +112,10 @@ impl Driver {
         self.machines.apply_threads().expect("only engines create jobs").run(job, &self.mailbox);
     }
 
-    /// Runs one turn, and returns how long to sleep after it.
-    pub(super) fn turn(&mut self) -> io::Result<Duration> {
+    /// Runs one turn, and returns how long the core may pause after it.
+    pub(super) fn turn(&mut self) -> io::Result<Pause> {
         let now = clock::now();
-        self.gather(now)?;
+        self.gather(now);
         self.core.end_turn();
         self.carry_out(now)?;
         if self.end_by.is_some_and(|end| end <= now) {
@@ -84,19 +125,25 @@ impl Driver {
             );
             self.ending = true;
         }
-        let more = !self.mailbox.may_sleep() || self.core.has_work() || self.ending;
-        if more {
-            return Ok(Duration::ZERO);
+        if self.core.has_work() || self.ending {
+            return Ok(Pause { from: now, length: Duration::ZERO, holds: false });
         }
-        let deadlines = [self.core.next_deadline(), self.end_by, self.accept_again, self.links.next_deadline()];
+        let held = self.holds_until(now);
+        let deadlines = [self.core.next_deadline(), self.end_by, self.accept_again, self.links.next_deadline(), held];
         let next = deadlines.into_iter().flatten().min();
-        Ok(next.map_or(SLEEP_MAX, |next| next.since(now).min(SLEEP_MAX)))
+        let length = next.map_or(SLEEP_MAX, |next| next.since(now).min(SLEEP_MAX));
+        Ok(Pause { from: now, length, holds: held.is_some() })
     }
 
     /// Passes all waiting inputs to the core, except bytes from sockets: `receive` has done that already.
-    fn gather(&mut self, now: Instant) -> io::Result<()> {
-        let Driver { core, disk, mailbox, mails, pace, .. } = self;
-        disk.completions(|id, result| core.handle(now, Input::IoDone { id, result }))?;
+    fn gather(&mut self, now: Instant) {
+        self.ring.disk_completions(|id, result| {
+            self.batching.handle_completion(id);
+            self.polling.handle_input(now);
+            self.core.handle(now, Input::IoDone { id, result });
+        });
+        let holds = self.holds_until(now).is_some();
+        let Driver { core, mailbox, mails, pace, .. } = self;
         if core.next_deadline().is_some_and(|deadline| deadline <= now) {
             core.handle(now, Input::Deadline);
         }
@@ -105,7 +152,11 @@ impl Driver {
             core.handle(now, Input::Aggregate(aggregate));
         }
         let mails_max = mails_max(core);
-        mails.extend(std::iter::from_fn(|| mailbox.receive()).take(mails_max.saturating_sub(mails.len())));
+        #[cfg(feature = "executor")]
+        // Local requests fill at most half of a turn, so that other threads are served too.
+        super::local::receive(mailbox, holds, mails, mails_max / 2);
+        let receive = if holds && !mailbox.ends_hold() { Mailbox::receive_posted } else { Mailbox::receive };
+        mails.extend(std::iter::from_fn(|| receive(mailbox)).take(mails_max.saturating_sub(mails.len())));
         let more = mails.len() >= mails_max;
         pace.took(now, mails.len(), more);
         if more {
@@ -114,8 +165,9 @@ impl Driver {
             mailbox.set_retry_after(pace.retry_after(mailbox.capacity() / 2));
         }
         if mails.is_empty() {
-            return Ok(());
+            return;
         }
+        self.polling.handle_input(now);
         // Read the clock again, after taking the requests. A lease that was valid before a read was requested proves
         // nothing about that read.
         let now = clock::now();
@@ -124,8 +176,10 @@ impl Driver {
                 core.prefetch_mails(mails.iter());
             }
             let Some(mail) = mails.pop_front() else { break };
-            if let Mail::Shutdown { .. } = mail {
-                self.end_by = Some(now.after(SHUTDOWN_MAX));
+            match mail {
+                Mail::Propose { .. } => self.batching.handle_proposal(),
+                Mail::Shutdown { .. } => self.end_by = Some(now.after(SHUTDOWN_MAX)),
+                _ => {}
             }
             #[cfg(feature = "executor")]
             if let Mail::Spawn(task) = mail {
@@ -134,11 +188,10 @@ impl Driver {
             }
             core.handle(now, Input::Mail(mail));
         }
-        Ok(())
     }
 
-    /// Executes the core's outputs. Sends go first, because the peers' part of the work takes the longest. All disk
-    /// operations follow in one system call. Replies to callers go last, because no other node waits for them.
+    /// Executes the core's outputs. Sends go first, because the peers' part of the work takes the longest. The disk
+    /// operations follow in the same system call. Replies to callers go last, because no other node waits for them.
     fn carry_out(&mut self, now: Instant) -> io::Result<()> {
         while let Some(output) = self.core.poll_output() {
             match output {
@@ -147,7 +200,7 @@ impl Driver {
                         self.core.handle(now, Input::Sent { link, buffer });
                     }
                 }
-                Output::Io { id, op } => self.disk.submit(id, op),
+                Output::Io { id, op } => self.disk_operations.push((id, op)),
                 Output::Answer(answer) => self.answers.push(answer),
                 Output::Job(job) => self.give_out(job),
                 Output::Aggregate { core, aggregate } => self.cores.mailbox(core).leave(aggregate),
@@ -161,21 +214,40 @@ impl Driver {
                 Output::Placed(group) => self.cores.place(group, self.id),
                 Output::Event(event) => self.cores.events().publish(event),
                 Output::Notice(notice) => {
-                    log_notice(&notice, self.disk.root());
+                    log_notice(&notice, self.ring.data_dir());
                     if let Notice::Outdated { core, met } = notice {
-                        outdate(self.disk.root(), met);
+                        outdate(self.ring.data_dir(), met);
                         self.lose(CoreLost::Outdated { core });
                     }
                 }
             }
         }
-        self.disk.flush()?;
+        self.submit(now)?;
         for answer in self.answers.drain(..) {
             if let Answer::Shutdown(_) = answer {
                 self.shutdown_answers.push(answer);
                 self.ending = true;
             } else {
                 answer.deliver();
+            }
+        }
+        Ok(())
+    }
+
+    /// Starts the turn's sends and disk operations. If the turn has neither sends nor replies, the disk operations are
+    /// left to the system call that begins the sleep.
+    fn submit(&mut self, now: Instant) -> io::Result<()> {
+        let precedes_replies = !self.disk_operations.is_empty() && !self.answers.is_empty();
+        for (id, op) in self.disk_operations.drain(..) {
+            if let IoOp::Write { .. } = op {
+                self.batching.handle_write(now, id);
+            }
+            self.ring.submit_to_disk(id, op);
+        }
+        if precedes_replies || self.ring.has_sends() {
+            self.ring.flush()?;
+            while let Some((place, buffer)) = self.ring.poll_sent() {
+                self.handle_sent(place, buffer)?;
             }
         }
         Ok(())
@@ -196,7 +268,7 @@ impl Driver {
             let mut read = None;
             let mut now = || *read.get_or_insert_with(clock::now);
             ring.events(|event| match event {
-                // Requests are queued or disk operations have completed. The next turn checks for both.
+                // Requests are queued. The next turn takes them.
                 Event::Bell => {}
                 Event::Accept => accepts = true,
                 Event::Connected(place) => {
@@ -217,11 +289,14 @@ impl Driver {
                 Event::Sent(place, buffer) => later.push(After::Sent(place, buffer)),
                 Event::Ended(place) => later.push(After::Ended(place)),
             })?;
+            if let Some(now) = read {
+                self.polling.handle_input(now);
+            }
             if !behind {
                 break;
             }
             if round == RECEIVES_PER_TURN_MAX {
-                core.handle(now(), Input::Behind);
+                core.handle(read.unwrap_or_else(clock::now), Input::Behind);
                 break;
             }
             sleep = Duration::ZERO;
@@ -258,7 +333,7 @@ impl Driver {
 }
 
 /// How many requests a core takes in this turn.
-pub(super) fn mails_max(core: &Core) -> usize {
+fn mails_max(core: &Core) -> usize {
     core.free_proposals().clamp(MAILS_PER_TURN_MIN, MAILS_PER_TURN_MAX)
 }
 

@@ -5,6 +5,7 @@
 //! the old pages. Each buffer therefore carries the mark of its registration, and loses the mark when it is
 //! reallocated. A mark is valid only until its slot in the ring's table is assigned to another buffer.
 
+use super::queue::Queue;
 use crate::aligned::{AlignedBuf, Mark};
 use io_uring::IoUring;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -36,7 +37,7 @@ impl FixedBuffers {
 
     /// Returns a buffer's slot in the table. A buffer is registered on its second write, because some buffers are
     /// written only once.
-    pub(super) fn place(&mut self, ring: &mut IoUring, buffer: &mut AlignedBuf) -> Option<u16> {
+    pub(super) fn place(&mut self, queue: &mut Queue, buffer: &mut AlignedBuf) -> Option<u16> {
         if !self.enabled || buffer.capacity() > BUFFER_BYTES_MAX {
             return None;
         }
@@ -46,7 +47,7 @@ impl FixedBuffers {
             {
                 Some(place)
             }
-            Some(_) => self.register(ring, buffer),
+            Some(_) => self.register(queue, buffer),
             None => {
                 buffer.set_mark(Mark { ring: self.ring, place: None });
                 None
@@ -54,10 +55,10 @@ impl FixedBuffers {
         }
     }
 
-    fn register(&mut self, ring: &mut IoUring, buffer: &mut AlignedBuf) -> Option<u16> {
+    fn register(&mut self, queue: &mut Queue, buffer: &mut AlignedBuf) -> Option<u16> {
         // Queued SQEs refer to buffers by index, and the kernel resolves the index on submission. Do not replace a
-        // buffer while any SQE is queued.
-        if !ring.submission().is_empty() {
+        // buffer while an SQE of the device is queued.
+        if queue.has_own_queued() {
             return None;
         }
         let at = self.next;
@@ -66,7 +67,7 @@ impl FixedBuffers {
         // SAFETY: the range is the buffer's own allocation. The kernel pins its pages until the slot is reassigned or
         // the ring is closed, even if the buffer is freed. Marks and generations ensure that those pages are never used
         // for a different allocation.
-        let registered = unsafe { ring.submitter().register_buffers_update(u32::from(place), &[memory], None) };
+        let registered = unsafe { queue.ring.submitter().register_buffers_update(u32::from(place), &[memory], None) };
         if let Err(error) = registered {
             tracing::debug!(%error, "cannot register buffers with io_uring; continuing without registered buffers");
             self.enabled = false;

@@ -4,8 +4,9 @@
 //! the operation completes, so the device keeps them alive until then, even when it is dropped. The device never
 //! interprets the data.
 //!
-//! A core's driver calls [`UringDisk::submit`] for each operation of a turn, then [`UringDisk::flush`] once, and
-//! [`UringDisk::completions`] when the eventfd is signalled. Startup uses the blocking [`Disk`] interface instead.
+//! Startup uses the blocking [`Disk`] interface. A core's driver then wraps the device in a [`SharedRing`], which also
+//! carries the core's sockets. Other callers call [`UringDisk::submit`] for each operation, then [`UringDisk::flush`]
+//! once, and [`UringDisk::completions`] when the eventfd is signalled.
 //!
 //! Every operation of a running log goes through the ring. Listing and creating directories block the caller, and only
 //! startup does either.
@@ -20,17 +21,19 @@ mod queue;
 mod raw;
 mod readonly;
 mod request;
+mod shared;
 
 pub use directory::{DirectoryError, check_durable, check_log_directory, doubt};
 pub use probe::{ProbeError, explain_ring_error, probe};
 pub use raw::{RAW_DEPTH_MAX, RawFile, RawFileError, RawWrites};
 pub use readonly::ReadOnlyDisk;
+pub use shared::SharedRing;
 
 use crate::io::{Directory, Disk, FileId, FilePath, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use adaptive::Adaptive;
 use fixed::FixedBuffers;
 use io_uring::{IoUring, cqueue};
-use queue::Queue;
+use queue::{EntryNumber, Queue};
 use request::{Request, RequestStep};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{DirBuilder, File};
@@ -58,6 +61,8 @@ pub struct UringDisk {
     /// Operations that are waiting for capacity in the ring.
     backlog: VecDeque<(Owner, IoOp)>,
     ready: VecDeque<(IoId, IoResult)>,
+    /// The completions that belong to the user of a [`SharedRing`]. Each of its operations in flight adds at most one.
+    foreign: Vec<(u64, i32)>,
     blocking: Option<IoResult>,
     blocking_calls: u64,
     directories: Directories,
@@ -85,9 +90,13 @@ impl UringDisk {
     pub fn open(root: PathBuf, entries: u32) -> io::Result<UringDisk> {
         // Use no setup flags. With an eventfd and a low queue depth, a plain ring needs the fewest system calls.
         let ring = IoUring::new(entries.max(8)).map_err(explain_ring_error)?;
-        let fixed = FixedBuffers::new(&ring);
         let in_flight_max = ring.params().sq_entries() as usize / ENTRIES_PER_OPERATION;
-        Ok(UringDisk {
+        Ok(UringDisk::with_ring(ring, in_flight_max, Directories::open(root)?))
+    }
+
+    fn with_ring(ring: IoUring, in_flight_max: usize, directories: Directories) -> UringDisk {
+        let fixed = FixedBuffers::new(&ring);
+        UringDisk {
             queue: Queue::new(ring),
             requests: Vec::new(),
             free: Vec::new(),
@@ -96,15 +105,16 @@ impl UringDisk {
             closing: Vec::new(),
             backlog: VecDeque::new(),
             ready: VecDeque::new(),
+            foreign: Vec::new(),
             blocking: None,
             blocking_calls: 0,
-            directories: Directories::open(root)?,
+            directories,
             files: BTreeMap::new(),
             next_file: 0,
             eventfd: None,
             adaptive: Adaptive::new(Instant::now()),
             fixed,
-        })
+        }
     }
 
     /// Returns the directory that contains the device's files.
@@ -245,7 +255,7 @@ impl UringDisk {
             IoOp::Write { file, offset, mut buffer, mode } => {
                 let fd = self.fd(file)?;
                 let mode = if mode == WriteMode::Adaptive { self.adaptive.choose(Instant::now()) } else { mode };
-                let place = self.fixed.place(&mut self.queue.ring, &mut buffer);
+                let place = self.fixed.place(&mut self.queue, &mut buffer);
                 RequestStep::write(fd, offset, buffer, mode, place)
             }
             IoOp::Read { file, offset, buffer } => RequestStep::read(self.fd(file)?, offset, buffer),
@@ -274,15 +284,17 @@ impl UringDisk {
             return Ok(());
         }
         let requests = &mut self.requests;
-        self.queue.enter(want, |first_left| {
-            requests.iter_mut().flatten().for_each(|request| request.part(first_left));
-        })
+        self.queue.enter(want, |first_left| note_partial_submission(requests, first_left))
     }
 
     fn reap(&mut self) {
         loop {
             let Some(entry) = self.queue.ring.completion().next() else { break };
-            self.complete(&entry);
+            if entry.user_data() & SharedRing::CALLER == 0 {
+                self.complete(&entry);
+            } else {
+                self.foreign.push((entry.user_data(), entry.result()));
+            }
         }
         while self.in_flight < self.in_flight_max
             && let Some((owner, op)) = self.backlog.pop_front()
@@ -387,12 +399,17 @@ impl Drop for UringDisk {
     }
 }
 
+fn note_partial_submission(requests: &mut [Option<Request>], first_left: EntryNumber) {
+    requests.iter_mut().flatten().for_each(|request| request.part(first_left));
+}
+
 fn bad_file() -> io::Error {
     io::Error::from_raw_os_error(libc::EBADF)
 }
 
 /// The directories of a node. Each is opened once and kept open, because the ring's operations use paths relative to
 /// them.
+#[derive(Default)]
 struct Directories {
     root: PathBuf,
     open: BTreeMap<Directory, File>,

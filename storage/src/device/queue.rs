@@ -4,7 +4,8 @@
 //! fsync that was left behind runs concurrently with its write instead of after it. The queue therefore notifies its
 //! caller of where each partial submission ended.
 
-use io_uring::{IoUring, squeue};
+use io_uring::types::{SubmitArgs, Timespec};
+use io_uring::{EnterFlags, IoUring, squeue};
 use std::io;
 use std::time::Duration;
 
@@ -24,6 +25,8 @@ pub(super) struct EntryNumber(u64);
 pub(super) struct Queue {
     pub(super) ring: IoUring,
     next: EntryNumber,
+    /// The number that follows the device's last SQE. Later SQEs belong to the user of a shared ring.
+    own_end: EntryNumber,
     /// Limits the number of SQEs that the next submission passes to the kernel.
     #[cfg(test)]
     pub(super) taken_max: Option<u32>,
@@ -34,12 +37,13 @@ impl Queue {
         Queue {
             ring,
             next: EntryNumber::default(),
+            own_end: EntryNumber::default(),
             #[cfg(test)]
             taken_max: None,
         }
     }
 
-    /// Adds an SQE to the next submission.
+    /// Adds an SQE of the device to the next submission.
     ///
     /// # Panics
     /// Panics if the submission queue is full.
@@ -47,12 +51,38 @@ impl Queue {
     /// # Safety
     /// The memory that the SQE points to and its descriptor must stay valid until its completion has been reaped.
     pub(super) unsafe fn push(&mut self, entry: &squeue::Entry) -> EntryNumber {
+        let number = self.next;
+        // SAFETY: the caller upholds this function's safety contract.
+        unsafe { self.push_foreign(entry) };
+        self.own_end = self.next;
+        number
+    }
+
+    /// Like [`push`](Queue::push), for an SQE that does not belong to the device.
+    ///
+    /// # Safety
+    /// The same as for `push`.
+    pub(super) unsafe fn push_foreign(&mut self, entry: &squeue::Entry) {
         // SAFETY: the caller upholds this function's safety contract.
         let pushed = unsafe { self.ring.submission().push(entry) };
         assert!(pushed.is_ok(), "the caller keeps the SQEs in flight within the ring's capacity");
-        let number = self.next;
         self.next.0 += 1;
-        number
+    }
+
+    /// Returns whether an SQE of the device is waiting to be submitted.
+    pub(super) fn has_own_queued(&mut self) -> bool {
+        self.first_queued().is_some_and(|first| first.0 < self.own_end.0)
+    }
+
+    /// Returns the total number of SQEs that were pushed.
+    #[cfg(test)]
+    pub(super) const fn pushed(&self) -> u64 {
+        self.next.0
+    }
+
+    fn first_queued(&mut self) -> Option<EntryNumber> {
+        let queued = self.ring.submission().len() as u64;
+        (queued > 0).then(|| EntryNumber(self.next.0 - queued))
     }
 
     /// Submits all SQEs and waits until `want` completions are available. After each partial submission, calls
@@ -60,12 +90,9 @@ impl Queue {
     pub(super) fn enter(&mut self, want: usize, mut left_behind: impl FnMut(EntryNumber)) -> io::Result<()> {
         for attempt in 0..SUBMIT_ATTEMPTS_MAX {
             let submitted = self.submit(want);
-            let left = self.ring.submission().len() as u64;
-            if left > 0 {
-                left_behind(EntryNumber(self.next.0 - left));
-            }
+            let left = self.first_queued().inspect(|first| left_behind(*first));
             match submitted {
-                Ok(_) if left == 0 => return Ok(()),
+                Ok(_) if left.is_none() => return Ok(()),
                 Ok(_) => {}
                 Err(error) if is_transient(&error) && attempt < HASTY_ATTEMPTS_MAX => std::thread::yield_now(),
                 Err(error) if is_transient(&error) => std::thread::sleep(PAUSE),
@@ -75,13 +102,43 @@ impl Queue {
         Err(io::Error::from_raw_os_error(libc::EAGAIN))
     }
 
+    /// Like [`enter`](Queue::enter), but waits for one completion and for at most `timeout`. After a partial submission,
+    /// it submits the rest and does not wait.
+    pub(super) fn wait(&mut self, timeout: Duration, mut left_behind: impl FnMut(EntryNumber)) -> io::Result<()> {
+        let submitted = self.submit_and_sleep(timeout);
+        let left = self.first_queued().inspect(|first| left_behind(*first));
+        match submitted {
+            Err(error) if !is_transient(&error) && error.raw_os_error() != Some(libc::ETIME) => Err(error),
+            _ if left.is_some() => self.enter(0, left_behind),
+            _ => Ok(()),
+        }
+    }
+
     fn submit(&mut self, want: usize) -> io::Result<usize> {
         #[cfg(test)]
         if let Some(most) = self.taken_max.take() {
-            // SAFETY: the call passes no extra argument to the kernel.
-            return unsafe { self.ring.submitter().enter::<libc::sigset_t>(most, 0, 0, None) };
+            return self.submit_some(most);
         }
         self.ring.submit_and_wait(want)
+    }
+
+    fn submit_and_sleep(&mut self, timeout: Duration) -> io::Result<usize> {
+        #[cfg(test)]
+        if let Some(most) = self.taken_max.take() {
+            return self.submit_some(most);
+        }
+        if timeout.is_zero() {
+            // A timeout of zero would set a hardware timer, which takes microseconds in a virtual machine.
+            let queued = self.ring.submission().len() as u32;
+            return self.submit_some(queued);
+        }
+        self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&Timespec::from(timeout)))
+    }
+
+    /// Submits `count` SQEs and lets the kernel post pending completions, without waiting.
+    fn submit_some(&mut self, count: u32) -> io::Result<usize> {
+        // SAFETY: the call passes no extra argument to the kernel, and the callers of `push` keep the SQEs valid.
+        unsafe { self.ring.submitter().enter::<libc::sigset_t>(count, 0, EnterFlags::GETEVENTS.bits(), None) }
     }
 }
 

@@ -1,0 +1,238 @@
+//! One io_uring instance for a device and for the caller's own operations, such as sends and receives. A single system
+//! call then submits both kinds and waits for either.
+//!
+//! Every submission goes through the device's queue, because the device must learn when a partial submission separates
+//! a write from its fsync. This module never interprets the caller's operations.
+
+use super::fixed::FixedBuffers;
+use super::queue::Queue;
+use super::{Directories, ENTRIES_PER_OPERATION, UringDisk, explain_ring_error};
+use crate::io::{IoId, IoOp, IoResult};
+use io_uring::types::{CancelBuilder, Timespec};
+use io_uring::{IoUring, squeue};
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::path::Path;
+use std::time::Duration;
+
+/// Size of the submission queue. A larger number of operations is submitted in several steps.
+const ENTRIES: u32 = 256;
+/// Size of the completion queue.
+const COMPLETIONS: u32 = 4096;
+/// Maximum number of disk operations in flight. The submission queue always has free slots for all of them.
+const DISK_OPERATIONS_MAX: usize = 32;
+/// Maximum length of the submission queue at which the caller may add an SQE.
+const QUEUED_MAX: usize = ENTRIES as usize - DISK_OPERATIONS_MAX * ENTRIES_PER_OPERATION;
+
+/// A [`UringDisk`] whose ring also carries the caller's operations. Only the thread that creates it may use it.
+pub struct SharedRing {
+    disk: UringDisk,
+}
+
+impl SharedRing {
+    /// The bit that must be set in the user data of each SQE of the caller.
+    pub const CALLER: u64 = 1 << 62;
+
+    /// Moves an idle device to a new ring. Its open files stay open.
+    ///
+    /// # Errors
+    /// Fails if the device has operations in flight, or if the ring cannot be created.
+    pub fn new(mut disk: UringDisk) -> io::Result<SharedRing> {
+        if disk.in_flight() > 0 {
+            return Err(io::Error::from_raw_os_error(libc::EBUSY));
+        }
+        let ring = build_ring()?;
+        disk.fixed = FixedBuffers::new(&ring);
+        disk.queue = Queue::new(ring);
+        disk.in_flight_max = DISK_OPERATIONS_MAX;
+        disk.eventfd = None;
+        Ok(SharedRing { disk })
+    }
+
+    /// Creates a ring for the caller's operations only. It has no directory, so disk operations fail.
+    ///
+    /// # Errors
+    /// Fails if the ring cannot be created.
+    pub fn without_disk() -> io::Result<SharedRing> {
+        Ok(SharedRing { disk: UringDisk::with_ring(build_ring()?, DISK_OPERATIONS_MAX, Directories::default()) })
+    }
+
+    /// Returns the directory that contains the device's files.
+    #[must_use]
+    pub fn root(&self) -> &Path {
+        self.disk.root()
+    }
+
+    /// Makes every completion signal this eventfd, for a thread that sleeps outside this ring.
+    ///
+    /// # Errors
+    /// Returns the error from the operating system.
+    pub fn register_eventfd(&mut self, eventfd: BorrowedFd<'_>) -> io::Result<()> {
+        self.disk.queue.ring.submitter().register_eventfd(eventfd.as_raw_fd())
+    }
+
+    /// Queues a disk operation. It starts at the next [`flush`](Self::flush) or [`wait`](Self::wait).
+    pub fn submit(&mut self, id: IoId, op: IoOp) {
+        self.disk.submit(id, op);
+    }
+
+    /// Queues an SQE of the caller. If the submission queue is full, it is flushed first.
+    ///
+    /// # Errors
+    /// The same as for [`flush`](Self::flush). The SQE is not queued in that case.
+    ///
+    /// # Panics
+    /// Panics if the SQE's user data lacks [`CALLER`](Self::CALLER).
+    ///
+    /// # Safety
+    /// The memory that the SQE points to and its descriptor must stay valid until
+    /// [`completions`](Self::completions) has returned its completion. The SQE must not be linked to the next one.
+    pub unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
+        assert!(entry.get_user_data() & Self::CALLER != 0, "the user data separates the caller's SQEs from the disk's");
+        if self.disk.queue.ring.submission().len() >= QUEUED_MAX {
+            self.flush()?;
+        }
+        // SAFETY: the caller upholds this function's safety contract.
+        unsafe { self.disk.queue.push_foreign(entry) };
+        Ok(())
+    }
+
+    /// Submits all queued SQEs. Makes no system call if there are none.
+    ///
+    /// # Errors
+    /// Returns the error from the operating system. The SQEs stay queued.
+    pub fn flush(&mut self) -> io::Result<()> {
+        self.disk.flush()
+    }
+
+    /// Submits all queued SQEs and sleeps until an operation completes, but no longer than `timeout`. This takes one
+    /// system call. It does not sleep if a result is already available, and it may also return early without a result.
+    ///
+    /// # Errors
+    /// The same as for [`flush`](Self::flush).
+    pub fn wait(&mut self, timeout: Duration) -> io::Result<()> {
+        let timeout = if self.has_completions() { Duration::ZERO } else { timeout };
+        let requests = &mut self.disk.requests;
+        self.disk.queue.wait(timeout, |first_left| super::note_partial_submission(requests, first_left))
+    }
+
+    /// Returns whether a result is available, for the disk or for the caller. This makes no system call. The kernel
+    /// posts completions only when this thread returns from a system call or an interrupt.
+    pub fn has_completions(&mut self) -> bool {
+        !self.disk.ready.is_empty() || !self.disk.foreign.is_empty() || !self.disk.queue.ring.completion().is_empty()
+    }
+
+    /// Calls `each` for every completed disk operation, in completion order. The next step of a multi-step operation is
+    /// only queued.
+    pub fn disk_completions(&mut self, mut each: impl FnMut(IoId, IoResult)) {
+        self.disk.reap();
+        while let Some((id, result)) = self.disk.ready.pop_front() {
+            each(id, result);
+        }
+    }
+
+    /// Returns the user data and the result of the caller's completed operations, in completion order. The caller
+    /// removes the completions that it has handled.
+    pub fn completions(&mut self) -> &mut Vec<(u64, i32)> {
+        self.disk.reap();
+        &mut self.disk.foreign
+    }
+
+    /// Asks the kernel to cancel the caller's submitted operations that have this user data. Only their completions
+    /// show whether they were cancelled.
+    pub fn cancel(&mut self, user_data: u64) {
+        let (timeout, operations) = (Timespec::new().sec(1), CancelBuilder::user_data(user_data | Self::CALLER).all());
+        drop(self.disk.queue.ring.submitter().register_sync_cancel(Some(timeout), operations));
+    }
+}
+
+/// Creates a ring whose completions do not interrupt the running thread.
+///
+/// The ring does not use `DEFER_TASKRUN`. With that flag, a linked fsync would not start until the thread waits again,
+/// and some kernels would signal a registered eventfd only after an RCU grace period, which takes about 20 ms.
+fn build_ring() -> io::Result<IoUring> {
+    let ring = IoUring::builder().setup_single_issuer().setup_coop_taskrun().setup_cqsize(COMPLETIONS).build(ENTRIES);
+    ring.map_err(explain_ring_error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::aligned::AlignedBuf;
+    use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoOutput, WriteMode};
+    use io_uring::opcode;
+
+    fn ring_with_file() -> (SharedRing, FileId, tempfile::TempDir) {
+        let program = std::env::current_exe().unwrap();
+        let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let mut disk = UringDisk::open(dir.path().to_owned(), 8).unwrap();
+        let path = FilePath { directory: Directory::Root, name: FileName::Manifest };
+        let Ok(IoOutput::File { file, .. }) = disk.execute(IoOp::Create(path)) else {
+            panic!("cannot create the file")
+        };
+        (SharedRing::new(disk).unwrap(), file, dir)
+    }
+
+    fn push_nop(ring: &mut SharedRing, number: u64) {
+        // SAFETY: the SQE uses no memory and no descriptor.
+        unsafe { ring.push(&opcode::Nop::new().build().user_data(SharedRing::CALLER | number)) }.unwrap();
+    }
+
+    fn write(ring: &mut SharedRing, file: FileId, block: u64) {
+        let (offset, buffer) = (block * BLOCK_BYTES as u64, AlignedBuf::zeroed(BLOCK_BYTES));
+        ring.submit(IoId(block), IoOp::Write { file, offset, buffer, mode: WriteMode::LinkedSync });
+    }
+
+    fn results(ring: &mut SharedRing, count: usize) -> Vec<IoResult> {
+        let mut results = Vec::new();
+        while results.len() < count {
+            ring.wait(Duration::from_secs(1)).unwrap();
+            ring.disk_completions(|_, result| results.push(result));
+        }
+        results
+    }
+
+    #[test]
+    fn the_disk_has_free_slots_however_many_operations_the_caller_queues() {
+        let (mut ring, file, _dir) = ring_with_file();
+        let (nops, writes) = (2 * QUEUED_MAX as u64, DISK_OPERATIONS_MAX + 1);
+        (0..nops).for_each(|number| push_nop(&mut ring, number));
+        (0..writes).for_each(|block| write(&mut ring, file, block as u64));
+        assert!(results(&mut ring, writes).iter().all(Result::is_ok));
+        assert!(ring.completions().iter().copied().eq((0..nops).map(|number| (SharedRing::CALLER | number, 0))));
+    }
+
+    #[test]
+    fn a_sync_that_a_wait_left_behind_is_repeated_after_its_write() {
+        let entries = |taken| {
+            let (mut ring, file, _dir) = ring_with_file();
+            push_nop(&mut ring, 0);
+            write(&mut ring, file, 0);
+            ring.disk.queue.taken_max = taken;
+            assert!(results(&mut ring, 1)[0].is_ok());
+            ring.disk.queue.pushed()
+        };
+        assert_eq!([None, Some(1), Some(2), Some(3)].map(entries), [3, 3, 4, 3]);
+    }
+
+    #[test]
+    fn only_queued_disk_operations_prevent_the_registration_of_a_buffer() {
+        let (mut ring, file, _dir) = ring_with_file();
+        push_nop(&mut ring, 0);
+        assert!(!ring.disk.queue.has_own_queued());
+        write(&mut ring, file, 0);
+        push_nop(&mut ring, 1);
+        assert!(ring.disk.queue.has_own_queued());
+        ring.flush().unwrap();
+        push_nop(&mut ring, 2);
+        assert!(!ring.disk.queue.has_own_queued());
+    }
+
+    #[test]
+    fn an_error_that_needs_no_system_call_prevents_the_sleep() {
+        let (mut ring, file, _dir) = ring_with_file();
+        write(&mut ring, FileId(file.0 + 1), 0);
+        assert!(ring.has_completions());
+        assert!(matches!(&results(&mut ring, 1)[0], Err(error) if error.errno == libc::EBADF));
+    }
+}
