@@ -146,6 +146,12 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
 
+    /// Let each core poll for this many microseconds after its last input before it sleeps. Use this only if every core
+    /// has a dedicated CPU
+    #[arg(long, value_name = "US", default_value_t = 0, value_parser = whole(0..=1_000_000_u32), conflicts_with = "target")]
+    #[serde(default)]
+    pub(super) busy_poll_us: u32,
+
     /// Use TLS between the in-process nodes, with temporary certificates
     #[cfg_attr(feature = "serve", arg(long, conflicts_with = "target"))]
     #[cfg_attr(not(feature = "serve"), arg(skip))]

@@ -72,6 +72,7 @@ pub(super) struct Options {
     pub(super) maxmemory: super::memory::Setting,
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
+    pub(super) busy_poll: Duration,
     /// Settings that are valid but probably unintended.
     pub(super) warnings: Vec<String>,
     /// The beacon's settings in the file.
@@ -354,6 +355,7 @@ impl Default for Options {
             },
             // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
             node: NodeConfig { pin: false, ..NodeConfig::default() },
+            busy_poll: Duration::ZERO,
         }
     }
 }

@@ -35,6 +35,7 @@ impl Config {
         let parts = [
             Some(format!("{nodes}, {} groups", args.groups)),
             args.tls.then(|| "TLS".to_owned()),
+            (args.busy_poll_us > 0).then(|| format!("busy-polling for {} us", args.busy_poll_us)),
             args.skew().map(|exponent| format!("zipfian {exponent}")),
             Some(format!("values of {}{up_to} B", args.value_bytes)),
             (args.reads > 0).then(|| format!("{} % {:?} reads", args.reads, args.read_mode).to_lowercase()),

@@ -146,6 +146,7 @@ impl Membership {
         };
         let mut further = NodeOptions::default();
         further.resolver = Some(Arc::clone(&self.resolver) as _);
+        further.busy_poll = options.busy_poll;
         (config, further)
     }
 

@@ -49,7 +49,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 47] = [
+pub(super) const KEYS: [Key; 48] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -271,6 +271,16 @@ pub(super) const KEYS: [Key; 47] = [
         "Pin each core to a dedicated CPU. Use this only on a host that is dedicated to this node [default: false]",
         |o, v| {
             o.node.pin = boolean(v)?;
+            Ok(())
+        },
+    ),
+    key(
+        "busy-poll-us",
+        "US",
+        "Let each core poll for this many microseconds after its last input before it sleeps. Use this only if every \
+         core has a dedicated CPU [default: 0]",
+        |o, v| {
+            o.busy_poll = Duration::from_micros(number(v, 0, 1_000_000)?);
             Ok(())
         },
     ),
