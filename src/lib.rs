@@ -87,6 +87,7 @@ mod statuses;
 mod tasks;
 pub mod testing;
 mod verify;
+mod wal_dirs;
 
 pub use backup::{
     BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,

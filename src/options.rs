@@ -6,6 +6,7 @@ use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,11 @@ pub struct NodeOptions {
     /// [`NodeConfig::heartbeat_interval`], a core that has peers may never sleep. Zero disables polling.
     /// Default: 0 ns.
     pub busy_poll: Duration,
+    /// Directories for the write-ahead logs, usually one per drive. The log of core `n` is created in the directory at
+    /// index `n % wal_dirs.len()`. Each directory must exist, and must not contain the logs of another node. The data
+    /// directory keeps a link to each log, so existing logs stay where they are when this list changes. Without any
+    /// directory, new logs are created in [`NodeConfig::data_dir`]. Default: empty.
+    pub wal_dirs: Vec<PathBuf>,
     /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
     /// Certificates for TLS between nodes. Without TLS, traffic is unencrypted and the node trusts anyone who can reach
@@ -84,6 +90,7 @@ impl Default for NodeOptions {
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
             busy_poll: Duration::ZERO,
+            wal_dirs: Vec::new(),
             trace: None,
             #[cfg(feature = "tls")]
             tls: None,
@@ -177,6 +184,7 @@ impl fmt::Debug for NodeOptions {
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)
             .field("busy_poll", &self.busy_poll)
+            .field("wal_dirs", &self.wal_dirs)
             .finish_non_exhaustive()
     }
 }

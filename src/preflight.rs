@@ -2,6 +2,7 @@
 //! of as a panic in the executor or an obscure error from the log.
 
 use crate::durable::make_durably;
+use crate::wal_dirs;
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -99,7 +100,20 @@ const LOCK_FILE: &str = "lock";
 /// A lock on the data directory. It is released when this is dropped, and also when the process crashes.
 #[derive(Debug)]
 pub(crate) struct DataDirLock {
-    _file: OwnedFd,
+    files: Vec<OwnedFd>,
+}
+
+impl DataDirLock {
+    /// Also locks a directory outside the data directory. Returns false if another node has locked it.
+    pub(crate) fn extend_to(&mut self, directory: &Path) -> io::Result<bool> {
+        let file = OwnedFd::from(std::fs::File::open(directory)?);
+        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => self.files.push(file),
+            Err(rustix::io::Errno::WOULDBLOCK) => return Ok(false),
+            Err(error) => return Err(error.into()),
+        }
+        Ok(true)
+    }
 }
 
 /// Checks the limits that the kernel sets for this process.
@@ -168,24 +182,9 @@ pub(crate) fn take_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> 
     let checked = |path: &Path| device::check_log_directory(path).map_err(|error| refused(path, error));
     checked(path)?;
     // Each log may be on a separate disk, through a mount or a symbolic link.
-    for log in logs(path).map_err(|error| PreflightError::DataDir { path: path.to_owned(), error })? {
-        checked(&log)?;
-    }
+    let logs = wal_dirs::logs(path).map_err(|error| PreflightError::DataDir { path: path.to_owned(), error })?;
+    logs.values().try_for_each(|log| checked(log))?;
     Ok(lock)
-}
-
-/// The directories of existing logs.
-fn logs(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_log = |name: &str| name.strip_prefix("wal-").is_some_and(|number| number.parse::<u16>().is_ok());
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(path)? {
-        let entry = entry?;
-        if entry.file_name().to_str().is_some_and(is_log) {
-            found.push(entry.path());
-        }
-    }
-    found.sort_unstable();
-    Ok(found)
 }
 
 fn refused(path: &Path, error: DirectoryError) -> PreflightError {
@@ -216,7 +215,7 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
     let file = rustix::fs::open(path.join(LOCK_FILE), flags, Mode::from_raw_mode(0o644))
         .map_err(|error| failed(error.into()))?;
     match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(DataDirLock { _file: file }),
+        Ok(()) => Ok(DataDirLock { files: vec![file] }),
         Err(rustix::io::Errno::WOULDBLOCK) => Err(PreflightError::InUse { path: path.to_owned() }),
         Err(error) => Err(failed(error.into())),
     }

@@ -4,6 +4,7 @@ use crate::config::{ConfigError, NodeConfig};
 use crate::ending;
 use crate::options::NodeOptions;
 use crate::preflight::{self, DataDirLock, PreflightError};
+use crate::wal_dirs::WalDirs;
 use raftyard_raft::NodeId;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{CoreConfig, Directory, core_of};
@@ -111,16 +112,17 @@ pub(crate) fn start(
     // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
     preflight::check_system(config.cores)?;
-    let lock = preflight::take_data_dir(&config.data_dir)?;
+    let mut lock = preflight::take_data_dir(&config.data_dir)?;
+    let wal_dirs = WalDirs::check(&config.data_dir, &options.wal_dirs)?;
     let path = config.data_dir.clone();
     let mut disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES)
         .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
-    let found = found.map(|manifest| {
-        check_manifest(&manifest, config)?;
-        settle(&mut disk, manifest, config)
-    });
-    let found = found.transpose()?;
+    found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
+    wal_dirs.create(config.cores, found.as_ref().map_or(&[], |manifest| &manifest.wals), random()? as u64)?;
+    wal_dirs.lock(&mut lock)?;
+    let found = found.map(|manifest| settle(&mut disk, manifest, config)).transpose()?;
+    wal_dirs.remove_unused(config.cores)?;
     let starts = Starts::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
         Some(manifest) if starts.outdated => Some(forget_replicas(&manifest, config)?),

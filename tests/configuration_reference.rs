@@ -78,6 +78,7 @@ fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
             (_, Some(number)) => number.to_string(),
             ("required", _) if setting == "node" => format!("{:?}", NodeId(0)),
             ("required", _) => "\"\"".to_owned(),
+            ("empty", _) if row.kind.starts_with("Vec") => "[]".to_owned(),
             ("empty", _) => "{}".to_owned(),
             ("unlimited", _) => usize::MAX.to_string(),
             (text, None) => text.to_owned(),
@@ -123,7 +124,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
 
     let mut options = defaults!(NodeOptions:
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
-        engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll
+        engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll wal_dirs
     );
     options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
     #[cfg(feature = "tls")]

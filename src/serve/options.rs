@@ -73,6 +73,7 @@ pub(super) struct Options {
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
     pub(super) busy_poll: Duration,
+    pub(super) wal_dirs: Vec<PathBuf>,
     /// Settings that are valid but probably unintended.
     pub(super) warnings: Vec<String>,
     /// The beacon's settings in the file.
@@ -356,6 +357,7 @@ impl Default for Options {
             // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
             node: NodeConfig { pin: false, ..NodeConfig::default() },
             busy_poll: Duration::ZERO,
+            wal_dirs: Vec::new(),
         }
     }
 }

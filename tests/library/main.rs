@@ -22,4 +22,5 @@ mod stalled_engines;
 mod text;
 mod transfers;
 mod waiting;
+mod wal_dirs;
 mod witnesses;

@@ -81,7 +81,10 @@ impl Target {
             return Err(TargetError::NoDirectory { path: self.directory.clone() });
         }
         if self.wal {
-            let (root, wal) = split(&path).ok_or(TargetError::NoLog { path: self.directory.clone() })?;
+            // A log on another drive is a link in the data directory, and only the link has the log's name.
+            let of_link = || split(&std::path::absolute(&self.directory).ok()?);
+            let (root, wal) =
+                split(&path).or_else(of_link).ok_or(TargetError::NoLog { path: self.directory.clone() })?;
             let live = is_live(&root);
             return Ok(Found { disk: ReadOnlyDisk::new(root.clone()), root, manifest: None, logs: vec![wal], live });
         }

@@ -158,10 +158,7 @@ impl Monitor {
         };
         status.ready = self.is_ready();
         status.certificates.clone_from(&self.state().certificates);
-        status.filesystem = rustix::fs::statvfs(&self.data_dir).ok().map(|filesystem| Space {
-            size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
-            available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),
-        });
+        status.filesystem = fullest_filesystem(&self.data_dir);
         status.memory = Some(self.membership.memory.summary());
         status.problems = problems::find(&status, self.silence());
         status
@@ -238,4 +235,17 @@ fn discount_topology(health: &mut Health) {
         _ => return,
     }
     health.unhealthy.remove(index);
+}
+
+/// Returns the filesystem with the least free space among those of the data directory and its logs. A log may be on
+/// another drive.
+fn fullest_filesystem(data_dir: &std::path::Path) -> Option<Space> {
+    let entries = data_dir.read_dir().into_iter().flatten().flatten();
+    let logs = entries.filter(|entry| entry.file_name().as_encoded_bytes().starts_with(b"wal-"));
+    let paths = [data_dir.to_owned()].into_iter().chain(logs.map(|log| log.path()));
+    let spaces = paths.filter_map(|path| rustix::fs::statvfs(path).ok()).map(|filesystem| Space {
+        size_bytes: filesystem.f_blocks.saturating_mul(filesystem.f_frsize),
+        available_bytes: filesystem.f_bavail.saturating_mul(filesystem.f_frsize),
+    });
+    spaces.min_by_key(|space| space.available_bytes)
 }

@@ -147,6 +147,7 @@ impl Membership {
         let mut further = NodeOptions::default();
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.busy_poll = options.busy_poll;
+        further.wal_dirs.clone_from(&options.wal_dirs);
         (config, further)
     }
 

@@ -49,7 +49,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 48] = [
+pub(super) const KEYS: [Key; 49] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -239,6 +239,16 @@ pub(super) const KEYS: [Key; 48] = [
         "Directory for the node's data. Must be on a disk, not in memory [default: ./raftyard-N]",
         |o, v| {
             o.node.data_dir = v.into();
+            Ok(())
+        },
+    ),
+    key(
+        "wal-dirs",
+        "LIST",
+        "Existing directories for new write-ahead logs, usually one per drive, such as /mnt/a/raftyard,/mnt/b/raftyard. \
+         The cores are assigned to them in turn [default: the data directory]",
+        |o, v| {
+            o.wal_dirs = entries(v).map(Into::into).collect();
             Ok(())
         },
     ),

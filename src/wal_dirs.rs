@@ -1,0 +1,179 @@
+//! Places the logs of a node in directories outside its data directory, usually on other drives.
+//!
+//! Such a log is stored in `DIR/log-N-TOKEN`, and `data_dir/wal-N` is a symbolic link to it. All other code opens the
+//! log through the link. The token is random, so the link resolves only while the right drive is mounted. A drive that
+//! is missing, swapped or from another node therefore leaves a dangling link, and never looks like an empty log.
+//!
+//! A directory is durable before its link is created, and the link is removed before its directory. A crash can thus
+//! leave an empty directory without a link, which is ignored, but never a dangling link. This module never moves or
+//! deletes the files of a log.
+
+use crate::durable::{make_durably, sync_name};
+use crate::preflight::{DataDirLock, PreflightError};
+use raftyard_storage::device;
+use raftyard_storage::io::{Directory, WalId};
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// The log directories of a node whose data directory is locked.
+pub(crate) struct WalDirs<'a> {
+    data_dir: &'a Path,
+    /// The directories for new logs.
+    dirs: &'a [PathBuf],
+}
+
+impl<'a> WalDirs<'a> {
+    /// Checks that each directory in `dirs` exists, and that it contains no log of another data directory.
+    pub(crate) fn check(data_dir: &'a Path, dirs: &'a [PathBuf]) -> Result<WalDirs<'a>, PreflightError> {
+        let this = WalDirs { data_dir, dirs };
+        if dirs.is_empty() {
+            return Ok(this);
+        }
+        let own = logs(data_dir).and_then(|logs| logs.values().map(fs::canonicalize).collect::<io::Result<Vec<_>>>());
+        let own = own.map_err(|error| PreflightError::DataDir { path: data_dir.to_owned(), error })?;
+        for dir in dirs {
+            if !dir.is_dir() {
+                let cause = "there is no such directory; mount its drive, or create the directory if the drive is new";
+                return Err(this.error(dir, ErrorKind::NotFound, cause));
+            }
+            if let Some(log) = foreign_log(dir, &own).map_err(|error| this.error(dir, error.kind(), error))? {
+                let cause = format!(
+                    "it contains the log {}, which does not belong to this data directory; use the data directory and \
+                     the drives of one node, or delete that log if its node is permanently gone",
+                    log.display()
+                );
+                return Err(this.error(dir, ErrorKind::AlreadyExists, cause));
+            }
+        }
+        Ok(this)
+    }
+
+    /// Creates the directories and links of the logs below `cores` that are not `listed` in the manifest. Existing logs
+    /// stay where they are.
+    pub(crate) fn create(&self, cores: u16, listed: &[WalId], token: u64) -> Result<(), PreflightError> {
+        for (wal, dir) in (0..cores).map(WalId).zip(self.dirs.iter().cycle()) {
+            let link = self.data_dir.join(Directory::Wal(wal).to_string());
+            // An empty directory remains when the number of cores is lowered. `remove_dir` fails for anything else.
+            let is_new = !listed.contains(&wal)
+                && fs::remove_dir(&link).map_or_else(|error| error.kind() == ErrorKind::NotFound, |()| true);
+            if is_new {
+                device::check_log_directory(dir).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))?;
+                let target = dir.join(format!("log-{}-{token:016x}", wal.0));
+                make_link(&link, &target).map_err(|error| self.error(dir, error.kind(), error))?;
+            } else if fs::canonicalize(link.join("..")).ok() != fs::canonicalize(dir).ok() {
+                tracing::warn!(
+                    "{} is not in {}, because wal_dirs applies only to new logs; to move it, see docs/operations.md",
+                    link.display(),
+                    dir.display()
+                );
+            }
+            if let Some(doubt) = device::doubt(dir) {
+                tracing::warn!("wal_dirs: {}: {doubt}", dir.display());
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks the linked logs, because a copy of the data directory has a separate lock but links to the same logs.
+    pub(crate) fn lock(&self, lock: &mut DataDirLock) -> Result<(), PreflightError> {
+        for (_, link, target) in self.links()? {
+            if !lock.extend_to(&link).map_err(|error| self.error(&target, error.kind(), error))? {
+                let cause = "this log is in use by a node whose data directory is a copy of this one; stop that node";
+                return Err(self.error(&target, ErrorKind::ResourceBusy, cause));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the links and directories of the empty logs that a node with `cores` cores no longer has, so that it can
+    /// start without their drives.
+    pub(crate) fn remove_unused(&self, cores: u16) -> Result<(), PreflightError> {
+        for (_, link, target) in self.links()?.into_iter().filter(|(wal, ..)| wal.0 >= cores) {
+            remove_if_empty(&link).map_err(|error| self.error(&target, error.kind(), error))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the id, link and target of each log that is linked to a directory with a name of this module's form.
+    fn links(&self) -> Result<Vec<(WalId, PathBuf, PathBuf)>, PreflightError> {
+        let failed = |error| PreflightError::DataDir { path: self.data_dir.to_owned(), error };
+        let with_target = |(wal, link): (WalId, PathBuf)| {
+            let target = fs::read_link(&link).ok().filter(|target| has_log_name(target))?;
+            Some((wal, link, target))
+        };
+        Ok(logs(self.data_dir).map_err(failed)?.into_iter().filter_map(with_target).collect())
+    }
+
+    fn error(&self, dir: &Path, kind: ErrorKind, cause: impl Display) -> PreflightError {
+        let error = io::Error::new(kind, format!("wal_dirs: {}: {cause}", dir.display()));
+        PreflightError::DataDir { path: self.data_dir.to_owned(), error }
+    }
+}
+
+/// Returns the paths of the existing logs of a data directory.
+///
+/// # Errors
+/// Fails if a log is a link whose target does not exist.
+pub(crate) fn logs(data_dir: &Path) -> io::Result<BTreeMap<WalId, PathBuf>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(data_dir)? {
+        let entry = entry?;
+        if let Some(wal) = entry.file_name().to_str().and_then(|name| name.strip_prefix("wal-")?.parse().ok()) {
+            found.insert(WalId(wal), entry.path());
+        }
+    }
+    for (wal, log) in &found {
+        if let (Ok(target), Ok(false)) = (fs::read_link(log), log.try_exists()) {
+            let cause = format!(
+                "{} links to {}, which does not exist; its drive is not mounted, or another drive is mounted in its \
+                 place; mount the drive that holds this log, or replace the node if that drive is lost",
+                Directory::Wal(*wal),
+                target.display()
+            );
+            return Err(io::Error::new(ErrorKind::NotFound, cause));
+        }
+    }
+    Ok(found)
+}
+
+/// Whether the last component of a path has the form `log-N-TOKEN`.
+fn has_log_name(path: &Path) -> bool {
+    let parts = path.file_name().and_then(|name| name.to_str()?.strip_prefix("log-")?.split_once('-'));
+    parts.is_some_and(|(number, _)| number.parse::<u16>().is_ok())
+}
+
+/// Returns the name of a log in `dir` that is not empty, and whose canonical path is not in `own`.
+fn foreign_log(dir: &Path, own: &[PathBuf]) -> io::Result<Option<PathBuf>> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let log = entry.path();
+        if has_log_name(&log) && log.is_dir() && !own.contains(&fs::canonicalize(&log)?) && !is_empty(&log)? {
+            return Ok(Some(entry.file_name().into()));
+        }
+    }
+    Ok(None)
+}
+
+fn is_empty(dir: &Path) -> io::Result<bool> {
+    Ok(fs::read_dir(dir)?.next().is_none())
+}
+
+fn make_link(link: &Path, target: &Path) -> io::Result<()> {
+    let target = std::path::absolute(target)?;
+    make_durably(&target)?;
+    std::os::unix::fs::symlink(target, link)?;
+    sync_name(link)
+}
+
+fn remove_if_empty(link: &Path) -> io::Result<()> {
+    let target = fs::canonicalize(link)?;
+    if is_empty(&target)? {
+        fs::remove_file(link)?;
+        sync_name(link)?;
+        fs::remove_dir(target)?;
+    }
+    Ok(())
+}

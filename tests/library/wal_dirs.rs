@@ -1,0 +1,139 @@
+//! Logs in directories outside the data directory. Renaming a directory stands for unmounting or swapping a drive.
+
+use crate::counter::{Counter, eventually};
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NodeOptions, OpenError};
+use raftyard::{ReadMode, ReplicaId};
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const GROUPS: std::ops::RangeInclusive<u64> = 1..=8;
+
+/// A host with the drives `a` and `b`.
+struct Host(tempfile::TempDir);
+
+impl Host {
+    fn new() -> Host {
+        let host = Host(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+        ["a", "b"].into_iter().for_each(|drive| fs::create_dir(host.path(drive)).expect("created"));
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) {
+        fs::rename(self.path(from), self.path(to)).expect("renamed");
+    }
+
+    fn open(&self, data_dir: &str, cores: u16, drives: &[&str]) -> Result<Node, OpenError> {
+        let (data_dir, listen) = (self.path(data_dir), crate::ports::free_runs(1, cores).expect("free ports")[0]);
+        let proposal_timeout = Duration::from_secs(60);
+        let config = NodeConfig { node: NodeId(1), data_dir, listen, cores, pin: false, ..NodeConfig::default() };
+        let mut options = NodeOptions::default();
+        options.wal_dirs = drives.iter().map(|drive| self.path(drive)).collect();
+        let config = NodeConfig { proposal_timeout, ..config.with_segment_bytes(256 << 10) };
+        Node::open_with_options(config, options, |_| Counter::default())
+    }
+
+    /// Creates the node in `data`, with one command in each group.
+    fn fill(&self, cores: u16, drives: &[&str]) {
+        let node = self.open("data", cores, drives).expect("it starts");
+        let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("valid");
+        for group in GROUPS.map(GroupId) {
+            let config = GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
+            node.create_group(config).wait().expect("created");
+            node.group(group).wait_for_leader(Duration::from_secs(60)).expect("it elects itself");
+            node.group(group).propose("add").wait().expect("applied");
+        }
+        node.shutdown().expect("it stops");
+    }
+
+    #[track_caller]
+    fn assert_intact(&self, cores: u16, drives: &[&str]) {
+        let node = self.open("data", cores, drives).expect("it starts");
+        for group in GROUPS.map(GroupId) {
+            assert_eq!(eventually(|| node.group(group).read(ReadMode::Index, "").wait().ok()).response, "1");
+        }
+        node.shutdown().expect("it stops");
+    }
+
+    #[track_caller]
+    fn assert_rejected(&self, data_dir: &str, drives: &[&str], words: &[&str]) {
+        let error = self.open(data_dir, 2, drives).expect_err("it must not start").to_string();
+        assert!(words.iter().all(|words| error.contains(words)) && !error.contains('\n'), "{error}");
+    }
+
+    /// The numbers of the logs on a drive.
+    fn logs(&self, drive: &str) -> Vec<String> {
+        let names = fs::read_dir(self.path(drive)).expect("it exists").map(|entry| entry.expect("listed").file_name());
+        let mut logs: Vec<_> = names.map(|name| name.to_string_lossy()[.."log-0".len()].to_owned()).collect();
+        logs.sort();
+        logs
+    }
+}
+
+#[test]
+fn logs_are_spread_over_the_drives_as_the_number_of_cores_changes() {
+    let host = Host::new();
+    host.fill(2, &["a", "b"]);
+    host.assert_intact(3, &["a", "b"]);
+    assert_eq!([host.logs("a"), host.logs("b")], [&["log-0", "log-2"][..], &["log-1"]]);
+    host.assert_intact(3, &[]);
+
+    host.assert_intact(1, &["a", "b"]);
+    assert_eq!(host.logs("a"), ["log-0"]);
+    fs::remove_dir(host.path("b")).expect("the drive is empty");
+    host.assert_intact(1, &["a"]);
+}
+
+#[test]
+fn existing_logs_stay_in_the_data_directory() {
+    let host = Host::new();
+    host.fill(2, &[]);
+    host.assert_intact(1, &[]);
+    host.assert_intact(2, &["a", "b"]);
+    assert_eq!([host.logs("a"), host.logs("b")], [&[][..], &["log-1"]]);
+}
+
+#[test]
+fn a_missing_swapped_or_foreign_drive_is_rejected() {
+    let (host, other, both) = (Host::new(), Host::new(), ["a", "b"]);
+    host.fill(2, &both);
+    other.fill(2, &both);
+    let dangling = ["wal-1 links to", "/b/log-1-", "mount the drive"];
+
+    host.rename("b", "unmounted");
+    host.assert_rejected("data", &both, &dangling);
+    fs::create_dir(host.path("b")).expect("an empty mount point");
+    host.assert_rejected("data", &both, &dangling);
+    host.assert_rejected("data", &[], &dangling);
+    assert!(host.logs("b").is_empty());
+
+    fs::rename(other.path("b"), host.path("b")).expect("the drive of a node with the same id");
+    host.assert_rejected("data", &both, &dangling);
+    host.rename("b", "foreign");
+
+    host.rename("a", "b");
+    host.rename("unmounted", "a");
+    host.assert_rejected("data", &both, &["wal-0 links to", "another drive is mounted"]);
+    host.rename("a", "unmounted");
+    host.rename("b", "a");
+    host.rename("unmounted", "b");
+
+    host.assert_rejected("data", &["a", "foreign"], &["foreign: it contains the log log-1-"]);
+    host.assert_rejected("empty", &both, &["a: it contains the log log-0-", "does not belong"]);
+    host.assert_rejected("empty", &["c"], &["c: there is no such directory"]);
+    host.assert_intact(2, &both);
+}
+
+#[test]
+fn a_copy_of_the_data_directory_cannot_open_logs_that_are_in_use() {
+    let host = Host::new();
+    let node = host.open("data", 2, &["a", "b"]).expect("it starts");
+    let copied = std::process::Command::new("cp").arg("-a").args([host.path("data"), host.path("copy")]).status();
+    assert!(copied.expect("cp runs").success());
+    host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
+    node.shutdown().expect("it stops");
+}
