@@ -7,7 +7,7 @@ use super::keys::{Field, Kept, NEVER, Value};
 use super::map::Map;
 use std::ops::Deref;
 
-/// The overhead of a key or a field: its share of a B-tree node, and the rounding of two allocations.
+/// The overhead of a key or a field: its share of a B-tree node, and the rounding of its allocations.
 pub(super) const ENTRY_BYTES: usize = 128;
 /// The overhead of a hash, which is mostly the first node of its B-tree.
 pub(super) const HASH_BYTES: usize = 768;
