@@ -108,6 +108,19 @@ pub(super) fn keep(parts: &[&[u8]]) -> Bytes {
     tagged(VALUE, parts)
 }
 
+/// Replaces a stored value. Its memory is reused if the length stays the same and no reply or snapshot refers to it.
+pub(super) fn overwrite(kept: &mut Bytes, parts: &[&[u8]]) {
+    let fits = value(kept).len() == parts.iter().map(|part| part.len()).sum::<usize>();
+    *kept = match fits.then(|| std::mem::take(kept).try_into_mut()) {
+        Some(Ok(mut bytes)) => {
+            bytes.truncate(1);
+            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+            bytes.freeze()
+        }
+        _ => keep(parts),
+    };
+}
+
 /// Extracts the value from its stored form. Empty for nil.
 pub(super) fn value(kept: &[u8]) -> &[u8] {
     kept.get(1..).unwrap_or_default()

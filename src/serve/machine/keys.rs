@@ -3,7 +3,7 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
-use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, value};
+use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, overwrite, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
@@ -95,6 +95,10 @@ pub(super) struct Keys {
     /// The keys with a TTL, ordered by expiry time. Invariant: these are exactly the bucket entries that have an expiry
     /// time.
     expiring: BTreeSet<(Time, Location)>,
+    /// Invariant: the decoded value of [`MARK_KEY`]. It is needed after every batch of commands, so it is cached.
+    mark: Option<Mark>,
+    /// Whether [`MARK_KEY`] exists.
+    has_mark_key: bool,
     entries: usize,
     hashes: usize,
     large_hashes: usize,
@@ -111,6 +115,10 @@ pub(super) fn bucket_of(slot: u16) -> usize {
     usize::from(slot) % WATCHES
 }
 
+fn is_mark(bucket: usize, key: &[u8]) -> bool {
+    bucket == bucket_of(MARK_SLOT) && key == MARK_KEY
+}
+
 impl Keys {
     pub(super) fn new() -> Keys {
         Keys {
@@ -118,6 +126,8 @@ impl Keys {
             now: 0,
             written_bytes: 0,
             expiring: BTreeSet::new(),
+            mark: None,
+            has_mark_key: false,
             entries: 0,
             hashes: 0,
             large_hashes: 0,
@@ -176,7 +186,7 @@ impl Keys {
     /// The number of client keys in memory, and the number of those keys that have a TTL.
     pub(super) fn count(&self) -> (usize, usize) {
         let watches = self.buckets[WATCHES].len();
-        let marks = usize::from(self.get(MARK_SLOT, MARK_KEY).is_some());
+        let marks = usize::from(self.has_mark_key);
         (self.entries - watches - marks, self.expiring.len().saturating_sub(watches))
     }
 
@@ -205,7 +215,7 @@ impl Keys {
     }
 
     pub(super) fn mark(&self) -> Option<Mark> {
-        Mark::decode(value(&self.string(MARK_SLOT, MARK_KEY).ok()?))
+        self.mark
     }
 
     /// Milliseconds by which the group's time is behind the wall clock.
@@ -257,9 +267,30 @@ impl Keys {
 
     /// Replaces a key's value with the concatenation of `parts`. If `expires` has already passed, the key is removed.
     pub(super) fn set(&mut self, slot: u16, key: &[u8], parts: &[&[u8]], expires: Time) {
-        let string = keep(parts);
-        self.written_bytes = self.written_bytes.wrapping_add(string.len());
-        self.put(slot, key, Kept { value: Value::String(string), expires });
+        let bytes = self.overwrite(bucket_of(slot), key, parts, expires).unwrap_or_else(|| {
+            let string = keep(parts);
+            let bytes = string.len();
+            self.put(slot, key, Kept { value: Value::String(string), expires });
+            bytes
+        });
+        self.written_bytes = self.written_bytes.wrapping_add(bytes);
+    }
+
+    /// Changes an existing string in place, and returns its new size. Returns `None` and changes nothing if there is no
+    /// such string, if a rollback may need the old value, or if the key must be removed.
+    fn overwrite(&mut self, bucket: usize, key: &[u8], parts: &[&[u8]], expires: Time) -> Option<usize> {
+        if self.undo.is_some() || expires <= self.now || is_mark(bucket, key) {
+            return None;
+        }
+        let kept = Arc::make_mut(&mut self.buckets[bucket]).get_mut(key)?;
+        let Value::String(string) = &mut kept.value else { return None };
+        let (old_bytes, old_expires) = (string.len(), std::mem::replace(&mut kept.expires, expires));
+        overwrite(string, parts);
+        let bytes = string.len();
+        self.size = self.size + bytes - old_bytes;
+        self.reschedule(bucket, key, old_expires, expires);
+        self.end_watch(key);
+        Some(bytes)
     }
 
     /// As [`set`](Keys::set), but keeps the key's expiry time.
@@ -384,6 +415,13 @@ impl Keys {
         let expires = expiry(&new);
         if let Some(new) = &new {
             self.tally(key, new, |count, amount| *count += amount);
+        }
+        if is_mark(bucket, key) {
+            self.has_mark_key = new.is_some();
+            self.mark = match &new {
+                Some(Kept { value: Value::String(string), .. }) => Mark::decode(value(string)),
+                _ => None,
+            };
         }
         let old = Arc::make_mut(&mut self.buckets[bucket]).replace(key, new);
         if let Some(old) = &old {

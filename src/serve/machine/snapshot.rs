@@ -143,7 +143,10 @@ impl SnapshotSource for Reading {
                 self.ended = true;
             }
         }
-        Ok(Some(std::mem::take(&mut self.piece.bytes).freeze()))
+        // The next chunk is probably about as large as this one. A buffer that grows step by step is copied repeatedly.
+        let length = self.piece.bytes.len().min(bytes_max);
+        let next = BytesMut::with_capacity(if self.ended { 0 } else { length + length / 8 });
+        Ok(Some(std::mem::replace(&mut self.piece.bytes, next).freeze()))
     }
 }
 
