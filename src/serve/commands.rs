@@ -7,6 +7,7 @@ mod job;
 mod keyspace;
 mod long_form;
 mod scripts;
+mod set_batch;
 mod store;
 mod transaction;
 

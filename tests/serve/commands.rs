@@ -122,3 +122,37 @@ fn a_slow_script_is_aborted_however_it_is_sent() {
         assert!(replies.last().unwrap().contains("too many steps"), "{requests:?}: {replies:?}");
     }
 }
+
+/// The server proposes consecutive plain `SET`s of one slot as a single entry.
+#[test]
+fn pipelined_sets_keep_their_order_among_other_commands() {
+    let nodes = Nodes::start(&[0], 2);
+    let mut client = nodes.leader().1;
+    let (mut requests, mut expected) = (Vec::new(), Vec::new());
+    for (round, run) in [1, 2, 3, 63, 64, 65, 150].into_iter().enumerate() {
+        for last in ["incr k", "getdel k", "set k 0 nx", "set other 1", "set k 7 ex 1000"] {
+            requests.extend((1..=run).map(|step| format!("set {} {step}", if step == 2 { "{k}second" } else { "k" })));
+            requests.push(last.to_owned());
+            expected.extend(std::iter::repeat_n("+OK".to_owned(), run));
+            let value = if run == 2 { 1 } else { run };
+            expected.push(match last {
+                "incr k" => format!(":{}", value + 1),
+                "getdel k" => format!("${} {value}", value.to_string().len()),
+                "set k 0 nx" => "$-1".to_owned(),
+                _ => "+OK".to_owned(),
+            });
+        }
+        requests.extend(["persist k".to_owned(), "exists {k}second".to_owned()]);
+        expected.extend([":1".to_owned(), format!(":{}", round.min(1))]);
+    }
+    assert_eq!(client.ask_all(&requests), expected);
+}
+
+#[test]
+fn no_pipelined_set_is_acknowledged_without_a_majority() {
+    let mut nodes = Nodes::start(&[0, 0], 1);
+    let (leader, mut client) = nodes.leader();
+    nodes.kill(1 - leader);
+    let replies = client.ask_all(&["set k 1", "set k 2", "set {k}other 3"]);
+    assert!(replies.iter().all(|reply| reply.starts_with('-')), "{replies:?}");
+}

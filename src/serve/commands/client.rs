@@ -1,6 +1,7 @@
 //! Decides how to process each request of a connection.
 
 pub(in crate::serve) use super::job::{Access, Failure, Job, Running};
+pub(in crate::serve) use super::set_batch::SetBatch;
 pub(in crate::serve) use super::store::Store;
 pub(in crate::serve) use crate::serve::machine::calls::table::Topic;
 

@@ -24,7 +24,7 @@ type Outcome = Result<Reply, Failure>;
 type Task = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Why the group of a slot returned no result.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(in crate::serve) enum Failure {
     Write(u16, ProposeError),
     Read(u16, ReadError),
@@ -164,6 +164,18 @@ impl Job {
         }
     }
 
+    /// Returns the command if it is a plain `SET` that needs no reservation and that `accepts` accepts.
+    pub(super) fn into_plain_set(self, accepts: impl Fn(&Draft) -> bool) -> Result<Draft, Job> {
+        match self.work {
+            Work::Direct { draft, route: Route::Write, reservation, .. }
+                if draft.is_plain_set() && reservation.is_empty() && accepts(&draft) =>
+            {
+                Ok(draft)
+            }
+            work => Err(Job { work, ..self }),
+        }
+    }
+
     pub(in crate::serve) fn start(self, store: &Arc<Store>) -> Running {
         match self.work {
             Work::Direct { draft, route, reservation, .. } => Running::send(store, draft, route, reservation),
@@ -185,6 +197,11 @@ enum State {
 impl Running {
     fn failed(failure: Failure) -> Running {
         Running(State::Task(Box::pin(std::future::ready(Err(failure)))))
+    }
+
+    /// Proposes a write that was admitted without a reservation.
+    pub(super) fn write(store: &Store, draft: Draft) -> Running {
+        Running::send(store, draft, Route::Write, Reservation::default())
     }
 
     fn send(store: &Store, draft: Draft, route: Route, mut reservation: Reservation) -> Running {

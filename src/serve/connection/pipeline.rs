@@ -2,11 +2,11 @@
 
 use super::order::{Kind, Order};
 use super::output::Output;
-use crate::serve::commands::client::{Access, Failure, Job, Running};
+use crate::serve::commands::client::{Access, Failure, Job, Running, SetBatch};
 use crate::serve::front::budget::ALLOWANCE_BYTES;
 use crate::serve::front::{Front, Groups};
 use crate::serve::outcome;
-use crate::serve::reply::{Reply, Version};
+use crate::serve::reply::{OK, Reply, Version};
 use futures_lite::future::Boxed;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,6 +31,9 @@ pub(in crate::serve) enum Work {
 enum Stage {
     Planned(Job),
     Running(Running),
+    /// Part of a [`SetBatch`]. When the batch is proposed, its first task becomes `Running`. The other tasks directly
+    /// follow that task and share its result.
+    Batched,
     AwaitingLeader(Boxed<Result<Reply, Failure>>),
     Question(Boxed<Reply>),
 }
@@ -58,6 +61,10 @@ pub(super) struct Pipeline {
     first: u64,
     /// In the order in which they started. Only the oldest is polled.
     running: VecDeque<Task>,
+    /// The commands of the last tasks in `running`. They are proposed before any other task starts or is polled.
+    batch: SetBatch,
+    /// The failure of the `Running` task that completed last.
+    last_failure: Option<Failure>,
     order: Order<Task>,
     /// The latest request, if it must wait until all other requests have completed.
     alone: Option<Task>,
@@ -72,6 +79,8 @@ pub(super) struct Pipeline {
 impl Pipeline {
     pub(super) fn new(front: Arc<Front>, core: Option<u16>) -> Pipeline {
         Pipeline {
+            batch: SetBatch::new(front.limits.request_bytes_max),
+            last_failure: None,
             front,
             core,
             groups: None,
@@ -157,13 +166,28 @@ impl Pipeline {
     fn start(&mut self, tasks: impl IntoIterator<Item = Task>) {
         for mut task in tasks {
             if let Stage::Planned(job) = task.stage {
-                task.stage = Stage::Running(job.start(&self.groups.as_ref().expect("a job is in flight").store));
+                task.stage = self.start_job(job);
             }
             self.running.push_back(task);
         }
     }
 
+    fn start_job(&mut self, job: Job) -> Stage {
+        let Some(job) = self.batch.try_add(job) else { return Stage::Batched };
+        self.propose_batch();
+        let Some(job) = self.batch.try_add(job) else { return Stage::Batched };
+        Stage::Running(job.start(&self.groups.as_ref().expect("a job is in flight").store))
+    }
+
+    fn propose_batch(&mut self) {
+        let first = self.running.len() - self.batch.len();
+        if let Some(running) = self.groups.as_ref().and_then(|groups| self.batch.start(&groups.store)) {
+            self.running[first].stage = Stage::Running(running);
+        }
+    }
+
     fn poll_oldest(&mut self, context: &mut Context<'_>, now: Instant) -> Poll<Reply> {
+        self.propose_batch();
         let Some(task) = self.running.front_mut() else { return Poll::Pending };
         let (membership, groups) = (&self.front.membership, || self.groups.as_ref().expect("a job is in flight"));
         let result = match &mut task.stage {
@@ -172,7 +196,12 @@ impl Pipeline {
             Stage::AwaitingLeader(answer) => {
                 ready!(answer.as_mut().poll(context)).inspect_err(|_| self.gave_up = Some(now))
             }
-            Stage::Running(running) => ready!(running.poll(&groups().store, context)),
+            Stage::Running(running) => {
+                let result = ready!(running.poll(&groups().store, context));
+                self.last_failure = result.as_ref().err().copied();
+                result
+            }
+            Stage::Batched => self.last_failure.map_or(Ok(OK), Err),
         };
         let may_wait = self.gave_up.is_none_or(|at| now - at > outcome::LEADER_WAIT_MAX);
         let reply = match result {

@@ -118,6 +118,16 @@ impl Operation {
         Operation::SlotKeys,
     ];
 
+    /// The operation for each value of a command's first byte.
+    const BY_NUMBER: [Option<Operation>; 256] = {
+        let (mut table, mut index) = ([None; 256], 0);
+        while index < Operation::ALL.len() {
+            table[Operation::ALL[index] as usize] = Some(Operation::ALL[index]);
+            index += 1;
+        }
+        table
+    };
+
     /// Whether nodes of every version can apply it.
     pub(in crate::serve) fn is_known_to_all(self) -> bool {
         matches!(self as u8, 1..=11 | 64..=68)
@@ -236,6 +246,16 @@ impl Draft {
         Draft { operation, slot, bytes, tail }
     }
 
+    /// Whether this is a `SET` without any option.
+    pub(in crate::serve) fn is_plain_set(&self) -> bool {
+        self.operation == Operation::Set && self.tail.is_none()
+    }
+
+    /// Returns a command with the same effect as these [plain `SET`s](Draft::is_plain_set), which must have one slot.
+    pub(in crate::serve) fn set_many(sets: &[Draft]) -> Draft {
+        Draft::new(Operation::SetMany, sets[0].slot, sets.iter().flat_map(Draft::command), None)
+    }
+
     pub(in crate::serve) fn bytes(&self) -> usize {
         self.bytes.capacity()
     }
@@ -277,8 +297,7 @@ impl<'a> Command<'a> {
     pub(super) fn decode(bytes: &'a [u8]) -> Option<Command<'a>> {
         let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
         let mut header = &header[..];
-        let kind = header.get_u8();
-        let operation = Operation::ALL.into_iter().find(|operation| *operation as u8 == kind)?;
+        let operation = Operation::BY_NUMBER[usize::from(header.get_u8())]?;
         let command = Command { operation, slot: header.get_u16_le(), now: header.get_u64_le(), rest };
         let mut arguments = command;
         while arguments.next().is_some() {}

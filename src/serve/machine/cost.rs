@@ -30,7 +30,8 @@ pub(super) fn fixed(bytes: &[u8]) -> Duration {
 
 /// The cost of an encoded command, including the stored data that it touches.
 pub(super) fn total(keys: &Keys, bytes: &[u8]) -> Duration {
-    if is(bytes, Operation::Get) || (is(bytes, Operation::Set) && !keys.has_large_hashes()) {
+    let sets = is(bytes, Operation::Set) || is(bytes, Operation::SetMany);
+    if is(bytes, Operation::Get) || (sets && !keys.has_large_hashes()) {
         return Duration::ZERO;
     }
     let Some(command) = Command::decode(bytes) else { return Duration::ZERO };

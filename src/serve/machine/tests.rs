@@ -1,6 +1,7 @@
 //! Tests a state machine in isolation, with timestamps that the tests choose.
 
 mod memory;
+mod overwrites;
 mod renames;
 mod slow_scripts;
 

@@ -268,6 +268,10 @@ impl Reservation {
         Reservation(Some(Box::new(Permits { permits, proposed_to: None })))
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     /// Notes that the command is being proposed. From now on, dropping the reservation does not release it immediately,
     /// because a command stays in the log when its client disconnects or its proposal times out.
     pub(super) fn propose(&mut self, account: &Arc<Account>) {
