@@ -5,12 +5,13 @@
 mod rig;
 
 use raftyard_raft::GroupId;
-use raftyard_storage::io::{Disk, FileId, IoError, IoOp, IoOutput, IoResult, WriteMode};
+use raftyard_storage::io::{Disk, IoError, IoOp, IoOutput, IoResult, WriteMode};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
-use raftyard_storage::wal::{Wal, WalConfig};
+use raftyard_storage::wal::{Recovered, Wal, WalConfig};
 use rig::{Model, Step, config, entry, settle, state};
 
 const EIO: i32 = 5;
+const ENOSPC: i32 = 28;
 const GROUP: GroupId = GroupId(1);
 
 #[test]
@@ -27,7 +28,10 @@ fn a_tail_that_an_earlier_startup_failed_to_fsync_survives_a_power_failure() {
 fn the_tail_is_rewritten_even_if_a_startup_in_between_is_killed() {
     for operations in 0.. {
         let (mut disk, model) = disk_with_undurable_tail(2, 3);
-        let finished = rig::open(&mut Interrupted { disk: &mut disk, operations }, true).is_ok();
+        let mut allowed = 0..operations;
+        let interrupt =
+            |disk: &mut SimDisk, op| if allowed.next().is_some() { disk.execute(op) } else { fail(&op, EIO) };
+        let finished = open_with(&mut disk, interrupt).is_some();
         disk.kill(&mut || 0);
         rig::open(&mut disk, true).unwrap();
         assert_survives_power_failure(&mut disk, &model);
@@ -38,15 +42,68 @@ fn the_tail_is_rewritten_even_if_a_startup_in_between_is_killed() {
 }
 
 #[test]
+fn the_tail_is_rewritten_if_the_disk_has_space_for_only_one_block() {
+    let (mut disk, model) = disk_with_undurable_tail(2, 3);
+    open_with_limited_overwrites(&mut disk, 4096).unwrap();
+    assert_survives_power_failure(&mut disk, &model);
+}
+
+#[test]
+fn startup_never_reports_a_tail_that_the_cache_drops_meanwhile() {
+    for drop_at in 0.. {
+        let (mut disk, _) = disk_with_undurable_tail(2, 3);
+        let (mut opens, mut dropped) = (0.., false);
+        let recovered = open_with(&mut disk, |disk, op| {
+            // No file is open at these points, so the simulated power failure drops only the undurable data.
+            if matches!(op, IoOp::Open(_)) && !dropped && opens.next() == Some(drop_at) {
+                disk.crash(&mut || 0);
+                dropped = true;
+            }
+            dropped |= matches!(op, IoOp::Create(_));
+            disk.execute(op)
+        });
+        if let Some(recovered) = recovered {
+            assert_eq!(recovered.groups, state(&mut disk).unwrap().1.groups);
+        }
+        if opens.next() <= Some(drop_at) {
+            return;
+        }
+    }
+}
+
+#[test]
+fn opening_batches_whose_fsync_failed_restrict_no_replica() {
+    let (mut disk, model) = cleanly_closed_log();
+    for _ in 0..2 {
+        let recovered = open_with(&mut disk, |disk, op| match op {
+            IoOp::Write { file, offset: offset @ 8192, buffer, .. } => {
+                disk.execute(IoOp::Write { file, offset, buffer, mode: WriteMode::Volatile })?;
+                disk.inject_fault(FaultTarget::Sync, 0, EIO);
+                disk.execute(IoOp::Sync(file))
+            }
+            op => disk.execute(op),
+        });
+        assert!(recovered.is_none());
+        disk.kill(&mut || 0);
+    }
+    rig::open(&mut disk, true).unwrap();
+    assert_survives_power_failure(&mut disk, &model);
+}
+
+#[test]
 fn a_startup_after_a_clean_shutdown_writes_nothing_to_old_segments() {
-    let mut disk = SimDisk::new();
+    open_with_limited_overwrites(&mut cleanly_closed_log().0, 0).unwrap();
+}
+
+fn cleanly_closed_log() -> (SimDisk, Model) {
+    let (mut disk, mut model) = (SimDisk::new(), Model::default());
     let (mut wal, _) = rig::open(&mut disk, false).unwrap();
-    Model::default().record(&mut wal, Step::Create(GROUP));
+    model.record(&mut wal, Step::Create(GROUP));
     settle(&mut wal, &mut disk);
     wal.close();
     settle(&mut wal, &mut disk);
     assert!(wal.is_closed());
-    rig::open(&mut OldFilesReadOnly { disk: &mut disk, opened: Vec::new() }, true).unwrap();
+    (disk, model)
 }
 
 /// Returns a disk whose log ends with `unsynced` batches that are readable but can no longer be fsynced.
@@ -78,7 +135,9 @@ fn disk_with_undurable_tail(durable: u64, unsynced: u64) -> (SimDisk, Model) {
     // One startup fails at the fsync of each segment.
     for segment in 0..4 {
         disk.inject_fault(FaultTarget::Sync, segment, EIO);
-        assert!(rig::open(&mut NoNewFiles(&mut disk), true).is_err());
+        let creates_nothing =
+            |disk: &mut SimDisk, op| if matches!(op, IoOp::Create(_)) { fail(&op, EIO) } else { disk.execute(op) };
+        assert!(open_with(&mut disk, creates_nothing).is_none());
         disk.clear_faults();
         disk.kill(&mut || 0);
     }
@@ -96,46 +155,36 @@ fn assert_survives_power_failure(disk: &mut SimDisk, model: &Model) {
     }
 }
 
-/// Fails every operation after the given number.
-struct Interrupted<'a> {
-    disk: &'a mut SimDisk,
-    operations: u64,
-}
+/// A disk on which a test intercepts each operation.
+struct Intercepted<'a, F>(&'a mut SimDisk, F);
 
-impl Disk for Interrupted<'_> {
+impl<F: FnMut(&mut SimDisk, IoOp) -> IoResult> Disk for Intercepted<'_, F> {
     fn execute(&mut self, op: IoOp) -> IoResult {
-        let killed = IoError { operation: op.name(), errno: EIO };
-        self.operations = self.operations.checked_sub(1).ok_or(killed)?;
-        self.disk.execute(op)
+        self.1(self.0, op)
     }
 }
 
-/// Fails every attempt to create a file, so that a startup only reads and fsyncs the existing log.
-struct NoNewFiles<'a>(&'a mut SimDisk);
+/// Opens the log, and returns what was recovered if the startup succeeded.
+fn open_with(disk: &mut SimDisk, intercept: impl FnMut(&mut SimDisk, IoOp) -> IoResult) -> Option<Recovered> {
+    rig::open(&mut Intercepted(disk, intercept), true).ok().map(|(_, recovered)| recovered)
+}
 
-impl Disk for NoNewFiles<'_> {
-    fn execute(&mut self, op: IoOp) -> IoResult {
-        match op {
-            IoOp::Create(_) => Err(IoError { operation: op.name(), errno: EIO }),
-            op => self.0.execute(op),
+/// Opens the log on a disk that rejects writes of more than `bytes_max` to files that existed before.
+fn open_with_limited_overwrites(disk: &mut SimDisk, bytes_max: usize) -> Option<Recovered> {
+    let mut old_files = Vec::new();
+    open_with(disk, |disk, op| match op {
+        IoOp::Write { file, ref buffer, .. } if old_files.contains(&file) && buffer.len() > bytes_max => {
+            fail(&op, ENOSPC)
         }
-    }
+        IoOp::Open(_) => disk.execute(op).inspect(|output| {
+            if let IoOutput::File { file, .. } = output {
+                old_files.push(*file);
+            }
+        }),
+        op => disk.execute(op),
+    })
 }
 
-/// Panics at a write to a file that existed before.
-struct OldFilesReadOnly<'a> {
-    disk: &'a mut SimDisk,
-    opened: Vec<FileId>,
-}
-
-impl Disk for OldFilesReadOnly<'_> {
-    fn execute(&mut self, op: IoOp) -> IoResult {
-        assert!(!matches!(&op, IoOp::Write { file, .. } if self.opened.contains(file)), "wrote to an old file");
-        let opens = matches!(op, IoOp::Open(_));
-        let output = self.disk.execute(op)?;
-        if let (true, IoOutput::File { file, .. }) = (opens, &output) {
-            self.opened.push(*file);
-        }
-        Ok(output)
-    }
+fn fail(op: &IoOp, errno: i32) -> IoResult {
+    Err(IoError { operation: op.name(), errno })
 }

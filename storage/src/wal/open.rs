@@ -21,7 +21,7 @@ use super::index::Index;
 use super::reader::execute;
 use super::recovery::{LogEnd, Reading, Recovered, list, read};
 use super::segments::ActiveSegment;
-use super::tail::rewrite_unproven;
+use super::tail::Tail;
 use crate::aligned::AlignedBuf;
 use crate::format::batch::{self, BATCH_HEADER_BYTES, BatchHeader};
 use crate::format::echo::{ECHO_BYTES, Echo};
@@ -67,8 +67,9 @@ pub(crate) fn open(disk: &mut dyn Disk, config: &WalConfig, seed: u64) -> Result
     }
     let first = reading.first.max(SegmentNumber(1));
     let echoes = echoes(&reading);
+    let tail = Tail::read(disk, config, &reading)?;
     let (header, file) = begin(disk, config, &reading, seed, echoes.len())?;
-    rewrite_unproven(disk, config, &reading)?;
+    tail.rewrite(disk)?;
     let opening = Opening { header, file, end: reading.end, first, echoes };
     let (offset, checksum) = write_opening(disk, &opening)?;
     let files = sort_files(disk, config, &reading, &opening)?;

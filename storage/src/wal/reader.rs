@@ -53,11 +53,6 @@ impl SegmentReader {
         self.path
     }
 
-    /// Returns the open file.
-    pub(crate) fn file(&self) -> FileId {
-        self.file
-    }
-
     /// Length of the file in bytes.
     pub(crate) fn len(&self) -> u64 {
         self.len

@@ -182,8 +182,8 @@ pub(crate) struct LogEnd {
     pub(crate) checksum: u32,
     /// Whether batches after the last kept batch were lost. If so, `sequence` is that of the last lost batch.
     pub(crate) lost: bool,
-    /// The oldest batch that no later batch proves durable. `None` if there is only one such batch and it has no
-    /// records, which is the case after a clean shutdown and in an idle log.
+    /// The oldest batch that no later batch proves durable. `None` if the only such batch is a seal or a clean
+    /// batch, which is the case after a clean shutdown and in an idle log.
     pub(crate) oldest_unproven: Option<BatchSeq>,
 }
 

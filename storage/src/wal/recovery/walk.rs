@@ -264,7 +264,8 @@ impl Walk {
         self.torn = false;
         let end = offset + bytes;
         self.behind_kept = Some((link.path, end, link.header.version));
-        let sealed = header.record_count == 0 && header.durable_upto.next() == sequence;
+        // Losing one batch without records is harmless. Failed startups could leave several opening batches in a row.
+        let sealed = !header.opening && header.record_count == 0 && header.durable_upto.next() == sequence;
         self.end = Some(LogEnd {
             segment: link.header.number,
             offset: end,
