@@ -52,6 +52,30 @@ fn the_loss_and_recovery_of_a_peer_and_of_the_majority_are_reported() {
 }
 
 #[test]
+fn a_restarted_node_shows_its_peers_as_up_as_soon_as_it_is_ready() {
+    let (mut cluster, admins) = cluster();
+    for flags in &mut cluster.flags {
+        let timing =
+            ["--heartbeat-interval-ms=100", "--election-timeout-min-ms=1000", "--election-timeout-max-ms=2000"];
+        flags.extend(timing.map(String::from));
+    }
+    (0..3).for_each(|place| cluster.spawn(place));
+    cluster.wait_until_served();
+    let mut restarts_without_alarm = || {
+        cluster.end(0);
+        cluster.spawn(0);
+        let mut first = Value::Null;
+        eventually("the node is ready", || {
+            first = status(admins[0]);
+            first["ready"] == true
+        });
+        first["groups_without_majority"] == 0 && (0..3).all(|node| first["nodes"][node]["up"] == true)
+    };
+    // An overloaded host can really delay a peer's heartbeats, so the test makes several attempts.
+    assert!((0..8).any(|_| (0..3).all(|_| restarts_without_alarm())), "a ready node reports that its peers are down");
+}
+
+#[test]
 fn a_node_that_waits_for_its_peers_is_live_but_not_ready() {
     let (mut cluster, admins) = cluster();
     cluster.spawn(0);

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A core that has not responded for this long is considered hung, and the process should be killed.
@@ -25,6 +25,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// A failed startup should log only its error. The startup is therefore logged once the node is open, or after this
 /// delay.
 const QUIET_START: Duration = Duration::from_secs(5);
+/// How often a starting node checks whether it has become ready.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a node that can serve postpones its readiness to wait for the connections to running peers.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Monitor {
     membership: Arc<Membership>,
@@ -47,6 +51,10 @@ struct State {
     node: Weak<Node>,
     /// Whether the client ports are open and send their requests to this node.
     accepts_clients: bool,
+    /// When this node was first seen to be able to serve.
+    serving_since: Option<Instant>,
+    /// See [`Monitor::complete_startup`].
+    is_startup_complete: bool,
     /// The cores' last answer; empty before the first.
     health: Arc<Health>,
     /// When the pending health query was sent to the cores.
@@ -81,6 +89,7 @@ impl Monitor {
     pub(super) fn set_node(&self, node: Weak<Node>) {
         let mut state = self.state();
         (state.node, state.accepts_clients) = (node, false);
+        (state.serving_since, state.is_startup_complete) = (None, false);
         self.changed.notify_one();
     }
 
@@ -93,7 +102,8 @@ impl Monitor {
     pub(super) async fn watch(self: Arc<Self>, certificates: Certificates) {
         let (mut journal, mut systemd, mut query) = (Journal::default(), Systemd::default(), None);
         loop {
-            let _ = timeout(INTERVAL, self.changed.notified()).await;
+            let change = futures_lite::future::or(self.changed.notified(), self.complete_startup(&mut query));
+            let _ = timeout(INTERVAL, change).await;
             self.ask_cores(&mut query).await;
             let sample = self.sample();
             self.state().samples.push(sample);
@@ -107,6 +117,35 @@ impl Monitor {
             systemd.update(&status, self.check_live().is_ok());
             log::end_windows();
         }
+    }
+
+    /// Resolves once per startup, when the node may be reported as ready. The cached health of a starting node predates
+    /// its connections, so without this step a ready node would report that its peers are down.
+    async fn complete_startup(&self, query: &mut Option<HealthQuery>) {
+        if self.state().is_startup_complete {
+            return std::future::pending().await;
+        }
+        loop {
+            sleep(STARTUP_INTERVAL).await;
+            if !self.can_serve() {
+                continue;
+            }
+            let since = *self.state().serving_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= CONNECT_MAX {
+                break;
+            }
+            self.ask_cores(query).await;
+            if query.is_none() && self.is_connected_to_running_peers() {
+                break;
+            }
+        }
+        self.state().is_startup_complete = true;
+    }
+
+    fn is_connected_to_running_peers(&self) -> bool {
+        let view = self.membership.view();
+        let is_running = |node| view.nodes.get(&node).is_some_and(|node| node.up);
+        self.state().health.peers.iter().all(|peer| peer.connected || !is_running(peer.node))
     }
 
     /// Returns when the node has shut down.
@@ -148,6 +187,8 @@ impl Monitor {
     }
 
     pub(super) fn status(&self) -> Status {
+        // Read the readiness first, so that a ready node never shows a sample from before it was ready.
+        let ready = self.is_ready();
         let (sample, view) = (self.sample(), self.membership.view());
         let mut status = self.state().samples.status(&sample, self.membership.own(), &view);
         (status.phase, status.waiting_for) = match self.membership.phase() {
@@ -156,7 +197,7 @@ impl Monitor {
             membership::Phase::Serving => (Phase::Serving, None),
             membership::Phase::Leaving => (Phase::Leaving, None),
         };
-        status.ready = self.is_ready();
+        status.ready = ready;
         status.certificates.clone_from(&self.state().certificates);
         status.filesystem = fullest_filesystem(&self.data_dir);
         status.memory = Some(self.membership.memory.summary());
@@ -165,6 +206,11 @@ impl Monitor {
     }
 
     pub(super) fn is_ready(&self) -> bool {
+        let is_startup_complete = self.state().is_startup_complete;
+        is_startup_complete && self.can_serve()
+    }
+
+    fn can_serve(&self) -> bool {
         let accepts_clients = self.state().accepts_clients;
         accepts_clients
             && self.membership.is_ready()
