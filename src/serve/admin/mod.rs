@@ -118,7 +118,7 @@ impl Admin {
     pub(super) fn reload(&self, options: &Options) {
         log::configure(options);
         tracing::info!(
-            "reloaded the password, certificates and log settings; changes to other settings need a restart"
+            "reloaded the passwords, certificates, maxmemory and log settings; changes to other settings need a restart"
         );
     }
 

@@ -23,6 +23,7 @@ fn sighup_reloads_and_never_stops_a_node() {
     node.write_settings("log_format = 'json'");
     node.signal(Signal::HUP);
     node.wait_for_line(r#""message":"reloaded"#);
+    assert!(node.log().contains("maxmemory and log settings"), "the message names every setting that is applied");
     assert_eq!(node.ask("SET a 1\r\n"), "+OK\r\n");
     node.signal(Signal::TERM);
     assert_eq!(node.exit_code(), Some(0));
