@@ -1,7 +1,7 @@
 //! Nodes that are configured only with the beacon's variables discover each other, and keep serving after one of them
 //! changes its address.
 
-use crate::cluster::{ask, client, eventually, raftyard, try_client};
+use crate::cluster::{ask, client, eventually, free_ports, raftyard, try_client};
 use redis::Commands;
 use std::fs::OpenOptions;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -78,7 +78,7 @@ fn nodes_find_each_other_through_the_beacon_even_after_an_address_change() {
     let () = client(&[nodes.clients(0)]).set("k", 1).expect("written");
     // The third node restarts on different ports, like a pod that restarts with a new address.
     nodes.kill(2);
-    let moved = crate::cluster::free_ports(2);
+    let moved = free_ports(2);
     let address = format!("{}@{}", moved[0], moved[1].port());
     nodes.children[2] = nodes.command(2).env("RAFTYARD_ADDRESS", &address).spawn().expect("it starts");
     nodes.eventually_says(0, "CLUSTER NODES\r\n", &address);
@@ -87,5 +87,40 @@ fn nodes_find_each_other_through_the_beacon_even_after_an_address_change() {
     eventually("the other two lead", || {
         let client = try_client(&[nodes.clients(0), moved[0]]);
         client.and_then(|mut client| client.set::<_, _, ()>("k", 2).and_then(|()| client.get("k"))) == Ok(2)
+    });
+}
+
+#[test]
+fn cluster_status_warns_about_a_beacon_without_a_majority_and_still_succeeds() {
+    let ports = free_ports(3).iter().map(SocketAddr::port).collect();
+    let mut nodes = Nodes { home: tempfile::tempdir().expect("a directory"), ports, children: Vec::new() };
+    let (clients, replication) = (free_ports(3), free_ports(3));
+    let spawn = |nodes: &Nodes, place: usize| {
+        let mut command = nodes.command(place);
+        command.env("RAFTYARD_ADDRESS", format!("{}@{}", clients[place], replication[place].port()));
+        command.env("RAFTYARD_DATA_DIR", format!("data-{place}"));
+        command.envs([("RAFTYARD_ADMIN", "off"), ("RAFTYARD_GROUPS", "2"), ("RAFTYARD_SEGMENT_BYTES", "1048576")]);
+        command.spawn().expect("it starts")
+    };
+    nodes.children = (0..3).map(|place| spawn(&nodes, place)).collect();
+    let target = clients[0].to_string();
+    let wait_for_status = |what, holds: fn(&str) -> bool| {
+        eventually(what, || {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
+            let output = command.args(["cluster", "status", "--target", &target]).output().expect("it starts");
+            output.status.success() && holds(&String::from_utf8_lossy(&output.stdout))
+        });
+    };
+    wait_for_status("the beacon is healthy", |text| !text.contains("beacon"));
+    // Two nodes keep their groups but lose their votes in the beacon.
+    for place in [1, 2] {
+        nodes.kill(place);
+        let beacon = nodes.home.path().join(format!("data-{place}/beacon"));
+        std::fs::remove_dir_all(beacon).expect("the node is stopped");
+        nodes.children[place] = spawn(&nodes, place);
+    }
+    wait_for_status("both problems are shown", |text| {
+        text.contains("warning: the beacon member on node 1: the beacon has no leader")
+            && text.contains("warning: the beacon member on node 2: member 1 has recorded a different data directory")
     });
 }

@@ -66,6 +66,7 @@ impl Knowledge {
                 mark: None,
                 memory: None,
                 log_level: 0,
+                beacon_trouble: None,
                 serial: random(),
                 topology,
                 leads,

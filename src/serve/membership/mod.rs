@@ -269,6 +269,7 @@ impl Membership {
             self.resolver.set_others(places.collect());
         }
         knowledge.own.log_level = self.log_level();
+        knowledge.own.beacon_trouble = self.nodes.beacon_trouble();
         self.own.store(knowledge.own.node, Ordering::Relaxed);
         self.all_metered.store(knowledge.below(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
         self.all_extended.store(knowledge.below(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);

@@ -247,6 +247,8 @@ pub(in crate::serve) struct Report {
     /// The level that a node needs in order to apply this node's logs. Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) log_level: u32,
+    /// The problem of this node's beacon member. Absent in the reports of earlier releases.
+    pub(super) beacon_trouble: Option<String>,
     /// Changes whenever one of the next two fields changes.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
@@ -344,6 +346,9 @@ pub(in crate::serve) struct NodeStatus {
     pub(in crate::serve) starting: bool,
     /// Why the node sends no report or is not serving.
     pub(in crate::serve) trouble: Option<String>,
+    /// The problem of the node's beacon member. It does not affect the node's groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::serve) beacon_trouble: Option<String>,
     pub(in crate::serve) version: String,
     pub(in crate::serve) epoch: Option<u64>,
     pub(in crate::serve) groups: usize,

@@ -62,6 +62,7 @@ fn of_node(knowledge: &Knowledge, view: &View, id: Id, record: &NodeRecord, now:
         up: knowledge.is_up(id),
         starting,
         trouble,
+        beacon_trouble: report.and_then(|report| report.beacon_trouble.clone()),
         version: view.nodes.get(&NodeId(id)).map(|node| node.version.clone()).unwrap_or_default(),
         // The `recover` command, including that of earlier versions, removes every node that has no epoch.
         epoch: report.map(Report::epoch).or(knowledge.only_calls(id, now).then(|| knowledge.own.epoch())),

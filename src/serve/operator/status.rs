@@ -47,6 +47,12 @@ pub(super) fn table(status: &ClusterStatus) -> String {
             "this version's stricter script limits are not enforced until these nodes are upgraded: {older}\n"
         );
     }
+    // These warnings do not change the exit code. Scripts use the code to decide whether another node may be stopped.
+    for node in &status.nodes {
+        if let Some(trouble) = &node.beacon_trouble {
+            text += &format!("warning: the beacon member on node {}: {}\n", node.id, trouble.escape_debug());
+        }
+    }
     text
 }
 
