@@ -214,7 +214,7 @@ impl Client {
                 Err(Failure::Silent(waited)) => {
                     return Err(self.unknown(&format!("no reply within {waited:?}")).into());
                 }
-                Err(Failure::Status(status)) => return Err(self.unknown(&in_words(&status)).into()),
+                Err(Failure::Status(status)) => return Err(self.unknown(&self.explain(&status)).into()),
             };
             let address = self.address.clone();
             let stamp =
@@ -311,7 +311,20 @@ impl Client {
     fn error(&self, failure: &Failure) -> ClientError {
         match failure {
             Failure::Silent(waited) => ClientError::Silent { address: self.address.clone(), waited: *waited },
-            Failure::Status(status) => self.refused(&in_words(status)),
+            Failure::Status(status) => self.refused(&self.explain(status)),
+        }
+    }
+
+    /// Describes a failed call. A member that requires TLS sends an alert to a plaintext client and closes the
+    /// connection. The client sees this as an invalid HTTP/2 frame or as a broken connection.
+    fn explain(&self, status: &Status) -> String {
+        let is_transport_failure = causes_of(status).next().is_some();
+        let was_connected = !causes_of(status).any(|cause| cause.is::<ConnectError>());
+        let reason = in_words(status);
+        if self.tls.is_none() && is_transport_failure && was_connected {
+            format!("the plaintext connection failed ({TLS_ADVICE}): {reason}")
+        } else {
+            reason
         }
     }
 
@@ -329,6 +342,8 @@ impl Client {
     }
 }
 
+const TLS_ADVICE: &str = "if the member uses TLS, set RAFTYARD_BEACON_TLS_CERTIFICATE, \
+                          RAFTYARD_BEACON_TLS_KEY and RAFTYARD_BEACON_TLS_AUTHORITY";
 const IMPOSSIBLE: &str = "the reply is invalid";
 
 fn in_words(status: &Status) -> String {

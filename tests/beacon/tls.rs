@@ -1,6 +1,6 @@
 //! Mutual TLS: members with valid certificates can communicate, and all other callers are rejected.
 
-use crate::cluster::{Cluster, free_ports};
+use crate::cluster::{Cluster, eventually, free_ports};
 use raftyard::beacon::{Beacon, BeaconConfig, Client, TlsFiles};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,10 @@ fn only_callers_with_a_trusted_certificate_are_accepted() {
     let status =
         |files: Option<&TlsFiles>| Client::new(&cluster.address(leader), files).expect("it can be asked").status();
     assert_eq!(status(Some(&files)).expect("a response").role, "leader");
-    status(None).expect_err("plain text is not understood");
+    // On an overloaded host, a call can time out before the member rejects it.
+    eventually("the error mentions TLS", || {
+        status(None).expect_err("plain text is not understood").to_string().contains("if the member uses TLS")
+    });
     status(Some(&certificates(home.path(), "theirs"))).expect_err("another CA is not trusted");
     let stolen = TlsFiles { authority: files.authority.clone(), ..certificates(home.path(), "forged") };
     status(Some(&stolen)).expect_err("a certificate from another CA is not trusted");
