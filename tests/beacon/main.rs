@@ -3,6 +3,7 @@
 
 mod cluster;
 mod library;
+mod members;
 mod messages;
 mod processes;
 mod raw;

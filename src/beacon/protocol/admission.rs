@@ -128,7 +128,7 @@ impl Protocol {
 
     /// Handles the response to a probe, which serves both admission and pre-vote.
     pub(crate) fn handle_probe_answer(&mut self, now: Duration, from: &MemberId, answer: &HBeatReturn) {
-        if !self.is_recognised(from, answer.store) {
+        if !self.is_recognised_responder(from, answer.store) {
             return;
         }
         if !self.durable.admitted {
@@ -151,6 +151,19 @@ impl Protocol {
             self.durable.admitted = true;
             self.is_unsaved = true;
         }
+    }
+
+    /// Like [`is_recognised`](Protocol::is_recognised), but for a response. Unlike a request, a response does not name its
+    /// sender, so `member` is only the member whose address was called. If a removed member still runs at that address,
+    /// recording its directory id would lock the new member out.
+    pub(super) fn is_recognised_responder(&mut self, member: &MemberId, store: u64) -> bool {
+        let stores = &self.durable.stores;
+        let mut removed = stores.iter().filter(|(other, _)| !self.settings.others.contains(*other));
+        if !stores.contains_key(member) && removed.any(|(_, known)| known.to_wire() == store) {
+            self.refuse(Refusal::RemovedMember, member.as_str());
+            return false;
+        }
+        self.is_recognised(member, store)
     }
 
     /// Like [`recognise`](Protocol::recognise), but also reports a mismatch.

@@ -210,7 +210,7 @@ impl Protocol {
     /// Returns whether a response should be processed: its sender is recognised, and its term is valid and not above this
     /// member's. If the term is higher, this member moves to that term instead.
     fn still_counts(&mut self, now: Duration, from: &MemberId, store: u64, term: i32) -> bool {
-        if !self.is_recognised(from, store) {
+        if !self.is_recognised_responder(from, store) {
             return false;
         }
         match self.believe(term) {

@@ -14,6 +14,8 @@ pub(crate) enum Refusal {
     OwnId,
     /// The sender's data directory differs from the recorded directory.
     OtherStore,
+    /// A member that was removed from the list has responded at the address of a new member.
+    RemovedMember,
     /// A term or version is so high that it would leave too few successors.
     NumberTooHigh,
     /// The sender's term is outdated.
@@ -48,6 +50,7 @@ impl Refusal {
             Refusal::OtherStore => {
                 "the sender's data directory has changed; remove the sender and add a member with a new id"
             }
+            Refusal::RemovedMember => "a removed member responded at a new member's address; stop the removed member",
             Refusal::NumberTooHigh => "the message's term or version is too high",
             Refusal::OldTerm => "the sender's term is outdated",
             Refusal::NotAdmitted => {
@@ -72,6 +75,7 @@ impl fmt::Display for Refusal {
             Refusal::Stranger => "sender is no member",
             Refusal::OwnId => "sender has this member's id",
             Refusal::OtherStore => "sender has another data directory than it had",
+            Refusal::RemovedMember => "response from a removed member",
             Refusal::NumberTooHigh => "term or version too high",
             Refusal::OldTerm => "term is over",
             Refusal::NotAdmitted => "not admitted yet",
