@@ -25,6 +25,19 @@ impl GroupHandle {
     /// When the timeout expires, the result is [`Unknown::TimedOut`], even if the core is stalled. The command may
     /// still be applied later. The node's [`proposal_timeout`](NodeConfig::proposal_timeout) also applies, so this
     /// method can only shorten the wait. All futures that this method returns share one timer thread.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use std::time::Duration;
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let applied = group.propose_within(Duration::from_secs(30), "increment").wait()?;
+    /// assert_eq!(applied.response, "1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
         let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
         ProposeWithin { answer: self.propose(command), deadline, timer: None }

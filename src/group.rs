@@ -157,6 +157,19 @@ impl GroupHandle {
     ///
     /// # Errors
     /// Returns an error if the group cannot process requests on this node.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use std::time::Duration;
+    /// # let (cluster, node) = example::node();
+    /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// let leader = node.group(GroupId(1)).wait_for_leader(Duration::from_secs(30))?;
+    /// assert_eq!(leader, Some(node.id()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn wait_for_leader(&self, within: Duration) -> Result<Option<NodeId>, Unavailable> {
         let began = Instant::now();
         loop {
@@ -239,6 +252,19 @@ impl GroupHandle {
     /// The size of the result is limited to about `bytes_max` bytes or 1 MiB, whichever is smaller. As an exception, a
     /// single entry that exceeds this limit is returned on its own. To read more, call again and start after the last
     /// returned entry. The result is empty if no entry in the range has been applied yet.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let applied = group.propose("increment").wait()?;
+    /// let entries = group.entries(applied.index.., 64 << 10).wait()?;
+    /// assert_eq!(entries[0].content, EntryContent::Command("increment".into()));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn entries(&self, range: impl RangeBounds<LogIndex>, bytes_max: usize) -> Entries {
         let first = match range.start_bound() {
             Bound::Included(first) => *first,
@@ -312,6 +338,29 @@ impl GroupHandle {
     /// returns to that node, unless [`leader_handovers_per_second`](crate::NodeConfig::leader_handovers_per_second)
     /// is 0. Use [`MemberChange::PreferLeader`](crate::MemberChange::PreferLeader) to change the preferred leader
     /// permanently.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use std::time::{Duration, Instant};
+    /// # let cluster = testing::TestCluster::new(2);
+    /// # let nodes = [1, 2].map(|id| example::open(&cluster, NodeId(id)));
+    /// # for node in &nodes { node.create_group(cluster.group_of_all(GroupId(1))).wait()?; }
+    /// # let started = Instant::now();
+    /// // A transfer can fail, for example if the leader changes in the meantime, so repeat it.
+    /// loop {
+    ///     let leader = nodes[0].group(GroupId(1)).wait_for_leader(Duration::from_secs(30))?.ok_or("no leader")?;
+    ///     let (from, to) = if leader == nodes[0].id() { (&nodes[0], &nodes[1]) } else { (&nodes[1], &nodes[0]) };
+    ///     match from.group(GroupId(1)).transfer_leadership(to.id()).wait() {
+    ///         Ok(()) => break,
+    ///         Err(error) if started.elapsed() > Duration::from_secs(60) => return Err(error.into()),
+    ///         Err(_) => std::thread::sleep(Duration::from_millis(10)),
+    ///     }
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
         let mail = |reply| Mail::TransferLeadership { group: self.group, to, reply };
         ask(self.cores.mailbox_of(self.group), mail)
@@ -357,6 +406,24 @@ impl GroupHandle {
     /// zero. If you take the index from a status, first check that `commit_index` is at least `configuration_index`.
     /// Otherwise the configuration is uncommitted, and a different leader could write another configuration at the same
     /// index.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::leader();
+    /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
+    /// # node_2.join_group(group.id(), ReplicaId(2)).wait()?;
+    /// let expected = group.status().wait()?.configuration_index;
+    /// let add = MemberChange::AddLearner(Member { replica: ReplicaId(2), node: NodeId(2) });
+    /// group.change_membership_if(expected, vec![add], "").wait()?;
+    ///
+    /// // The first change has made `expected` outdated.
+    /// let remove = MemberChange::Remove(ReplicaId(2));
+    /// assert!(group.change_membership_if(expected, vec![remove], "").wait().is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn change_membership_if(
         &self,
         expected: LogIndex,
@@ -404,6 +471,19 @@ impl GroupHandle {
     /// log.
     ///
     /// Logs are compacted automatically, so most programs never call this.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let applied = group.propose("increment").wait()?;
+    /// group.compact(applied.index).wait()?;
+    /// assert!(group.first_index().wait()? > applied.index);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn compact(&self, index: LogIndex) -> Compact {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Compact { group: self.group, index, reply })
     }

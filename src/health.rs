@@ -39,6 +39,17 @@ impl Node {
     /// Each core counts its groups in batches of about a thousand, and keeps serving between batches. The query wakes
     /// no idle groups and sends no network messages. It completes even if a disk hangs or a write-ahead log has failed.
     /// A group that moves between cores during the query may be counted twice or not at all.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// let health = node.health().wait()?;
+    /// assert_eq!((health.groups.led, health.groups.failed), (1, 0));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn health(&self) -> HealthQuery {
         HealthQuery(Statuses::begin(self.mailboxes(), |reply| Mail::Health { reply }))
     }

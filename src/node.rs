@@ -80,12 +80,15 @@ impl Node {
     ///
     /// # Examples
     ///
-    /// ```no_run
+    /// ```
     /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
     /// # use example::Counter;
     /// use raftyard::{GroupId, Node, NodeConfig, NodeId};
     ///
-    /// let config = NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() };
+    /// # let directory = tempfile::tempdir()?;
+    /// # let data_dir = directory.path().join("data");
+    /// let config = NodeConfig { node: NodeId(1), data_dir, ..NodeConfig::default() };
+    /// # let config = NodeConfig { pin: false, ..config }.with_segment_bytes(1 << 20);
     /// let node = Node::open(config, |_: GroupId| Counter::default())?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
@@ -118,6 +121,20 @@ impl Node {
     ///
     /// # Errors
     /// Returns the same errors as [`open`](Node::open).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use example::Counter;
+    /// # let (_directory, config) = example::config(1);
+    /// let mut options = NodeOptions::default();
+    /// options.snapshot_transfers_max = 2;
+    /// let node = Node::open_with_options(config, options, |_: GroupId| Counter::default())?;
+    /// # node.shutdown()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open_with_options(
         config: NodeConfig,
         options: NodeOptions,
@@ -205,6 +222,19 @@ impl Node {
     /// The replica stays idle until you add it to the membership with [`GroupHandle::change_membership`] on the group's
     /// leader. The leader then brings it up to date. `replica` must be higher than every replica id that the group has
     /// ever used ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, _node_1) = example::leader();
+    /// # let node_2 = example::open(&cluster, NodeId(2));
+    /// node_2.join_group(GroupId(1), ReplicaId(2)).wait()?;
+    /// // The replica knows no leader until the leader adds it to the membership.
+    /// assert_eq!(node_2.group(GroupId(1)).status().wait()?.leader, None);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
         group::join(self.all.mailbox_of(group), Joining { group, replica })
     }
@@ -223,6 +253,23 @@ impl Node {
     /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
     /// the removal completes when the engine responds. If the node stops before that, repeat the removal after the
     /// restart.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (cluster, node) = example::leader();
+    /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
+    /// node_2.join_group(GroupId(1), ReplicaId(2)).wait()?;
+    /// // The replica on node 2 is not a member, so it can be removed.
+    /// node_2.remove_group(GroupId(1)).wait()?;
+    /// assert!(node_2.statuses().wait()?.is_empty());
+    ///
+    /// // The replica on node 1 is a member.
+    /// assert!(matches!(node.remove_group(group.id()).wait(), Err(RemoveError::Member { .. })));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, false)
     }
@@ -252,12 +299,40 @@ impl Node {
     /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
     /// calls take longer than [`NodeOptions::engine_stall_timeout`], the move fails with
     /// [`MoveError::Restless`](crate::MoveError::Restless).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_directory, config) = example::config(2);
+    /// # let node = Node::open(config, |_: GroupId| example::Counter::default())?;
+    /// # node.create_group(testing::TestCluster::new(1).group_of_all(GroupId(1))).wait()?;
+    /// // This node has two cores.
+    /// let other = CoreId(1 - node.core_of(GroupId(1)).0);
+    /// node.move_group(GroupId(1), other).wait()?;
+    /// assert_eq!(node.core_of(GroupId(1)), other);
+    /// # node.shutdown()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
         group::move_to(self.all.mailbox_of(group), group, core)
     }
 
     /// Returns a handle to a group. This does not check that the group exists on this node. If the group does not exist
     /// here, requests through the handle fail.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// assert_eq!(node.group(GroupId(1)).propose("increment").wait()?.response, "1");
+    /// // This node has no group 2.
+    /// assert!(node.group(GroupId(2)).propose("increment").wait().is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     #[must_use]
     pub fn group(&self, group: GroupId) -> GroupHandle {
         GroupHandle::new(group, Arc::clone(&self.all))
@@ -274,6 +349,17 @@ impl Node {
     ///
     /// This sends one request to each core, and the groups keep serving. For 100,000 groups it takes a fraction of a
     /// second.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// let statuses = node.statuses().wait()?;
+    /// assert_eq!(statuses.iter().filter(|status| status.role == RoleName::Leader).count(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn statuses(&self) -> Statuses {
         self.ask_for_statuses(Only::Everybody)
     }
@@ -404,6 +490,19 @@ impl Node {
     /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`]. The shutdown
     /// then continues in the background, and the data directory stays locked until it completes. It is safe to exit the
     /// process.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// let group = node.group(GroupId(1));
+    /// node.shutdown()?;
+    /// // A handle can outlive its node, but its requests then fail.
+    /// assert!(group.propose("increment").wait().is_err());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn shutdown(mut self) -> Result<(), CoreLost> {
         self.begin_to_end().wait()
     }

@@ -64,6 +64,23 @@ impl TestCluster {
     /// # Panics
     /// Panics if the node is already running, is not part of the cluster, or cannot be opened with these state
     /// machines.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use {example::Counter, raftyard::testing::TestCluster};
+    /// let cluster = TestCluster::new(1);
+    /// let node = cluster.open(NodeId(1), |_| Counter::default());
+    /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
+    /// node.shutdown()?;
+    ///
+    /// // The node recovers the group from its simulated disk.
+    /// let node = cluster.open(NodeId(1), |_| Counter::default());
+    /// assert_eq!(node.statuses().wait()?.len(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
         crate::ending::wait_for_dropped();

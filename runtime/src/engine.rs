@@ -176,6 +176,65 @@ pub trait Engine: Send {
     ///
     /// # Errors
     /// Return an error if the storage cannot be read.
+    ///
+    /// # Examples
+    ///
+    /// This in-memory engine also implements [`restore`](Engine::restore) and [`read`](Engine::read).
+    ///
+    /// ```
+    /// # use {bytes::Bytes, raftyard_raft::Base, raftyard_runtime::{engine::*, group::*}, std::io};
+    /// struct Counter(u64);
+    ///
+    /// impl Engine for Counter {
+    ///     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+    ///         self.0 += commands.count() as u64;
+    ///         Ok(())
+    ///     }
+    ///
+    ///     fn read(&mut self, _query: &Bytes) -> io::Result<Bytes> {
+    ///         Ok(self.0.to_string().into())
+    ///     }
+    ///
+    ///     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
+    ///         Ok(Some(Box::new(Source(Some(self.0)))))
+    ///     }
+    ///
+    ///     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
+    ///         Ok(Some(Box::new(Sink(Vec::new()))))
+    ///     }
+    /// }
+    ///
+    /// struct Source(Option<u64>);
+    ///
+    /// impl SnapshotSource for Source {
+    ///     fn next(&mut self, _bytes_max: usize) -> io::Result<Option<Bytes>> {
+    ///         Ok(self.0.take().map(|count| Bytes::copy_from_slice(&count.to_le_bytes())))
+    ///     }
+    /// }
+    ///
+    /// struct Sink(Vec<u8>);
+    ///
+    /// impl EngineSink for Sink {
+    ///     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+    ///         self.0.extend_from_slice(chunk);
+    ///         Ok(())
+    ///     }
+    ///
+    ///     fn finish(self: Box<Self>, _base: &Base) -> io::Result<Box<dyn Engine>> {
+    ///         let bytes = self.0.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+    ///         Ok(Box::new(Counter(u64::from_le_bytes(bytes))))
+    ///     }
+    /// }
+    ///
+    /// let mut source = Counter(5).snapshot()?.ok_or("no snapshot")?;
+    /// let mut sink = Counter(0).restore()?.ok_or("no sink")?;
+    /// while let Some(chunk) = source.next(1024)? {
+    ///     sink.write(&chunk)?;
+    /// }
+    /// # let base = Base::initial(raftyard_raft::Configuration::joining().into());
+    /// assert_eq!(sink.finish(&base)?.read(&Bytes::new())?, "5");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
         Ok(None)
     }

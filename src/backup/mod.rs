@@ -87,6 +87,26 @@ impl GroupHandle {
     /// - [`SnapshotError::Interrupted`] if the state machine makes no progress for
     ///   [`snapshot_timeout`](crate::NodeConfig::snapshot_timeout).
     /// - [`SnapshotError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// # let directory = tempfile::tempdir()?;
+    /// # let path = directory.path().join("counter");
+    /// # let config = testing::TestCluster::new(1).group_of_all(GroupId(2));
+    /// group.propose("increment").wait()?;
+    /// group.export(&path).wait()?;
+    ///
+    /// // Create group 2 as a copy of group 1.
+    /// node.import_group(config, &path).wait()?;
+    /// # example::wait_until_readable(&node.group(GroupId(2)));
+    /// assert_eq!(node.group(GroupId(2)).read(ReadMode::Index, "").wait()?.response, "1");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn export(&self, path: impl Into<PathBuf>) -> Export {
         let (id, cores, path) = (self.id(), Arc::clone(self.cores()), path.into());
         on_a_thread(move || export(id, &cores, &path))
@@ -110,6 +130,8 @@ impl Node {
     /// its status. [`import_group_checked`](Node::import_group_checked) avoids importing the wrong file, because it
     /// checks the file before it creates the replica. If this node already has a replica with a different identity, the
     /// import fails with [`SnapshotError::HasState`].
+    ///
+    /// See [`GroupHandle::export`] for an example.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
         self.begin_import(config, path.into(), None)
     }

@@ -2,10 +2,14 @@
 
 use raftyard::testing::TestCluster;
 use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId, Responses,
-    StateMachine,
+    Base, Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReadMode,
+    ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
 };
+use std::io;
 use std::time::{Duration, Instant};
+
+#[path = "../../src/bench/ports.rs"]
+mod ports;
 
 /// Counts its commands.
 #[derive(Default)]
@@ -22,6 +26,44 @@ impl StateMachine for Counter {
     fn read(&mut self, _: &Bytes) -> Bytes {
         self.0.to_string().into()
     }
+
+    fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
+        Some(Box::new(Source(Some(self.0))))
+    }
+
+    fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
+        Some(Box::new(Sink(Vec::new())))
+    }
+}
+
+struct Source(Option<u64>);
+
+impl SnapshotSource for Source {
+    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+        Ok(self.0.take().map(|count| Bytes::copy_from_slice(&count.to_le_bytes())))
+    }
+}
+
+struct Sink(Vec<u8>);
+
+impl SnapshotSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(chunk);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
+        let bytes = self.0.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+        Ok(Box::new(Counter(u64::from_le_bytes(bytes))))
+    }
+}
+
+/// Returns a temporary directory, and the settings of a node without peers that stores its data there.
+pub fn config(cores: u16) -> (tempfile::TempDir, NodeConfig) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (data_dir, listen) = (directory.path().join("data"), ports::free_runs(1, cores).expect("free ports")[0]);
+    let config = NodeConfig { node: NodeId(1), data_dir, listen, cores, pin: false, ..NodeConfig::default() };
+    (directory, config.with_segment_bytes(1 << 20))
 }
 
 pub fn open(cluster: &TestCluster, node: NodeId) -> Node {
@@ -42,10 +84,14 @@ pub fn leader() -> (TestCluster, Node) {
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("one voter");
     let config = GroupConfig { group: GroupId(1), configuration, preferred_leader: None };
     node.create_group(config).wait().expect("the group is created");
+    wait_until_readable(&node.group(GroupId(1)));
+    (cluster, node)
+}
+
+pub fn wait_until_readable(group: &GroupHandle) {
     let started = Instant::now();
-    while node.group(GroupId(1)).read(ReadMode::Index, "").wait().is_err() {
+    while group.read(ReadMode::Index, "").wait().is_err() {
         assert!(started.elapsed() < Duration::from_secs(30), "the group has no leader");
         std::thread::sleep(Duration::from_millis(1));
     }
-    (cluster, node)
 }
