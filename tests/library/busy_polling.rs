@@ -1,4 +1,4 @@
-//! Nodes on a real disk under pipelined load, which makes their cores hold proposals, with and without busy-polling.
+//! Nodes on a real disk under pipelined load, with and without busy-polling.
 
 use crate::counter::{Counter, count_on};
 use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NodeOptions, ReplicaId};

@@ -1,8 +1,9 @@
 //! Decides when new proposals stay in the mailbox until the log's write in flight has completed.
 //!
 //! A proposal that arrives during a write has to wait for the next write anyway. If the core takes the proposal at
-//! once, the followers receive it earlier, which saves up to one round trip. The price is a wake-up, a turn and a send
-//! to each follower for every few proposals. The core pays that price at low load, and holds the proposals at high load.
+//! once, the followers can write it earlier, which saves up to the duration of one write. The price is a wake-up, a turn
+//! and a send to each follower for every few proposals. The core holds proposals only if they arrive so fast that this
+//! price matters, and if its writes are so short that the delay does not.
 //!
 //! This module only counts. It reads no clock, and its decision affects performance but never correctness.
 
@@ -19,7 +20,9 @@ const PERIOD: Duration = Duration::from_millis(20);
 /// With fewer proposals per write, holding them saves too few turns.
 const PROPOSALS_PER_WRITE_MIN: u64 = 3;
 /// With fewer proposals per second, the core has enough idle time to run a turn for each of them.
-const PROPOSALS_PER_SECOND_MIN: u128 = 2000;
+const PROPOSALS_PER_SECOND_MIN: u128 = 10_000;
+/// With fewer writes per second, the disk limits the throughput, or the turns are long and already share their sends.
+const WRITES_PER_SECOND_MIN: u128 = 1000;
 
 /// The writes in flight and the recent load of one core.
 #[derive(Debug)]
@@ -59,8 +62,10 @@ impl Batching {
         let Period { start, writes, proposals } = self.period;
         let elapsed = now.since(start);
         if elapsed >= PERIOD {
-            let per_second = u128::from(proposals) * 1_000_000 / elapsed.as_micros();
-            self.is_loaded = proposals >= writes * PROPOSALS_PER_WRITE_MIN && per_second >= PROPOSALS_PER_SECOND_MIN;
+            let per_second = |count| u128::from(count) * 1_000_000 / elapsed.as_micros();
+            self.is_loaded = proposals >= writes * PROPOSALS_PER_WRITE_MIN
+                && per_second(proposals) >= PROPOSALS_PER_SECOND_MIN
+                && per_second(writes) >= WRITES_PER_SECOND_MIN;
             self.period = Period { start: now, writes: 0, proposals: 0 };
         }
     }
@@ -110,9 +115,10 @@ mod tests {
         for (interval_us, proposals, holds, load) in [
             (2000, 1, false, "a low rate"),
             (200, 20, true, "a high rate with large batches"),
+            (800, 4, false, "a moderate rate"),
             (50, 2, false, "a few clients on a fast disk"),
-            (4000, 100, true, "a high rate on a slow disk"),
-            (4000, 4, false, "a low rate on a slow disk"),
+            (200, 4, true, "a high rate with small batches"),
+            (4000, 100, false, "a high rate on a slow disk"),
         ] {
             run(&mut batching, &mut now, interval_us, proposals);
             assert_eq!(holds_during_a_write(&mut batching, now), holds, "{load}");
