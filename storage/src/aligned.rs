@@ -164,6 +164,7 @@ impl Default for AlignedBuf {
 impl Deref for AlignedBuf {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: the buffer owns `len` bytes at the pointer, and they are initialised because they were allocated
         // zeroed. For an empty buffer, a dangling non-null pointer is allowed.
@@ -172,6 +173,7 @@ impl Deref for AlignedBuf {
 }
 
 impl DerefMut for AlignedBuf {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `deref`, and `&mut self` is the only reference.
         unsafe { std::slice::from_raw_parts_mut(self.pointer.as_ptr(), self.len) }

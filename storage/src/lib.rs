@@ -5,6 +5,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod aligned;
+pub mod checksum;
 pub mod device;
 pub mod format;
 pub mod io;

@@ -296,6 +296,46 @@ fn buffers_are_reused() {
     assert_eq!(seen.len(), 2, "one batch fills while the other is written");
 }
 
+/// The batch's checksum is derived from the checksums of its long records, and computed from the bytes of the others.
+#[test]
+fn batch_with_long_and_short_records_is_recovered() {
+    let mut disk = SimDisk::new();
+    let config = WalConfig::new(rig::WAL).with_segment_bytes(1 << 20);
+    let (mut wal, _) = Wal::open(&mut disk, config, 1).unwrap();
+    wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
+    let data = |bytes: usize| (0..bytes).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+    let entries: Vec<_> = (1..).zip([40_001, 3, 33_000, 70_007, 100]).map(|(n, len)| entry(1, n, &data(len))).collect();
+    for entry in entries.chunks(1) {
+        wal.record_group(GroupId(1), ReplicaId(1), None, (entry, &[]));
+    }
+    settle(&mut wal, &mut disk);
+    assert!(rig::state(&mut disk).unwrap().0.groups[0].entries == entries);
+}
+
+#[test]
+fn large_buffers_are_kept_only_while_batches_are_large() {
+    let mut disk = SimDisk::new();
+    let (mut wal, _) = Wal::open(&mut disk, WalConfig { batch_bytes_max: 4096, ..config(false) }, 1).unwrap();
+    wal.record_creation(GroupId(1), ReplicaId(1), &rig::configuration());
+    let sizes = [&[50_000][..], &[10; 2], &[50_000; 4], &[10; 4]].concat();
+    let mut large = Vec::new();
+    for (index, bytes) in (1..).zip(sizes) {
+        wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &vec![7; bytes])], &[]));
+        wal.submit();
+        while let Some((id, op)) = wal.poll_io() {
+            if let IoOp::Write { buffer, offset: 8192.., .. } = &op {
+                large.push(buffer.capacity() > 50_000);
+            }
+            let result = raftyard_storage::io::Disk::execute(&mut disk, op);
+            wal.handle_io(id, result);
+        }
+        settle(&mut wal, &mut disk);
+    }
+    assert_eq!(large[..3], [true, false, false], "the buffer of a single large entry is freed");
+    assert_eq!(large[7..9], [true, true], "the buffers of consecutive large entries are reused");
+    assert_eq!(large.last(), Some(&false));
+}
+
 /// The batch that marks a clean shutdown must be the last batch, so it has to wait for the final checkpoint.
 #[test]
 fn clean_shutdown_writes_its_marker_after_the_checkpoint() {

@@ -2,10 +2,13 @@
 //! padding up to the next block. A single write makes it durable.
 
 use super::field::{Fields, checksum_around, is_zero, put};
+use super::record::append_signed;
 use super::segment::ChecksumSeed;
 use super::{BatchSeq, FORMAT_VERSION};
+use crate::checksum::crc32c_append;
 use crate::io::{BLOCK_BYTES, SegmentNumber};
 use raftyard_raft::planted::{Bug, planted};
+use std::ops::Range;
 
 /// The magic number at the start of a batch.
 pub const BATCH_MAGIC: [u8; 4] = *b"RYBT";
@@ -72,7 +75,19 @@ pub enum BatchFault {
 /// Writes the header of a batch that will be stored at `offset`, and returns the batch's checksum. The buffer must
 /// contain [`BATCH_HEADER_BYTES`] of space for the header, the echo section, the records, and zero padding up to a
 /// block boundary.
-pub fn seal(batch: &mut [u8], mut header: BatchHeader, seed: ChecksumSeed, offset: u64) -> u32 {
+pub fn seal(batch: &mut [u8], header: BatchHeader, seed: ChecksumSeed, offset: u64) -> u32 {
+    seal_with_records(batch, header, seed, offset, &[])
+}
+
+/// Like [`seal`], but does not read the bodies of the records at `signed`, which must be in ascending order. Their share
+/// of the batch's checksum is derived from their own checksums.
+pub(crate) fn seal_with_records(
+    batch: &mut [u8],
+    header: BatchHeader,
+    seed: ChecksumSeed,
+    offset: u64,
+    signed: &[Range<usize>],
+) -> u32 {
     assert_eq!(seed.version(), FORMAT_VERSION, "only this version is written");
     let seed = seed.at(offset);
     assert!(batch.len().is_multiple_of(BLOCK_BYTES), "a batch is padded to blocks");
@@ -93,9 +108,14 @@ pub fn seal(batch: &mut [u8], mut header: BatchHeader, seed: ChecksumSeed, offse
     put(batch, 48, header.first_segment.0.to_le_bytes());
     let header_checksum = header_checksum(seed, batch);
     put(batch, HEADER_CHECKSUM_AT, header_checksum.to_le_bytes());
-    header.checksum = checksum_around(seed, batch, CHECKSUM_AT);
-    put(batch, CHECKSUM_AT, header.checksum.to_le_bytes());
-    header.checksum
+    let (mut checksum, mut done) = (seed, 0);
+    for record in signed {
+        checksum = append_signed(crc32c_append(checksum, &batch[done..record.start]), &batch[record.clone()]);
+        done = record.end;
+    }
+    let checksum = crc32c_append(checksum, &batch[done..]);
+    put(batch, CHECKSUM_AT, checksum.to_le_bytes());
+    checksum
 }
 
 /// Returns the padded size that a batch header claims, given the first `block` of a batch at `offset` in its segment.
@@ -167,7 +187,7 @@ fn header_checksum(seed: u32, block: &[u8]) -> u32 {
     header.copy_from_slice(&block[..BATCH_HEADER_BYTES]);
     put(&mut header, CHECKSUM_AT, [0; 4]);
     put(&mut header, HEADER_CHECKSUM_AT, [0; 4]);
-    crc32c::crc32c_append(seed, &header)
+    crc32c_append(seed, &header)
 }
 
 impl BatchHeader {

@@ -70,6 +70,7 @@ impl EchoState {
 
 impl Echo {
     /// Encodes the echo.
+    #[inline]
     #[must_use]
     pub fn encode(&self) -> [u8; ECHO_BYTES] {
         let (term, hard_state, last, mark) = match self.state {

@@ -1,5 +1,7 @@
 //! Helpers for fixed-width little-endian fields: bounds-checked reads, and writes at a given offset.
 
+use crate::checksum::crc32c_append;
+
 /// Reads fields from the front of a slice. Each method returns `None` if too few bytes remain.
 #[derive(Clone, Debug)]
 pub(crate) struct Fields<'a> {
@@ -64,15 +66,16 @@ impl<'a> Fields<'a> {
 }
 
 /// Writes `value` at `at`; the field must lie within `bytes`.
+#[inline]
 pub(crate) fn put<const N: usize>(bytes: &mut [u8], at: usize, value: [u8; N]) {
     bytes[at..at + N].copy_from_slice(&value);
 }
 
 /// Returns the CRC32C of `bytes`, treating the four-byte checksum field at `at` as zero.
 pub(crate) fn checksum_around(seed: u32, bytes: &[u8], at: usize) -> u32 {
-    let crc = crc32c::crc32c_append(seed, &bytes[..at]);
-    let crc = crc32c::crc32c_append(crc, &[0; 4]);
-    crc32c::crc32c_append(crc, &bytes[at + 4..])
+    let crc = crc32c_append(seed, &bytes[..at]);
+    let crc = crc32c_append(crc, &[0; 4]);
+    crc32c_append(crc, &bytes[at + 4..])
 }
 
 /// Returns whether all bytes are zero. It checks many bytes at a time, because recovery calls it on large ranges.

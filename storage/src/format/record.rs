@@ -13,11 +13,11 @@ use raftyard_raft::{
 };
 use std::time::Duration;
 
-pub(super) use encode::write_state;
 pub(crate) use encode::{
     GroupHead, encode_checkpoint, encode_chunk, encode_creation, encode_group, encode_move, encode_peer,
     encode_promise, encode_relocated, encode_removal, encode_state, group_bytes,
 };
+pub(super) use encode::{append_signed, write_state};
 
 /// The size of a record header, in bytes: length, kind, flags, reserved bytes, checksum and count.
 pub const RECORD_HEADER_BYTES: usize = 16;

@@ -2,6 +2,7 @@
 
 use super::field::{Fields, checksum_around, is_zero, put};
 use super::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
+use crate::checksum::{crc32c, crc32c_append};
 use crate::io::{BLOCK_BYTES, SegmentNumber, WalId};
 
 /// The magic number at the start of a segment header.
@@ -195,7 +196,7 @@ impl SegmentHeader {
     /// Returns the seed for the checksums of this segment's batches.
     #[must_use]
     pub fn checksum_seed(&self) -> ChecksumSeed {
-        ChecksumSeed { salt: crc32c::crc32c(&self.salt), version: self.version }
+        ChecksumSeed { salt: crc32c(&self.salt), version: self.version }
     }
 }
 
@@ -211,7 +212,7 @@ impl ChecksumSeed {
     /// Returns the seed for the batch that starts at byte `offset`.
     #[must_use]
     pub fn at(self, offset: u64) -> u32 {
-        if self.version == 1 { self.salt } else { crc32c::crc32c_append(self.salt, &offset.to_le_bytes()) }
+        if self.version == 1 { self.salt } else { crc32c_append(self.salt, &offset.to_le_bytes()) }
     }
 
     /// Format version of the segment.

@@ -3,11 +3,16 @@
 use super::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
-use crate::format::batch::{BATCH_HEADER_BYTES, BatchHeader, seal};
-use crate::format::echo::Echo;
+use crate::format::batch::{BATCH_HEADER_BYTES, BatchHeader, seal_with_records};
+use crate::format::echo::ECHO_BYTES;
 use crate::format::segment::ChecksumSeed;
 use crate::io::SegmentNumber;
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
+use std::ops::Range;
+
+/// From this length on, it is cheaper to derive a record's share of the batch's checksum from the record's own checksum
+/// than to read the record again.
+const LONG_RECORD_BYTES: usize = 32 << 10;
 
 /// The active batch, and the bookkeeping that is needed when it is written.
 #[derive(Debug)]
@@ -46,6 +51,7 @@ impl ActiveBatch {
     }
 
     /// Returns the current size in bytes, without padding.
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.content.buffer.len()
     }
@@ -55,11 +61,13 @@ impl ActiveBatch {
         self.content.record_count == 0
     }
 
+    #[inline]
     pub(super) fn record_count(&self) -> u32 {
         self.content.record_count
     }
 
     /// Returns the total size of the records in bytes.
+    #[inline]
     pub(super) fn records_len(&self) -> usize {
         self.content.records_len()
     }
@@ -71,6 +79,7 @@ impl ActiveBatch {
     }
 
     /// Calls `encode` to add a record, and returns the record's location.
+    #[inline(always)]
     pub(super) fn record(&mut self, encode: impl FnOnce(&mut AlignedBuf)) -> Location {
         let (at, len) = self.content.record(encode);
         let short = |bytes: usize| u32::try_from(bytes).expect("a batch is smaller than 4 GiB");
@@ -78,6 +87,7 @@ impl ActiveBatch {
     }
 
     /// Notes that a record with entries starting at `first` was added.
+    #[inline]
     pub(super) fn note_entries(&mut self, slot: Slot, first: LogIndex) {
         self.entries.push((slot, first));
     }
@@ -88,6 +98,7 @@ impl ActiveBatch {
     }
 
     /// Schedules an echo of this group in the next batch.
+    #[inline]
     pub(super) fn touch(&mut self, index: &mut Index, slot: Slot) {
         let tracked = index.at_mut(slot);
         if tracked.touched_in != self.sequence {
@@ -140,16 +151,17 @@ impl ActiveBatch {
         (segment, offset, seed): (u32, u32, ChecksumSeed),
         buffer: AlignedBuf,
     ) -> AlignedBuf {
-        for (slot, first) in self.entries.drain(..) {
-            index.locate(slot, first, segment, offset);
-        }
+        index.locate(&self.entries, segment, offset);
+        self.entries.clear();
         for slot in self.chunks.drain(..) {
             index.locate_chunks(slot, segment, offset);
         }
-        let echoes = self.touched.drain(..).map(|(slot, group, replica)| index.echo_in(slot, group, replica));
-        let mut finished = std::mem::replace(&mut self.content, Content::new(buffer, echoes)).buffer;
+        let echoes = self.touched.iter().map(|&(slot, group, replica)| index.encoded_echo(slot, group, replica));
+        let Content { buffer: mut finished, long, .. } =
+            std::mem::replace(&mut self.content, Content::new(buffer, echoes));
+        self.touched.clear();
         finished.pad_to_block();
-        self.previous_checksum = seal(&mut finished, header, seed, offset.into());
+        self.previous_checksum = seal_with_records(&mut finished, header, seed, offset.into(), &long);
         self.sequence = self.sequence.next();
         finished
     }
@@ -166,26 +178,31 @@ struct Content {
     buffer: AlignedBuf,
     echo_len: usize,
     record_count: u32,
+    /// The records of at least [`LONG_RECORD_BYTES`].
+    long: Vec<Range<usize>>,
 }
 
 impl Content {
-    fn new(mut buffer: AlignedBuf, echoes: impl Iterator<Item = Echo>) -> Content {
+    fn new(mut buffer: AlignedBuf, echoes: impl ExactSizeIterator<Item = [u8; ECHO_BYTES]>) -> Content {
         buffer.clear();
         buffer.resize(BATCH_HEADER_BYTES);
-        echoes.for_each(|echo| buffer.extend_from_slice(&echo.encode()));
-        Content { echo_len: buffer.len() - BATCH_HEADER_BYTES, buffer, record_count: 0 }
+        let (section, _) = buffer.append(echoes.len() * ECHO_BYTES).as_chunks_mut();
+        section.iter_mut().zip(echoes).for_each(|(bytes, echo)| *bytes = echo);
+        Content { echo_len: buffer.len() - BATCH_HEADER_BYTES, buffer, record_count: 0, long: Vec::new() }
     }
 
     fn empty() -> Content {
         Content::new(AlignedBuf::new(), std::iter::empty())
     }
 
+    #[inline]
     fn records_len(&self) -> usize {
         self.buffer.len() - BATCH_HEADER_BYTES - self.echo_len
     }
 
     /// Calls `write` to append one record, and returns the record's byte offset in the batch and its length. If `write`
     /// panics, its output is removed, so that a partial record is never written to disk.
+    #[inline(always)]
     fn record(&mut self, write: impl FnOnce(&mut AlignedBuf)) -> (usize, usize) {
         let mark = self.buffer.len();
         let mut reservation = Reservation { mark, committed: false, content: self };
@@ -193,7 +210,11 @@ impl Content {
         reservation.committed = true;
         drop(reservation);
         self.record_count += 1;
-        (mark, self.buffer.len() - mark)
+        let len = self.buffer.len() - mark;
+        if len >= LONG_RECORD_BYTES {
+            self.long.push(mark..mark + len);
+        }
+        (mark, len)
     }
 }
 
@@ -204,6 +225,7 @@ struct Reservation<'a> {
 }
 
 impl Drop for Reservation<'_> {
+    #[inline]
     fn drop(&mut self) {
         if !self.committed {
             self.content.buffer.truncate(self.mark);

@@ -93,6 +93,7 @@ impl Checkpoints {
 
     /// Returns whether the next part needs a batch to itself, because an item was split or the part did not fit in the
     /// last batch.
+    #[inline]
     pub(super) fn is_exclusive(&self) -> bool {
         self.making.as_ref().is_some_and(|making| !making.carry.is_empty() || making.crowded_out)
     }

@@ -116,6 +116,21 @@ impl Wal {
         hard_state: Option<HardState>,
         entries: Entries<'_>,
     ) -> BatchSeq {
+        match entries {
+            // With a constant number of entries, the compiler removes all loops from this copy of the function.
+            ([only], []) => self.record_entries(group, replica, hard_state, (std::slice::from_ref(only), &[])),
+            _ => self.record_entries(group, replica, hard_state, entries),
+        }
+    }
+
+    #[inline(always)]
+    fn record_entries(
+        &mut self,
+        group: GroupId,
+        replica: ReplicaId,
+        hard_state: Option<HardState>,
+        entries: Entries<'_>,
+    ) -> BatchSeq {
         let slot = self.slot(group, replica);
         let known = self.index.at(slot);
         let newest = entries.1.last().or(entries.0.last());
@@ -127,7 +142,11 @@ impl Wal {
             last: newest.map_or(known.last, |entry| entry.position()),
             ..known.head()
         };
-        let location = self.record(group_bytes(entries), |out| encode_group(out, head, entries));
+        let location = self.record(
+            group_bytes(entries),
+            #[inline(always)]
+            |out| encode_group(out, head, entries),
+        );
         self.index.at_mut(slot).hard_state = head.hard_state;
         if let (Some(first), Some(location)) = (first, location) {
             let all = entries.0.iter().chain(entries.1);
@@ -286,17 +305,20 @@ impl Wal {
     }
 
     /// Adds a record. Returns its location, or `None` if the log has failed.
+    #[inline(always)]
     pub(super) fn record(&mut self, bytes_max: usize, encode: impl FnOnce(&mut AlignedBuf)) -> Option<Location> {
         assert!(self.batch.len() + bytes_max <= BATCH_BYTES_MAX, "a record fits a segment");
         // Records are never written after a failure, so do not spend memory on them.
         if self.failure.is_none() { Some(self.batch.record(encode)) } else { None }
     }
 
+    #[inline]
     pub(super) fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
         self.index.replica(group, replica).expect("the replica must be in this log")
     }
 
     /// Schedules an echo of this group in the next batch.
+    #[inline]
     pub(super) fn touch(&mut self, slot: Slot) {
         self.batch.touch(&mut self.index, slot);
     }

@@ -17,6 +17,7 @@ impl Wal {
     ///
     /// The result is false while a checkpoint needs a batch to itself, and permanently after the log has failed. For a
     /// full disk, see [`Wal::has_room_for`].
+    #[inline]
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.has_room_for(self.config.entry_bytes_max)
@@ -24,6 +25,7 @@ impl Wal {
 
     /// Returns how many bytes of entries ([`raftyard_raft::Entry::cost`]) the next [`Wal::record_group`] may add. While
     /// [`Wal::has_room`] is true, a single entry of up to `entry_bytes_max` is allowed even if it exceeds this number.
+    #[inline]
     #[must_use]
     pub fn room_bytes(&self) -> usize {
         if self.has_room_for(0) {
@@ -35,6 +37,7 @@ impl Wal {
 
     /// Like [`Wal::has_room`], for a record with `entry_bytes` bytes of entries ([`raftyard_raft::Entry::cost`]). The
     /// results differ only while [`Wal::is_cramped`] is true.
+    #[inline]
     #[must_use]
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
         self.failure.is_none()
@@ -47,6 +50,7 @@ impl Wal {
 
     /// Returns whether new records must fit in the active segment, because the disk has no space for another segment.
     /// [`Wal::has_room`] may then stay false for a long time, so work that needs no record must not wait for it.
+    #[inline]
     #[must_use]
     pub fn is_cramped(&self) -> bool {
         self.writes.are_short_of_room() || self.pipeline.is_refused()
@@ -55,6 +59,7 @@ impl Wal {
     /// Returns whether the disk has no space for another segment. While it is full, record only what frees space or is
     /// essential for progress. The condition clears automatically when segments are freed or [`Wal::retry`] finds
     /// space.
+    #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.pipeline.found_no_room(&self.config, &self.files) || self.is_cramped()
@@ -62,6 +67,7 @@ impl Wal {
 
     /// Returns how many more bytes the active batch may take if it must fit in the active segment. The last block is
     /// reserved for the batch that marks a clean shutdown.
+    #[inline]
     pub(super) fn bytes_left(&self) -> usize {
         if !self.is_cramped() {
             return usize::MAX;

@@ -48,6 +48,8 @@ pub(super) struct Writes {
     short_of_room: bool,
     /// Buffers that the next batches can reuse.
     buffers: Vec<AlignedBuf>,
+    /// Whether the last released batch held a huge entry.
+    last_was_huge: bool,
 }
 
 impl Writes {
@@ -59,6 +61,7 @@ impl Writes {
             durable_upto: released,
             short_of_room: false,
             buffers: Vec::with_capacity(depth + 1),
+            last_was_huge: false,
         }
     }
 
@@ -81,6 +84,7 @@ impl Writes {
     }
 
     /// Returns whether a batch ran out of disk space and has to be written again.
+    #[inline]
     pub(super) fn are_short_of_room(&self) -> bool {
         self.short_of_room
     }
@@ -119,9 +123,12 @@ impl Writes {
     }
 
     fn reuse(&mut self, buffer: AlignedBuf, config: &WalConfig) {
-        // A buffer that grew for one huge entry is not kept.
+        // A buffer that grew for one huge entry is not kept. While huge entries follow each other, it is kept, because
+        // a new buffer has to be zeroed and paged in.
         let usual = config.batch_bytes_max.saturating_mul(3).next_multiple_of(BLOCK_BYTES);
-        if buffer.capacity() <= usual && self.buffers.len() <= config.depth {
+        let huge = buffer.len() > usual / 2 && buffer.len() <= config.batch_bytes_asked().unwrap_or(0);
+        let follows_huge = std::mem::replace(&mut self.last_was_huge, huge);
+        if (buffer.capacity() <= usual || (huge && follows_huge)) && self.buffers.len() <= config.depth {
             self.buffers.push(buffer);
         }
     }

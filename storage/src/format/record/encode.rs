@@ -6,6 +6,7 @@ use super::{
     KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
 };
 use crate::aligned::AlignedBuf;
+use crate::checksum::{append_known, crc32c, crc32c_append};
 use crate::format::StoreId;
 use crate::format::field::put;
 use raftyard_raft::{
@@ -45,6 +46,7 @@ impl GroupHead {
 }
 
 /// Encodes a group record. This is the hot path, so the length is computed first and every field is written in place.
+#[inline(always)]
 pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entries<'_>) {
     const WITH_LAST: usize = RECORD_HEADER_BYTES + 56;
     const WITHOUT: usize = RECORD_HEADER_BYTES + 40;
@@ -52,24 +54,21 @@ pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entri
     let first = entries.0.first().or(entries.1.first()).map_or(LogIndex(0), |e| e.index);
     let len = group_bytes(entries) - if count == 0 { 0 } else { WITH_LAST - WITHOUT };
     let record = out.append(len);
-    let mut start = [0; WITH_LAST];
-    start[..RECORD_HEADER_BYTES].copy_from_slice(&record_header(KIND_GROUP, head.flags(), count));
-    put(&mut start, 0, u32::try_from(len).expect("a batch is smaller than 4 GiB").to_le_bytes());
-    start[RECORD_HEADER_BYTES..].copy_from_slice(&group_head(head, first));
-    let mut rest = if count == 0 {
-        record[..WITH_LAST].copy_from_slice(&start);
-        &mut record[WITH_LAST..]
-    } else {
-        record[..WITHOUT].copy_from_slice(&start[..WITHOUT]);
-        &mut record[WITHOUT..]
-    };
-    for (place, entry) in entries.0.iter().chain(entries.1).enumerate() {
-        assert_eq!(entry.index.0, first.0 + place as u64, "entries of one record are consecutive");
-        let (head, behind) = rest.split_at_mut(ENTRY_OVERHEAD_BYTES);
-        head.copy_from_slice(&entry_head(entry.term, entry.kind, entry.data.len()));
-        let (data, behind) = behind.split_at_mut(entry.data.len());
-        data.copy_from_slice(&entry.data);
-        rest = behind;
+    // An entry's head is as long as the last position, and overwrites it.
+    let start = record.first_chunk_mut::<WITH_LAST>().expect("a record holds either an entry or the last position");
+    put(start, 0, record_header(KIND_GROUP, head.flags(), count));
+    put(start, 0, u32::try_from(len).expect("a batch is smaller than 4 GiB").to_le_bytes());
+    put(start, RECORD_HEADER_BYTES, group_head(head, first));
+    let (mut rest, mut next) = (&mut record[WITHOUT..], first.0);
+    for run in [entries.0, entries.1] {
+        for entry in run {
+            assert!(entry.index.0 == next, "entries of one record are consecutive");
+            let (head, after) = rest.split_first_chunk_mut().expect("the length includes every entry");
+            *head = entry_head(entry.term, entry.kind, entry.data.len());
+            let (data, after) = after.split_at_mut(entry.data.len());
+            data.copy_from_slice(&entry.data);
+            (rest, next) = (after, next + 1);
+        }
     }
     sign(record);
 }
@@ -96,6 +95,7 @@ pub(crate) fn encode_relocated<'a>(
     finish(out, start);
 }
 
+#[inline]
 fn group_head(head: GroupHead, first: LogIndex) -> [u8; 56] {
     let mut bytes = [0; 56];
     put(&mut bytes, 0, head.group.0.to_le_bytes());
@@ -108,6 +108,7 @@ fn group_head(head: GroupHead, first: LogIndex) -> [u8; 56] {
     bytes
 }
 
+#[inline]
 fn entry_head(term: Term, kind: EntryKind, data_len: usize) -> [u8; ENTRY_OVERHEAD_BYTES] {
     let mut head = [0; ENTRY_OVERHEAD_BYTES];
     put(&mut head, 0, term.0.to_le_bytes());
@@ -204,6 +205,7 @@ pub(crate) fn encode_checkpoint(out: &mut AlignedBuf, flags: u8, groups: u32, bo
 }
 
 /// Returns an upper bound on the number of bytes that `encode_group` writes.
+#[inline]
 pub(crate) fn group_bytes(entries: Entries<'_>) -> usize {
     let data = |run: &[Entry]| run.iter().map(|e| e.data.len() + ENTRY_OVERHEAD_BYTES).sum::<usize>();
     RECORD_HEADER_BYTES + 56 + data(entries.0) + data(entries.1)
@@ -215,6 +217,7 @@ fn begin(out: &mut AlignedBuf, kind: u8, flags: u8, count: usize) -> usize {
     start
 }
 
+#[inline]
 fn record_header(kind: u8, flags: u8, count: usize) -> [u8; RECORD_HEADER_BYTES] {
     let mut header = [0; RECORD_HEADER_BYTES];
     header[4] = kind;
@@ -231,9 +234,18 @@ fn finish(out: &mut AlignedBuf, start: usize) {
 }
 
 /// Computes and stores the checksum of an otherwise complete record. The checksum field must be zero.
+#[inline]
 fn sign(record: &mut [u8]) {
-    let checksum = crc32c::crc32c(record);
+    let checksum = crc32c(record);
     put(record, CHECKSUM_AT, checksum.to_le_bytes());
+}
+
+/// Returns `crc32c_append(checksum, record)` for a record that holds its correct checksum. Reads only its header.
+pub(in crate::format) fn append_signed(checksum: u32, record: &[u8]) -> u32 {
+    let (head, body) = record.split_at(CHECKSUM_AT + 4);
+    let stored = u32::from_le_bytes(*head.last_chunk().expect("the head ends with the checksum"));
+    let unsigned_head = crc32c_append(crc32c(&head[..CHECKSUM_AT]), &[0; 4]);
+    append_known(crc32c_append(checksum, head), body.len(), unsigned_head, stored)
 }
 
 fn put_u64(out: &mut AlignedBuf, value: u64) {

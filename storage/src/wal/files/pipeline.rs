@@ -109,16 +109,19 @@ impl Pipeline {
     }
 
     /// Returns whether the next segment is unavailable for lack of disk space.
+    #[inline]
     pub(crate) fn is_refused(&self) -> bool {
         self.refused && self.next.ready().is_none()
     }
 
     /// Returns whether the next segment or a reserve file ran out of disk space.
+    #[inline]
     pub(crate) fn found_no_room(&self, config: &WalConfig, files: &Files) -> bool {
-        let no_reserve = self.lacks_reserve(config, files) && self.found_no_room_for_reserve();
+        let no_reserve = self.found_no_room_for_reserve() && self.lacks_reserve(config, files);
         no_reserve || self.next.found_no_room()
     }
 
+    #[inline]
     fn found_no_room_for_reserve(&self) -> bool {
         self.reserve.as_ref().is_some_and(Preparation::found_no_room)
     }

@@ -202,6 +202,7 @@ impl Preparation {
     }
 
     /// Returns whether the file ran out of disk space or is waiting for a descriptor.
+    #[inline]
     pub(crate) fn found_no_room(&self) -> bool {
         self.waits
             || matches!(self.step, PreparationStep::Close { .. } | PreparationStep::Remove | PreparationStep::NoRoom)
@@ -218,6 +219,7 @@ impl Preparation {
     }
 
     /// The segment, once it is ready.
+    #[inline]
     pub(crate) fn ready(&self) -> Option<(&SegmentHeader, FileId)> {
         match self.step {
             PreparationStep::Ready { file } => self.header.as_ref().map(|header| (header, file)),

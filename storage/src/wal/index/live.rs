@@ -25,12 +25,17 @@ impl Live {
     }
 
     /// Counts the record at `location` as live.
+    #[inline]
     pub(super) fn add(&mut self, location: Location) {
-        if location.segment == IN_ACTIVE_BATCH {
-            return;
+        if location.segment != IN_ACTIVE_BATCH {
+            self.add_bytes(location.segment, location.len.into());
         }
-        *self.segments.entry(location.segment).or_default() += u64::from(location.len);
-        self.total += u64::from(location.len);
+    }
+
+    /// Counts records with a total size of `bytes` as live.
+    pub(super) fn add_bytes(&mut self, segment: u32, bytes: u64) {
+        *self.segments.entry(segment).or_default() += bytes;
+        self.total += bytes;
     }
 
     /// Stops counting the record at `location`, which has become garbage.

@@ -11,7 +11,7 @@ mod tracked;
 
 use crate::format::StoreId;
 use crate::format::checkpoint::GroupItem;
-use crate::format::echo::{Echo, EchoState};
+use crate::format::echo::{ECHO_BYTES, Echo, EchoState};
 use crate::format::record::{EntryIn, RecordFault, State};
 use crate::prefetch::prefetch;
 use live::Live;
@@ -48,11 +48,13 @@ pub(crate) struct Index {
 }
 
 impl Index {
+    #[inline]
     pub(crate) fn slot(&self, group: GroupId) -> Option<Slot> {
         self.by_group.get(&group).copied()
     }
 
     /// Prefetches a group's slot into the CPU cache.
+    #[inline]
     pub(crate) fn prefetch(&self, group: GroupId) {
         if let Some(slot) = self.slot(group) {
             prefetch(&self.slots[slot as usize]);
@@ -60,19 +62,23 @@ impl Index {
     }
 
     /// The group in a slot that is in use.
+    #[inline]
     pub(crate) fn at(&self, slot: Slot) -> &Tracked {
         self.get(slot).expect("a slot in use")
     }
 
+    #[inline]
     pub(crate) fn get(&self, slot: Slot) -> Option<&Tracked> {
         self.slots.get(slot as usize)?.as_ref()
     }
 
+    #[inline]
     pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Tracked {
         self.with_live(slot).0
     }
 
     /// The group in a slot that is in use, and the live bytes of the segments.
+    #[inline]
     fn with_live(&mut self, slot: Slot) -> (&mut Tracked, &mut Live) {
         (self.slots[slot as usize].as_mut().expect("a slot in use"), &mut self.live)
     }
@@ -133,6 +139,7 @@ impl Index {
     }
 
     /// Returns the slot of a replica, or an error if the index does not have that replica.
+    #[inline]
     pub(crate) fn replica(&self, group: GroupId, replica: ReplicaId) -> Result<Slot, RecordFault> {
         let slot = self.slot(group).filter(|slot| self.at(*slot).replica == replica);
         slot.ok_or(RecordFault::NoSuchReplica { group, replica })
@@ -150,29 +157,41 @@ impl Index {
         }
     }
 
-    /// Returns the echo of a replica that was in `slot` when the batch touched it.
-    pub(crate) fn echo_in(&self, slot: Slot, group: GroupId, replica: ReplicaId) -> Echo {
-        match self.get(slot).filter(|tracked| (tracked.group, tracked.replica) == (group, replica)) {
-            Some(tracked) => tracked.echo(),
-            None => self.echo(group, replica),
+    /// Returns the encoded echo of a replica that was in `slot` when the batch touched it.
+    #[inline]
+    pub(crate) fn encoded_echo(&self, slot: Slot, group: GroupId, replica: ReplicaId) -> [u8; ECHO_BYTES] {
+        let tracked = self.get(slot).filter(|tracked| (tracked.group, tracked.replica) == (group, replica));
+        match tracked.and_then(Tracked::usual_echo) {
+            Some(echo) => echo.encode(),
+            None => self.encoded_echo_by_id(group, replica),
         }
     }
 
+    #[cold]
+    fn encoded_echo_by_id(&self, group: GroupId, replica: ReplicaId) -> [u8; ECHO_BYTES] {
+        self.echo(group, replica).encode()
+    }
+
     /// Appends entries, which replace the group's log from the first one's index on.
-    pub(crate) fn append<'a>(&mut self, slot: Slot, location: Location, entries: impl Iterator<Item = EntryIn<'a>>) {
+    #[inline(always)]
+    pub(crate) fn append<'a>(
+        &mut self,
+        slot: Slot,
+        location: Location,
+        mut entries: impl Iterator<Item = EntryIn<'a>>,
+    ) {
         let (tracked, live) = self.with_live(slot);
-        let mut first = None;
-        let mut count = 0;
+        let Some(first) = entries.next() else { return };
+        if first.index <= tracked.last.index {
+            tracked.cut(live, first.index);
+        }
+        tracked.note(&first);
+        let mut count = 1;
         for entry in entries {
-            if first.is_none() {
-                first = Some(entry.index);
-                tracked.cut(live, entry.index);
-            }
             tracked.note(&entry);
             count += 1;
         }
-        let Some(first) = first else { return };
-        tracked.runs.push(Run { first, count, location });
+        tracked.runs.push(Run { first: first.index, count, location });
         live.add(location);
     }
 
@@ -310,14 +329,19 @@ impl Index {
         tracked.set_snapshot(live, None);
     }
 
-    /// Sets the final location of the record with the entries from `first` on. The active batch will be written at
-    /// `batch_offset` of `segment`.
-    pub(crate) fn locate(&mut self, slot: Slot, first: LogIndex, segment: u32, batch_offset: u32) {
-        // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
-        let Some(tracked) = self.slots.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        if let Some(location) = tracked.runs.locate(first, segment, batch_offset) {
-            self.live.add(location);
+    /// Sets the final locations of the active batch's records with entries. Each record is given by its slot and its
+    /// first index. The batch will be written at `batch_offset` of `segment`.
+    pub(crate) fn locate(&mut self, records: &[(Slot, LogIndex)], segment: u32, batch_offset: u32) {
+        let mut bytes = 0;
+        for &(slot, first) in records {
+            // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
+            if let Some(Some(tracked)) = self.slots.get_mut(slot as usize)
+                && let Some(location) = tracked.runs.locate(first, segment, batch_offset)
+            {
+                bytes += u64::from(location.len);
+            }
         }
+        self.live.add_bytes(segment, bytes);
     }
 
     /// Sets the final locations of a group's snapshot chunks in the active batch.

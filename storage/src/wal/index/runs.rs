@@ -38,6 +38,7 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    #[inline]
     pub(crate) fn last(&self) -> LogIndex {
         LogIndex(self.first.0 + u64::from(self.count) - 1)
     }
@@ -55,6 +56,8 @@ impl Run {
 /// The number of a group's newest runs that are stored inline. Following a pointer to the end of a list would otherwise
 /// be the most expensive part of recording an entry.
 const NEWEST_MAX: usize = 3;
+/// The initial capacity of the list of older runs. A group that outgrows its inline runs usually keeps growing.
+const FIRST_CAPACITY: usize = 4 * NEWEST_MAX;
 
 /// The runs of one group, sorted by index. Invariant: runs do not overlap, and a gap between two runs means lost
 /// entries.
@@ -78,11 +81,14 @@ impl Runs {
 
     /// Moves the inline runs to the list, and returns the list for modification.
     fn gather(&mut self) -> &mut VecDeque<Run> {
-        self.runs.extend(&self.newest[..usize::from(self.newest_count)]);
+        for run in &self.newest[..usize::from(self.newest_count)] {
+            self.runs.push_back(*run);
+        }
         self.newest_count = 0;
         &mut self.runs
     }
 
+    #[inline]
     fn newest(&self) -> &[Run] {
         &self.newest[..usize::from(self.newest_count)]
     }
@@ -94,14 +100,23 @@ impl Runs {
     }
 
     /// Adds a run after all others.
+    #[inline(always)]
     pub(crate) fn push(&mut self, run: Run) {
         let back = self.newest().last().or(self.runs.back());
         assert!(back.is_none_or(|back| back.last() < run.first), "entries are appended at the end");
         if usize::from(self.newest_count) == NEWEST_MAX {
-            self.gather();
+            self.spill();
         }
         self.newest[usize::from(self.newest_count)] = run;
         self.newest_count += 1;
+    }
+
+    /// Frees the inline slots for newer runs.
+    fn spill(&mut self) {
+        if self.runs.capacity() == 0 {
+            self.runs = VecDeque::with_capacity(FIRST_CAPACITY);
+        }
+        self.gather();
     }
 
     /// Drops all entries from `first` on. Calls `dead` with the location of each run that is dropped completely.
@@ -181,18 +196,13 @@ impl Runs {
 
     /// Sets and returns the final location of the run that starts at `first` in the active batch. The batch will be
     /// written at `batch_offset` of `segment`.
+    #[inline]
     pub(crate) fn locate(&mut self, first: LogIndex, segment: u32, batch_offset: u32) -> Option<Location> {
         // The run is almost always inline, and still starts at the first entry of its record.
-        let newest = self.newest[..usize::from(self.newest_count)].iter_mut().find(|run| run.first == first);
+        let newest = self.newest[..usize::from(self.newest_count)].iter_mut().rfind(|run| run.first == first);
         let run = match newest {
             Some(run) => run,
-            None => {
-                // Otherwise, it was probably just moved to the end of the list. Searching the whole list would cause
-                // cache misses.
-                let back = self.runs.iter().rev().take(NEWEST_MAX).position(|run| run.first == first);
-                let at = back.map_or_else(|| self.find(first), |back| self.runs.len() - 1 - back);
-                self.runs.get_mut(at)?
-            }
+            None => self.listed(first)?,
         };
         if run.location.segment != IN_ACTIVE_BATCH {
             return None;
@@ -200,6 +210,14 @@ impl Runs {
         run.location.segment = segment;
         run.location.offset += batch_offset;
         Some(run.location)
+    }
+
+    /// Returns the first run in the list that ends at or after `first`.
+    fn listed(&mut self, first: LogIndex) -> Option<&mut Run> {
+        // It was probably just moved to the end of the list. Searching the whole list would cause cache misses.
+        let back = self.runs.iter().rev().take(NEWEST_MAX).position(|run| run.first == first);
+        let at = back.map_or_else(|| self.find(first), |back| self.runs.len() - 1 - back);
+        self.runs.get_mut(at)
     }
 
     /// Returns the highest index up to which the entries after `base` are contiguous.

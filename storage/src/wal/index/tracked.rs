@@ -127,6 +127,7 @@ impl Tracked {
         tracked
     }
 
+    #[inline]
     pub(crate) fn limit(&self) -> DiskLoss {
         self.rare.as_ref().map_or(DiskLoss::None, |rare| rare.limit)
     }
@@ -189,6 +190,15 @@ impl Tracked {
         }
     }
 
+    /// Returns the echo unless the replica is restricted or is being moved. Such an echo is much cheaper to encode.
+    #[inline]
+    pub(super) fn usual_echo(&self) -> Option<Echo> {
+        let state = EchoState::There { hard_state: self.hard_state, claim: self.last, limited: false };
+        let echo = Echo { group: self.group, replica: self.replica, state, arriving: false };
+        (self.limit() == DiskLoss::None && self.arriving.is_none()).then_some(echo)
+    }
+
+    #[inline]
     pub(crate) fn head(&self) -> GroupHead {
         let limited = self.limit() != DiskLoss::None;
         GroupHead { group: self.group, replica: self.replica, hard_state: self.hard_state, last: self.last, limited }
@@ -277,6 +287,7 @@ impl Tracked {
     }
 
     /// Updates the metadata for an appended entry. The caller records the entry's location.
+    #[inline]
     pub(super) fn note(&mut self, entry: &EntryIn<'_>) {
         let position = LogPosition { index: entry.index, term: entry.term };
         // The last element of `terms` always has the term of the last entry.
@@ -285,9 +296,13 @@ impl Tracked {
         }
         self.last = position;
         if entry.kind == EntryKind::Configuration {
-            let rare = self.rare.get_or_insert_default();
-            rare.configurations.push((entry.index, Bytes::copy_from_slice(entry.data)));
+            self.note_configuration(entry.index, entry.data);
         }
+    }
+
+    #[cold]
+    fn note_configuration(&mut self, index: LogIndex, data: &[u8]) {
+        self.rare.get_or_insert_default().configurations.push((index, Bytes::copy_from_slice(data)));
     }
 
     /// Sets the group's snapshot to the newly recorded snapshot, to the current snapshot, or to none.
