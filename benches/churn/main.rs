@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const MIB: u64 = 1 << 20;
 /// The log may use `HALVES_MAX / 2` times its live data, plus `SEGMENTS_BESIDE` segments of fixed overhead. The overhead covers
 /// the active segment, the next segment, the reserve for a full disk, and segments that wait for two checkpoints.
-const HALVES_MAX: u64 = 3;
+const HALVES_MAX: u64 = 4;
 const SEGMENTS_BESIDE: u64 = 8;
 
 /// A log under churn: how much room it takes beside what counts in it

@@ -39,7 +39,7 @@ pub enum FileName {
     StartsNew,
     /// A segment of the log.
     Segment(SegmentNumber),
-    /// A zero-filled file that will become the segment with this number.
+    /// A file that will become the segment with this number.
     Spare(SegmentNumber),
 }
 
@@ -159,7 +159,8 @@ pub enum IoOp {
         /// The destination. The completion returns it, truncated to the number of bytes read.
         buffer: AlignedBuf,
     },
-    /// Writes zeroes. The blocks are really written, not left as a hole.
+    /// Writes zeroes. The blocks are really written, not left as a hole. If `offset` is beyond the end of the file, the
+    /// blocks before it are allocated too, but they need not be written.
     Zero {
         /// The file.
         file: FileId,

@@ -55,6 +55,20 @@ fn device_reports_its_free_space() {
     assert!(free > 1 << 20 && free < 1 << 50, "{free}");
 }
 
+/// The log relies on this to learn of a full disk before it needs the space.
+#[test]
+fn zeroing_beyond_the_end_of_a_file_allocates_the_blocks_before_the_zeroes() {
+    let directory = directory();
+    let mut disk = device(&directory);
+    let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
+    let file = file(disk.execute(IoOp::Create(path)).unwrap());
+    disk.execute(IoOp::Zero { file, offset: 1 << 20, len: BLOCK_BYTES as u64 }).unwrap();
+    disk.execute(IoOp::Sync(file)).unwrap();
+    let path = directory.path().join(path.to_string());
+    assert!(std::fs::read(&path).unwrap() == vec![0; (1 << 20) + BLOCK_BYTES]);
+    assert!(std::os::unix::fs::MetadataExt::blocks(&path.metadata().unwrap()) * 512 > 1 << 20);
+}
+
 fn script(disk: &mut dyn Disk) -> Vec<String> {
     let wal = Directory::Wal(rig::WAL);
     let spare = FilePath { directory: wal, name: FileName::Spare(SegmentNumber(1)) };

@@ -331,7 +331,7 @@ fn inspect_reports_the_state_of_each_file() {
     assert_eq!(end, BATCHES_OFFSET + found.segments[0].batch_bytes, "the first one ended there");
     let states: Vec<_> = found.segments.iter().skip(1).map(|s| s.state).collect();
     let second = SegmentState::Cut { end: found.segments[1].batch_bytes + BATCHES_OFFSET };
-    assert_eq!(states, [second, SegmentState::InUse, SegmentState::Spare, SegmentState::Spare]);
+    assert_eq!(states, [second, SegmentState::InUse, SegmentState::Ahead, SegmentState::Spare, SegmentState::Spare]);
     assert_eq!(found.segments.iter().map(|s| s.batches).sum::<u64>(), found.recovered.stats.batches);
     assert_eq!(found.segments.iter().map(|s| s.live_bytes).sum::<u64>(), wal.usage().live);
     assert_eq!(found.groups[1].group.limit, DiskLoss::Bound(LogPosition { index: LogIndex(9), term: Term(2) }));

@@ -482,6 +482,8 @@ fn a_replacement_that_is_lost_is_replaced() {
         let files = rig.disk.paths(Directory::Wal(WalId(0))).into_iter();
         files.map(|file| (file, rig.disk.content(file).unwrap_or_default().to_vec())).collect::<Vec<_>>()
     };
+    // The next segment must be prepared first, or its header would be lost too.
+    rig.settle();
     let before = content(&rig);
     rig.join_group(1, 4).expect("a new replica");
     let after = content(&rig);

@@ -259,7 +259,10 @@ impl UringDisk {
                 RequestStep::write(fd, offset, buffer, mode, place)
             }
             IoOp::Read { file, offset, buffer } => RequestStep::read(self.fd(file)?, offset, buffer),
-            IoOp::Zero { file, offset, len } => RequestStep::zero(self.fd(file)?, offset, len),
+            IoOp::Zero { file, offset, len } => {
+                let file = self.files.get(&file).ok_or_else(bad_file)?;
+                RequestStep::zero(file.as_raw_fd(), offset, len, file.metadata()?.len())
+            }
             IoOp::Sync(file) => RequestStep::sync(self.fd(file)?, true),
             IoOp::SyncDirectory(directory) => RequestStep::sync(self.directories.fd(directory)?, false),
             IoOp::Rename { from, to } => self.rename(from, to)?,

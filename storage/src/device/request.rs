@@ -65,10 +65,12 @@ pub(super) enum RequestStep {
         buffer: AlignedBuf,
         done: usize,
     },
+    /// The first step allocates the `gap` bytes before `offset`, if there are any.
     Zero {
         fd: RawFd,
         offset: u64,
         left: u64,
+        gap: u64,
     },
     Sync {
         fd: RawFd,
@@ -125,9 +127,11 @@ impl RequestStep {
         RequestStep::Read { fd, offset, buffer, done: 0 }
     }
 
-    pub(super) fn zero(fd: RawFd, offset: u64, len: u64) -> RequestStep {
+    /// `file_bytes` is the current length of the file.
+    pub(super) fn zero(fd: RawFd, offset: u64, len: u64, file_bytes: u64) -> RequestStep {
         assert_aligned(offset, len);
-        RequestStep::Zero { fd, offset, left: len }
+        let gap = offset.saturating_sub(file_bytes.next_multiple_of(BLOCK_BYTES as u64));
+        RequestStep::Zero { fd, offset, left: len, gap }
     }
 
     pub(super) fn sync(fd: RawFd, data_only: bool) -> RequestStep {
@@ -199,7 +203,10 @@ impl Request {
                 let (at, rest) = (*offset + *done as u64, &mut buffer[*done..]);
                 opcode::Read::new(types::Fd(*fd), rest.as_mut_ptr(), io_len(rest.len())).offset(at).build()
             }
-            RequestStep::Zero { fd, offset, left } => {
+            RequestStep::Zero { fd, offset, gap, .. } if *gap > 0 => {
+                opcode::Fallocate::new(types::Fd(*fd), *gap).offset(*offset - *gap).build()
+            }
+            RequestStep::Zero { fd, offset, left, .. } => {
                 opcode::Write::new(types::Fd(*fd), ZEROES.as_ptr(), io_len(zero_piece(*left))).offset(*offset).build()
             }
             RequestStep::Sync { fd, data_only } => sync_entry(*fd, *data_only),
@@ -257,7 +264,7 @@ impl Request {
     fn expected(&self) -> usize {
         match &self.step {
             RequestStep::Write { buffer, done, .. } => buffer.len() - done,
-            RequestStep::Zero { left, .. } => zero_piece(*left),
+            RequestStep::Zero { left, gap: 0, .. } => zero_piece(*left),
             _ => 0,
         }
     }
@@ -276,6 +283,9 @@ impl Request {
     /// Returns the outcome, or `Err` with the request itself if it needs another step.
     #[expect(clippy::result_large_err, reason = "`Err` returns the request for its next step")]
     pub(super) fn finish(mut self) -> Result<(Owner, Result<Outcome, IoError>), Request> {
+        if self.finish_allocation() {
+            return Err(self);
+        }
         let (owner, operation) = (self.owner, self.operation);
         // An fsync that was separated from its write runs even if the write fails, so its error takes precedence.
         let sync_failed = self.sync < 0 && self.sync != -libc::ECANCELED;
@@ -317,6 +327,19 @@ impl Request {
         }
         let outcome = outcome(self.step, self.main).map_err(|errno| IoError { operation, errno });
         Ok((owner, outcome))
+    }
+
+    /// Returns true if the completed step was an allocation, and zero-filling follows. If the filesystem cannot allocate
+    /// blocks without writing them, the gap is zero-filled too.
+    fn finish_allocation(&mut self) -> bool {
+        let RequestStep::Zero { offset, left, gap: gap @ 1.., .. } = &mut self.step else { return false };
+        match -self.main {
+            0 => {}
+            libc::EOPNOTSUPP | libc::ENOSYS | libc::EINVAL => (*offset, *left) = (*offset - *gap, *left + *gap),
+            _ => return false,
+        }
+        *gap = 0;
+        true
     }
 
     /// Returns whether a write was short. That is not an error yet. If the disk is full, the next write reports it.
@@ -449,13 +472,23 @@ mod tests {
         assert_eq!(ends(linked(), &[(-libc::EAGAIN, -libc::EIO)]), Ok(libc::EIO));
     }
 
+    #[test]
+    fn gap_before_the_zeroes_is_allocated_or_else_zero_filled() {
+        let step = || RequestStep::zero(-1, 3 * BLOCK as u64, BLOCK as u64, BLOCK as u64);
+        assert_eq!(ends(step(), &[(0, 0)]), Err(3 * BLOCK as u64));
+        assert_eq!(ends(step(), &[(-libc::EINTR, 0), (0, 0), (BLOCK, 0)]), Ok(0));
+        assert_eq!(ends(step(), &[(-libc::ENOSPC, 0)]), Ok(libc::ENOSPC));
+        assert_eq!(ends(step(), &[(-libc::EOPNOTSUPP, 0)]), Err(BLOCK as u64));
+        assert_eq!(ends(step(), &[(-libc::EOPNOTSUPP, 0), (3 * BLOCK, 0)]), Ok(0));
+    }
+
     /// When a disk fills up, a write may be short, and only the next write reports the error.
     #[test]
     fn short_write_is_continued_until_it_completes_or_fails() {
         for step in [
             || write(WriteMode::Dsync),
             || write(WriteMode::LinkedSync),
-            || RequestStep::zero(-1, 0, (BLOCKS * BLOCK) as u64),
+            || RequestStep::zero(-1, 0, (BLOCKS * BLOCK) as u64, 0),
         ] {
             let cancelled = -libc::ECANCELED;
             assert_eq!(ends(step(), &[(BLOCK + 512, cancelled)]), Err(BLOCK as u64), "by whole blocks");

@@ -36,15 +36,15 @@ pub struct WalConfig {
     /// The number of bytes written between the starts of two checkpoints. The interval is longer if checkpoints are
     /// large. Default: 256 MiB.
     pub checkpoint_bytes: u64,
-    /// Old segments are rewritten once the log is larger than 1.4 times its live bytes plus this many segments.
+    /// Old segments are rewritten once the log is larger than twice its live bytes plus this many segments.
     /// Default: 4.
     pub spare_segments: usize,
     /// The number of segment-sized files held in reserve. When the disk is full, garbage collection copies live records
     /// into them. Default: 2.
     pub reserve_segments: usize,
-    /// The chunk size in bytes for zero-filling the next segment and for reading old segments. A running log zero-fills
-    /// one chunk at a time, at no more than about twice the rate at which batches fill the active segment. Default: 256
-    /// KiB.
+    /// The maximum chunk size in bytes for zero-filling a new segment and for reading old segments. A running log
+    /// zero-fills a few chunks ahead of its batches, and only while the batches are on average at most half this size.
+    /// Default: 256 KiB.
     pub zero_chunk_bytes: u64,
 }
 

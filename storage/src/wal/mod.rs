@@ -15,7 +15,8 @@
 //! 4. Call [`Wal::handle_io`] for each completion.
 //!
 //! In the source, `recording` adds records, `write` submits and releases batches, `fetch` reads entries back,
-//! `checkpoint` and `gc` keep the log short, and `recovery` reads the log at startup.
+//! `zeroing` prepares the blocks ahead of the batches, `checkpoint` and `gc` keep the log short, and `recovery` reads
+//! the log at startup.
 
 mod batch;
 mod blocking;
@@ -41,6 +42,7 @@ mod tail;
 pub mod tools;
 mod write;
 mod writes;
+mod zeroing;
 
 pub use crate::format::{BatchSeq, StoreId};
 pub use config::{WalConfig, WalConfigError};
@@ -67,6 +69,7 @@ use segments::ActiveSegment;
 use std::time::Duration;
 use write::Closing;
 use writes::Writes;
+use zeroing::Zeroing;
 
 /// A running log.
 #[derive(Debug)]
@@ -77,6 +80,7 @@ pub struct Wal {
     batch: ActiveBatch,
     writes: Writes,
     segment: ActiveSegment,
+    zeroing: Zeroing,
     files: Files,
     pipeline: Pipeline,
     checkpoints: Checkpoints,
@@ -85,6 +89,8 @@ pub struct Wal {
     io: Operations,
     failure: Option<WalFailure>,
     closing: Closing,
+    /// The total size of the submitted batches.
+    batch_bytes: u64,
     /// How long replicas honor lease promises after a restart. The value is durable.
     promised: Duration,
     /// The number of logs that the node has, once it is known. The node may have had more logs in the past. A group
@@ -110,6 +116,7 @@ impl Wal {
             batch,
             writes: Writes::new(last, config.depth),
             segment,
+            zeroing: Zeroing::new(),
             files,
             pipeline: Pipeline::new(&config, seed, short),
             checkpoints,
@@ -118,6 +125,7 @@ impl Wal {
             io: Operations::new(),
             failure: None,
             closing: Closing::No,
+            batch_bytes: 0,
             promised: Duration::ZERO,
             logs: u16::MAX,
             config,
@@ -217,6 +225,7 @@ impl Wal {
                 self.fail(WalFailure { file: FilePath::segment(self.config.wal, segment), error });
             }
             (purpose @ (Purpose::Next | Purpose::Reserve), result) => self.handle_prepared(purpose, result),
+            (Purpose::Zero, result) => self.handle_zeroed(result),
             (Purpose::Open { segment }, result) => self.handle_opened(segment, result),
             (Purpose::Read { read }, result) => self.handle_read(read, result),
             // The log no longer needs the file, so it does not matter whether this failed.
@@ -316,6 +325,19 @@ impl Wal {
     pub fn usage(&self) -> Usage {
         let free = self.files.free_count() as u64 * self.config.segment_bytes;
         Usage { segments: self.files.bytes(), free, live: self.index.live_bytes_total() }
+    }
+
+    /// Returns the approximate memory in bytes that the index uses for the locations of live records.
+    #[must_use]
+    pub fn index_bytes(&self) -> u64 {
+        self.index.location_bytes()
+    }
+
+    /// Returns the total size of the batches that were submitted since the log was opened. It includes their padding,
+    /// checkpoints and rewritten records, but not zero-filling.
+    #[must_use]
+    pub fn batch_bytes(&self) -> u64 {
+        self.batch_bytes
     }
 
     /// Returns the log's settings.

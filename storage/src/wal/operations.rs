@@ -14,6 +14,8 @@ pub(crate) enum Purpose {
     Next,
     /// A step in preparing a reserve file.
     Reserve,
+    /// Zero-filling a chunk of the active segment.
+    Zero,
     /// Opening a segment's file to read from it.
     Open { segment: u32 },
     /// A read from a segment.

@@ -2,11 +2,12 @@
 //! that has become garbage is recycled or removed.
 
 use super::Wal;
+use super::error::{WalFailure, is_no_room};
 use super::files::{Handle, Preparation, path, short};
 use super::operations::Purpose;
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace, ChecksumSeed, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
-use crate::io::{BLOCK_BYTES, FileId, IoOp, SegmentNumber};
+use crate::io::{BLOCK_BYTES, FileId, IoOp, IoResult, SegmentNumber};
 use raftyard_raft::planted::{Bug, planted};
 
 /// A new segment is normally at most this many times as long as the active segment. The first segment after startup is
@@ -83,6 +84,7 @@ impl Wal {
             return false;
         }
         self.segment = ActiveSegment::new(header, file, BATCHES_OFFSET);
+        self.zeroing.handle_segment(self.pipeline.is_next_blank());
         self.files.add(self.segment.number, Handle::Open(file), segment_bytes);
         self.pipeline.handle_taken();
         self.files.close_surplus(self.unreleased_from().0, &mut self.io);
@@ -119,14 +121,14 @@ impl Wal {
             writer: Writer::this(),
         };
         self.pipeline.begin(match free {
-            Some(free) => Preparation::recycled(header, free, self.config.zero_chunk_bytes),
-            None => Preparation::fresh(header, self.config.zero_chunk_bytes),
+            Some(free) => Preparation::recycled(header, free),
+            None => Preparation::allocated(header),
         });
     }
 
-    /// Returns the length of the next segment if it is a new file and no record is oversized. The segment is short
-    /// enough to be zero-filled before the active segment is full, and long enough for the largest batch that a core
-    /// may build.
+    /// Returns the length of the next segment if it is a new file and no record is oversized. Segments grow
+    /// gradually, so that a log with few writes uses little space. Each is long enough for the largest batch that a
+    /// core may build.
     fn grown_bytes(&self) -> u64 {
         let asked = self.config.batch_bytes_asked().map_or(u64::MAX, padded).max(padded(self.batch.len()));
         (GROWTH_MAX * self.segment.segment_bytes)
@@ -134,7 +136,7 @@ impl Wal {
             .min(self.config.segment_bytes)
     }
 
-    /// Continues preparing the next segment and the reserve.
+    /// Continues preparing the rest of the active segment, the next segment and the reserve.
     pub(super) fn advance_preparations(&mut self) {
         // Batches that ran out of space have priority.
         if self.failure.is_some() || self.writes.are_short_of_room() {
@@ -148,7 +150,29 @@ impl Wal {
             self.begin_next();
         }
         let closing = self.is_closing();
-        self.pipeline.advance(&self.config, &self.files, self.segment.segment_bytes, closing, &mut self.io);
+        self.pipeline.advance(&self.config, &self.files, closing, &mut self.io);
+        let unused = self.active_batch_end()..self.segment.segment_bytes;
+        let is_idle = self.is_idle();
+        if !closing && let Some(chunk) = self.zeroing.poll(&self.config, unused, is_idle) {
+            let op = IoOp::Zero { file: self.segment.file, offset: chunk.start, len: chunk.end - chunk.start };
+            self.io.issue(Purpose::Zero, op);
+        }
+    }
+
+    /// Returns the offset at which the active batch would end in the active segment, even if it does not fit.
+    pub(super) fn active_batch_end(&self) -> u64 {
+        self.segment.offset + padded(self.batch.len())
+    }
+
+    /// Handles the result of zero-filling a chunk of the active segment. Batches do not depend on the zeroes, so a lack
+    /// of space does not fail the log.
+    pub(super) fn handle_zeroed(&mut self, result: IoResult) {
+        self.zeroing.handle_completed(result.is_ok());
+        if let Err(error) = result
+            && !is_no_room(error)
+        {
+            self.fail(WalFailure { file: self.segment(), error });
+        }
     }
 
     /// Frees a segment that has become garbage. Its file is either kept for recycling or removed.

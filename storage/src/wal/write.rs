@@ -23,8 +23,10 @@ impl Wal {
     /// and a segment has space for it. [`Wal::poll_io`] then returns the write. Otherwise, the batch stays open for
     /// more records, and the caller should try again after the next completion.
     pub fn submit(&mut self) {
-        // While the batch is waiting for a segment, the log adds no internal records to it.
-        let waits = self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.pipeline.ready().is_none());
+        // While the batch is waiting for its place on the disk, the log adds no internal records to it.
+        let waits = self.writes.are_short_of_room()
+            || (self.pipeline.is_awaited() && self.pipeline.ready().is_none())
+            || self.zeroing.blocks(self.active_batch_end());
         if self.failure.is_some() || self.writes.count() >= self.config.depth || waits {
             return self.close_without_room();
         }
@@ -89,6 +91,9 @@ impl Wal {
         if !clean {
             self.repeat_peers();
         }
+        if self.zeroing.blocks(self.active_batch_end()) {
+            return false;
+        }
         let bytes = padded(self.batch.len());
         if bytes > self.segment.bytes_left() && !self.roll_over(bytes) {
             self.pipeline.set_awaited(true);
@@ -101,8 +106,12 @@ impl Wal {
         self.segment.extend(bytes);
         let buffer = self.batch.finish(header, &mut self.index, (starts.0, starts.1, seed), self.writes.buffer());
         let purpose = Purpose::Batch { sequence, segment: self.segment.number() };
-        let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { self.config.mode };
-        self.io.issue(purpose, IoOp::Write { file, offset: starts.1.into(), buffer, mode });
+        let offset = u64::from(starts.1);
+        let needs_fsync = self.zeroing.handle_batch(offset..offset + bytes);
+        let mode = if needs_fsync { WriteMode::LinkedSync } else { self.config.mode };
+        let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { mode };
+        self.io.issue(purpose, IoOp::Write { file, offset, buffer, mode });
+        self.batch_bytes += bytes;
         self.pipeline.handle_written(bytes);
         self.checkpoints.handle_written(bytes);
         self.gc.handle_written(bytes, u64::from(header.records_len));

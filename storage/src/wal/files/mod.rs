@@ -68,8 +68,8 @@ pub(crate) struct Files {
     /// The purpose and the segment of each incomplete read, keyed by the read's number.
     in_flight: FxHashMap<u64, (ReadFor, u32)>,
     last_read: u64,
-    /// Files that can be recycled as segments, in the order of use. They have the configured length, and all of their
-    /// blocks are written and durable. Invariant: this process created them.
+    /// Files that can be recycled as segments, in the order of use: former segments come before reserve files, whose
+    /// blocks have never been written. They all have the configured length. Invariant: this process created them.
     free: VecDeque<FilePath>,
     /// Whether the opening reserve exists.
     opening_reserve: bool,
@@ -125,7 +125,9 @@ impl Files {
     }
 
     pub(crate) fn add_free(&mut self, file: FilePath) {
-        self.free.push_back(file);
+        let is_segment = |file: &FilePath| file.name.segment().is_some();
+        let at = if is_segment(&file) { self.free.partition_point(is_segment) } else { self.free.len() };
+        self.free.insert(at, file);
     }
 
     /// Returns whether the opening reserve exists.

@@ -1,6 +1,6 @@
 //! Prepares the next segment and the reserve files ahead of time while the log is running.
 //!
-//! Zero-filling is paced by the number of bytes written in batches, not by a clock. Running out of disk space or file
+//! The reserve grows with the number of bytes written in batches, so that a log with few writes uses little space. Running out of disk space or file
 //! descriptors does not fail the log. Without space, the partial file is removed. Without a descriptor, the step waits.
 
 use super::preparation::Preparation;
@@ -12,9 +12,6 @@ use crate::wal::config::WalConfig;
 use crate::wal::error::{WalFailure, is_no_room};
 use crate::wal::operations::{Operations, Purpose};
 
-/// The maximum number of bytes that one operation zero-fills while the log is running.
-const ZERO_PIECE_BYTES_MAX: u64 = 4 << 20;
-
 /// The files that are being prepared ahead of time.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
@@ -24,7 +21,7 @@ pub(crate) struct Pipeline {
     next: Preparation,
     /// The reserve file that is being prepared.
     reserve: Option<Preparation>,
-    /// Whether a batch is waiting for the next segment. If so, the segment is prepared as fast as possible.
+    /// Whether a batch is waiting for the next segment.
     awaited: bool,
     /// Whether the last attempt to create the next segment ran out of space, or startup had to shorten the active
     /// segment for lack of space. The log then stays within the active segment until the next segment is ready.
@@ -33,8 +30,8 @@ pub(crate) struct Pipeline {
     reserve_refused: bool,
     /// Whether the disk-full warning has been logged. Retries do not repeat the warning.
     warned: bool,
-    /// The number of bytes that may currently be zero-filled.
-    zero_budget: u64,
+    /// The number of bytes written in batches since the last attempt to create a segment-sized reserve file.
+    written: u64,
     /// The length with which to create the opening reserve if it is missing, or 0 if no reserve is kept.
     opening_reserve_bytes: u64,
     /// The number of reserve file numbers that have been assigned.
@@ -46,13 +43,13 @@ impl Pipeline {
     pub(crate) fn new(config: &WalConfig, seed: u64, refused: bool) -> Pipeline {
         Pipeline {
             seed,
-            next: Preparation::reserve(config.wal, SegmentNumber(0), config.segment_bytes, config.zero_chunk_bytes),
+            next: Preparation::reserve(config.wal, SegmentNumber(0), config.segment_bytes, config.segment_bytes),
             reserve: None,
             awaited: false,
             refused,
             reserve_refused: false,
             warned: false,
-            zero_budget: 0,
+            written: 0,
             opening_reserve_bytes: opening_reserve_bytes(config),
             spares: 0,
         }
@@ -66,6 +63,11 @@ impl Pipeline {
     /// Returns the number and length of the next segment. The number is 0 until the first preparation starts.
     pub(crate) fn next_segment(&self) -> (u64, u64) {
         self.next.segment()
+    }
+
+    /// Returns whether the next segment's blocks have never been written.
+    pub(crate) fn is_next_blank(&self) -> bool {
+        self.next.is_blank()
     }
 
     /// The file of the next segment, for messages.
@@ -134,47 +136,35 @@ impl Pipeline {
         self.next.wait(false);
     }
 
-    /// Notes that a batch of `bytes` bytes was written, which allows twice as many bytes to be zero-filled.
+    /// Notes that a batch of `bytes` bytes was written.
     pub(crate) fn handle_written(&mut self, bytes: u64) {
-        self.zero_budget = (self.zero_budget + 2 * bytes).min(2 * ZERO_PIECE_BYTES_MAX);
+        self.written += bytes;
     }
 
-    /// Issues the next step for each file that has no operation in flight. `segment_bytes` is the length of the active
-    /// segment.
-    pub(crate) fn advance(
-        &mut self,
-        config: &WalConfig,
-        files: &Files,
-        segment_bytes: u64,
-        closing: bool,
-        io: &mut Operations,
-    ) {
-        let piece = self.zero_piece(config);
+    /// Issues the next step for each file that has no operation in flight.
+    pub(crate) fn advance(&mut self, config: &WalConfig, files: &Files, closing: bool, io: &mut Operations) {
         self.reserve_refused &= self.lacks_reserve(config, files);
         // The opening reserve has priority for the last free space, because without it the next startup would find no
         // space.
-        let yields = self.lacks_opening_reserve(files) && self.found_no_room_for_reserve() && self.next.is_opening();
-        self.refused |= yields;
-        if !io.is_in_flight(Purpose::Next) && !yields {
-            let op = self.next.next_op(match piece {
-                _ if self.awaited || self.refused => Some(ZERO_PIECE_BYTES_MAX),
-                // The first segment after startup is short, so at the normal pace the next segment would not be ready
-                // in time.
-                None if self.next.is_longer_than(segment_bytes) => Some(config.zero_chunk_bytes),
-                piece => piece,
-            });
-            self.issue(Purpose::Next, op, io);
-        }
+        self.refused |= self.lacks_opening_reserve(files) && self.found_no_room_for_reserve() && self.next.is_opening();
         // The opening reserve is small, and is created before other files use up the space.
         let small = self.lacks_opening_reserve(files);
         let wanted = self.lacks_reserve(config, files) && !closing;
         if wanted && (small || self.next.ready().is_some()) && self.reserve.is_none() {
             self.begin_reserve(config, files);
         }
-        if !io.is_in_flight(Purpose::Reserve) {
-            let piece = if small { Some(config.zero_chunk_bytes) } else { piece };
-            let op = self.reserve.as_mut().and_then(|reserve| reserve.next_op(piece));
-            self.issue(Purpose::Reserve, op, io);
+        let yields = small && self.reserve.is_some();
+        // A closing log must not take space that it will not use. Its node may still have to write a manifest.
+        let is_needless = closing && !self.awaited;
+        if !(self.next.is_opening() && (yields || is_needless)) {
+            issue_step(&self.next, Purpose::Next, io);
+        }
+        // The other reserve files grow at most twice as fast as the log. While the disk has no space for them, the log
+        // therefore reports a full disk again after a few writes, and proposals do not use up the remaining reserve.
+        if let Some(reserve) = &self.reserve
+            && (small || reserve.next_length().is_none_or(|length| length <= 2 * self.written))
+        {
+            issue_step(reserve, Purpose::Reserve, io);
         }
     }
 
@@ -189,31 +179,14 @@ impl Pipeline {
 
     /// Starts preparing the next reserve file. The opening reserve comes first.
     fn begin_reserve(&mut self, config: &WalConfig, files: &Files) {
-        let WalConfig { wal, segment_bytes, zero_chunk_bytes, .. } = *config;
-        let (number, bytes) = if self.lacks_opening_reserve(files) {
-            (OPENING_RESERVE, self.opening_reserve_bytes)
+        let WalConfig { wal, segment_bytes, .. } = *config;
+        let (number, bytes, first_bytes) = if self.lacks_opening_reserve(files) {
+            (OPENING_RESERVE, self.opening_reserve_bytes, self.opening_reserve_bytes)
         } else {
-            self.spares += 1;
-            (SegmentNumber(RESERVE_NUMBERS + self.spares), segment_bytes)
+            (self.spares, self.written) = (self.spares + 1, 0);
+            (SegmentNumber(RESERVE_NUMBERS + self.spares), segment_bytes, config.zero_chunk_bytes)
         };
-        self.reserve = Some(Preparation::reserve(wal, number, bytes, zero_chunk_bytes));
-    }
-
-    /// Returns how many bytes may be zero-filled now, or `None` if zero-filling has to wait. The amount grows with the
-    /// write rate. One small chunk per turn would fall behind under heavy writes, and batches would then have to wait
-    /// for the rest of the segment.
-    fn zero_piece(&self, config: &WalConfig) -> Option<u64> {
-        let chunk = config.zero_chunk_bytes;
-        let chunks = (self.zero_budget / chunk).min((ZERO_PIECE_BYTES_MAX / chunk).max(1));
-        (chunks > 0).then_some(chunks * chunk)
-    }
-
-    fn issue(&mut self, purpose: Purpose, op: Option<IoOp>, io: &mut Operations) {
-        let Some(op) = op else { return };
-        if let IoOp::Zero { len, .. } = op {
-            self.zero_budget = self.zero_budget.saturating_sub(len);
-        }
-        io.issue(purpose, op);
+        self.reserve = Some(Preparation::reserve(wal, number, bytes, first_bytes));
     }
 
     fn made_for(&mut self, purpose: Purpose) -> &mut Preparation {
@@ -290,5 +263,15 @@ impl Pipeline {
         made.wait(true);
         // Until then, the log behaves as if the disk were full.
         self.refused |= purpose != Purpose::Reserve;
+    }
+}
+
+/// Issues the current step of a file, unless it is in flight already.
+fn issue_step(file: &Preparation, purpose: Purpose, io: &mut Operations) {
+    if file.ready().is_none()
+        && !io.is_in_flight(purpose)
+        && let Some(op) = file.next_op()
+    {
+        io.issue(purpose, op);
     }
 }

@@ -3,11 +3,13 @@
 //!
 //! Durability depends on the order of the steps:
 //!
-//! 1. The zeroes and the file's length are durable before the header is written.
+//! 1. The file's blocks and its length are durable before the header is written.
 //! 2. The header is durable before the file is renamed to a segment's name.
 //! 3. The name is durable before the first batch is written.
 //!
 //! A file with a segment's name therefore always has a valid header and its full length, unless it is corrupt.
+//!
+//! A running log only allocates a new file's blocks, and zero-fills them just before it needs them (`wal/zeroing.rs`).
 //!
 //! A former segment is recycled without zero-filling, because its blocks are already written and its old batches do not
 //! match the new salt. Only files that this process created are recycled, because writes of an earlier process may
@@ -15,16 +17,17 @@
 
 use crate::aligned::AlignedBuf;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
-use crate::io::{Directory, FileId, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId, WriteMode};
+use crate::io::{BLOCK_BYTES, Directory, FileId, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId, WriteMode};
 use raftyard_raft::planted::{Bug, planted};
+
+const BLOCK: u64 = BLOCK_BYTES as u64;
 
 /// A file that is being prepared.
 #[derive(Debug)]
 pub(crate) struct Preparation {
     wal: WalId,
     segment_bytes: u64,
-    /// The number of bytes that the next operation zero-fills.
-    piece_bytes: u64,
+    fill: Fill,
     /// The file's name until it is a segment.
     spare: FilePath,
     /// The header of the future segment, or `None` for a reserve file.
@@ -32,6 +35,15 @@ pub(crate) struct Preparation {
     step: PreparationStep,
     /// Whether the current step is suspended because no file descriptor was available.
     waits: bool,
+}
+
+/// How a new file gets its blocks.
+#[derive(Clone, Copy, Debug)]
+enum Fill {
+    /// Each operation zero-fills this many bytes.
+    Zeroes(u64),
+    /// The first operation allocates this many bytes, and each further operation doubles the file's length.
+    Allocation(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,56 +78,60 @@ enum PreparationStep {
 }
 
 impl Preparation {
-    /// Prepares a segment in a new file.
+    /// Prepares a segment in a new file, and zero-fills all of it in chunks of `piece_bytes` bytes.
     pub(crate) fn fresh(header: SegmentHeader, piece_bytes: u64) -> Preparation {
-        Preparation {
-            wal: header.wal,
-            segment_bytes: header.segment_bytes,
-            piece_bytes,
-            spare: spare(header.wal, header.number),
-            header: Some(header),
-            step: PreparationStep::Create,
-            waits: false,
-        }
+        Preparation { fill: Fill::Zeroes(piece_bytes), ..Preparation::allocated(header) }
     }
 
-    /// Prepares a segment in a free file that has the right length and whose blocks are all written.
-    pub(crate) fn recycled(header: SegmentHeader, free: FilePath, piece_bytes: u64) -> Preparation {
-        Preparation {
-            wal: header.wal,
-            segment_bytes: header.segment_bytes,
-            piece_bytes,
-            spare: free,
-            header: Some(header),
-            step: PreparationStep::Open,
-            waits: false,
-        }
+    /// Prepares a segment in a new file whose blocks are allocated but not written.
+    pub(crate) fn allocated(header: SegmentHeader) -> Preparation {
+        let SegmentHeader { wal, number, segment_bytes, .. } = header;
+        Preparation { header: Some(header), ..Preparation::reserve(wal, number, segment_bytes, segment_bytes) }
     }
 
-    /// Prepares a zero-filled file that holds space in reserve for a full disk.
-    pub(crate) fn reserve(wal: WalId, number: SegmentNumber, segment_bytes: u64, piece_bytes: u64) -> Preparation {
-        let spare = spare(wal, number);
+    /// Prepares a segment in a free file that has the right length and whose blocks are all allocated.
+    pub(crate) fn recycled(header: SegmentHeader, free: FilePath) -> Preparation {
+        Preparation { spare: free, step: PreparationStep::Open, ..Preparation::allocated(header) }
+    }
+
+    /// Prepares a file that holds space in reserve for a full disk. Its first step allocates `first_bytes` bytes.
+    pub(crate) fn reserve(wal: WalId, number: SegmentNumber, segment_bytes: u64, first_bytes: u64) -> Preparation {
         Preparation {
             wal,
             segment_bytes,
-            piece_bytes,
-            spare,
+            fill: Fill::Allocation(first_bytes),
+            spare: spare(wal, number),
             header: None,
             step: PreparationStep::Create,
             waits: false,
         }
     }
 
-    /// Like [`Preparation::op`], but zero-fills at most `piece_bytes` bytes. Returns `None` if the step has to wait.
-    /// Must not be called while an operation on this file is in flight.
-    pub(crate) fn next_op(&mut self, piece_bytes: Option<u64>) -> Option<IoOp> {
-        if self.waits {
-            return None;
+    /// Like [`Preparation::op`], but returns `None` if the step has to wait. Must not be called while an operation on
+    /// this file is in flight.
+    pub(crate) fn next_op(&self) -> Option<IoOp> {
+        if self.waits { None } else { self.op() }
+    }
+
+    /// Returns whether the file's blocks are allocated but have never been written.
+    pub(crate) fn is_blank(&self) -> bool {
+        matches!(self.fill, Fill::Allocation(_)) && self.spare.name.segment().is_none()
+    }
+
+    /// Returns the length that the file will have after the current step, if that step extends it.
+    pub(crate) fn next_length(&self) -> Option<u64> {
+        match self.step {
+            PreparationStep::Zero { done, .. } => Some(self.length_after(done)),
+            _ => None,
         }
-        if matches!(self.step, PreparationStep::Zero { .. }) {
-            self.piece_bytes = piece_bytes?;
-        }
-        self.op()
+    }
+
+    fn length_after(&self, done: u64) -> u64 {
+        let length = match self.fill {
+            Fill::Zeroes(bytes) => done + bytes,
+            Fill::Allocation(bytes) => bytes.max(2 * done),
+        };
+        length.min(self.segment_bytes)
     }
 
     /// Returns the operation of the current step, or `None` if the preparation has finished.
@@ -124,8 +140,10 @@ impl Preparation {
             PreparationStep::Create => IoOp::Create(self.spare),
             PreparationStep::Open => IoOp::Open(self.spare),
             PreparationStep::Zero { file, done } => {
-                let len = self.piece_bytes.min(self.segment_bytes - done);
-                IoOp::Zero { file, offset: done, len }
+                let end = self.length_after(done);
+                // Zero-filling only the last block allocates all blocks before it.
+                let offset = if self.is_blank() { end - BLOCK } else { done };
+                IoOp::Zero { file, offset, len: end - offset }
             }
             PreparationStep::Sync { file } => IoOp::Sync(file),
             PreparationStep::WriteHeader { file } => {
@@ -148,7 +166,7 @@ impl Preparation {
             (PreparationStep::Open, IoOutput::File { file, .. }) => PreparationStep::Sync { file: *file },
             (PreparationStep::Create | PreparationStep::Open, _) => panic!("a create or open must return a file"),
             (PreparationStep::Zero { file, done }, _) => {
-                let done = done + self.piece_bytes.min(self.segment_bytes - done);
+                let done = self.length_after(done);
                 if done < self.segment_bytes {
                     PreparationStep::Zero { file, done }
                 } else {
@@ -194,11 +212,6 @@ impl Preparation {
     /// Suspends or resumes the current step.
     pub(crate) fn wait(&mut self, waits: bool) {
         self.waits = waits;
-    }
-
-    /// Returns whether the file will become a segment that is longer than `bytes`.
-    pub(crate) fn is_longer_than(&self, bytes: u64) -> bool {
-        self.segment_bytes > bytes && self.header.is_some()
     }
 
     /// Returns whether the file ran out of disk space or is waiting for a descriptor.

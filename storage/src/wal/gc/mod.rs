@@ -138,10 +138,11 @@ impl Wal {
     }
 
     /// Returns the total size of the segments above which old segments are rewritten.
+    ///
+    /// Echoes and padding alone make a log of small records half as long again as its live data. Rewriting such a log
+    /// gains little, and compaction usually frees its segments soon anyway.
     pub(super) fn segment_bytes_wanted(&self) -> u64 {
-        let live = self.index.live_bytes_total();
-        // Allow for the overhead between records, which rewriting cannot reclaim.
-        live + live / 5 * 2 + self.config.segment_bytes * self.config.spare_segments as u64
+        2 * self.index.live_bytes_total() + self.config.segment_bytes * self.config.spare_segments as u64
     }
 
     /// Chooses the oldest segment that has not been rewritten, if rewriting it is worthwhile and allowed.

@@ -2,6 +2,7 @@
 
 use super::runs::{IN_ACTIVE_BATCH, Location};
 use rustc_hash::FxHashMap;
+use std::ops::{AddAssign, SubAssign};
 
 /// The size of the live records, per segment and in total.
 ///
@@ -10,39 +11,50 @@ use rustc_hash::FxHashMap;
 /// counted yet.
 #[derive(Debug, Default)]
 pub(super) struct Live {
-    segments: FxHashMap<u32, u64>,
+    segments: FxHashMap<u32, Amount>,
     /// The sum over all segments. It is cached because every batch needs it.
-    total: u64,
+    total: Amount,
+}
+
+/// A number of records, and their total size.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    records: u64,
+    bytes: u64,
 }
 
 impl Live {
     pub(super) fn bytes(&self, segment: u32) -> u64 {
-        self.segments.get(&segment).copied().unwrap_or_default()
+        self.segments.get(&segment).map_or(0, |amount| amount.bytes)
     }
 
     pub(super) fn total_bytes(&self) -> u64 {
-        self.total
+        self.total.bytes
+    }
+
+    pub(super) fn total_records(&self) -> u64 {
+        self.total.records
     }
 
     /// Counts the record at `location` as live.
     #[inline]
     pub(super) fn add(&mut self, location: Location) {
         if location.segment != IN_ACTIVE_BATCH {
-            self.add_bytes(location.segment, location.len.into());
+            self.add_amount(location.segment, Amount::of(location));
         }
     }
 
-    /// Counts records with a total size of `bytes` as live.
-    pub(super) fn add_bytes(&mut self, segment: u32, bytes: u64) {
-        *self.segments.entry(segment).or_default() += bytes;
-        self.total += bytes;
+    /// Counts several records of one segment as live.
+    pub(super) fn add_amount(&mut self, segment: u32, amount: Amount) {
+        *self.segments.entry(segment).or_default() += amount;
+        self.total += amount;
     }
 
     /// Stops counting the record at `location`, which has become garbage.
     pub(super) fn kill(&mut self, location: Location) {
-        if let Some(bytes) = self.segments.get_mut(&location.segment) {
-            let dead = u64::from(location.len).min(*bytes);
-            *bytes -= dead;
+        if let Some(amount) = self.segments.get_mut(&location.segment) {
+            let dead = Amount { records: amount.records.min(1), bytes: amount.bytes.min(location.len.into()) };
+            *amount -= dead;
             self.total -= dead;
         }
     }
@@ -50,5 +62,25 @@ impl Live {
     /// Forgets a segment that was freed.
     pub(super) fn forget(&mut self, segment: u32) {
         self.total -= self.segments.remove(&segment).unwrap_or_default();
+    }
+}
+
+impl Amount {
+    pub(super) fn of(location: Location) -> Amount {
+        Amount { records: 1, bytes: location.len.into() }
+    }
+}
+
+impl AddAssign for Amount {
+    fn add_assign(&mut self, other: Amount) {
+        self.records += other.records;
+        self.bytes += other.bytes;
+    }
+}
+
+impl SubAssign for Amount {
+    fn sub_assign(&mut self, other: Amount) {
+        self.records -= other.records;
+        self.bytes -= other.bytes;
     }
 }

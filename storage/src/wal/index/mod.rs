@@ -14,7 +14,7 @@ use crate::format::checkpoint::GroupItem;
 use crate::format::echo::{ECHO_BYTES, Echo, EchoState};
 use crate::format::record::{EntryIn, RecordFault, State};
 use crate::prefetch::prefetch;
-use live::Live;
+use live::{Amount, Live};
 use members::Shared;
 pub(crate) use moved::Away;
 pub use moved::{MovedGroup, Whereabouts};
@@ -100,6 +100,12 @@ impl Index {
     /// Bytes of all live records.
     pub(crate) fn live_bytes_total(&self) -> u64 {
         self.live.total_bytes()
+    }
+
+    /// Returns the approximate memory that the locations of the live records take.
+    pub(crate) fn location_bytes(&self) -> u64 {
+        // The lists grow by doubling, so they are about three quarters full.
+        self.live.total_records() * (size_of::<Run>() as u64 * 4 / 3)
     }
 
     pub(crate) fn forget_segment(&mut self, segment: u32) {
@@ -332,16 +338,16 @@ impl Index {
     /// Sets the final locations of the active batch's records with entries. Each record is given by its slot and its
     /// first index. The batch will be written at `batch_offset` of `segment`.
     pub(crate) fn locate(&mut self, records: &[(Slot, LogIndex)], segment: u32, batch_offset: u32) {
-        let mut bytes = 0;
+        let mut located = Amount::default();
         for &(slot, first) in records {
             // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
             if let Some(Some(tracked)) = self.slots.get_mut(slot as usize)
                 && let Some(location) = tracked.runs.locate(first, segment, batch_offset)
             {
-                bytes += u64::from(location.len);
+                located += Amount::of(location);
             }
         }
-        self.live.add_bytes(segment, bytes);
+        self.live.add_amount(segment, located);
     }
 
     /// Sets the final locations of a group's snapshot chunks in the active batch.
