@@ -131,7 +131,9 @@ pub struct NodeConfig {
     pub reads_max: usize,
     /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
     /// compacted when it holds twice this amount. However, a compaction that has to write a snapshot is delayed until
-    /// it can discard more bytes than the snapshot contains. Default: 16 MiB.
+    /// it can discard more bytes than the snapshot contains.
+    /// [`NodeOptions::retain_bytes_per_core`](crate::NodeOptions::retain_bytes_per_core) limits the sum over a core's
+    /// groups. Default: 16 MiB.
     pub retain_bytes: u64,
     /// Maximum number of applied entries that a group's log retains for lagging followers. Default: 100,000.
     pub retain_entries: u64,
@@ -486,7 +488,7 @@ impl NodeConfig {
     }
 }
 
-fn clamped(value: u64) -> usize {
+pub(crate) fn clamped(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 

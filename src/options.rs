@@ -1,6 +1,6 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
-use crate::config::check_ranges;
+use crate::config::{check_ranges, clamped};
 use crate::{ConfigError, NodeConfig, Resolver, StartError, Trace};
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
@@ -38,6 +38,14 @@ pub struct NodeOptions {
     /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
     /// unlimited.
     pub snapshot_transfers_max: usize,
+    /// Approximate total size of the applied entries that all groups of one core retain for lagging followers. Beyond it,
+    /// the oldest entries are compacted, even if their groups are below [`NodeConfig::retain_bytes`]. Entries that a member
+    /// still needs are kept until the log's index takes this much memory. Groups whose
+    /// [`GroupOptions`](crate::GroupOptions) set their retention are exempt.
+    ///
+    /// `None` means 256 MiB if `retain_bytes` and [`NodeConfig::retain_entries`] both have their defaults, and no limit
+    /// otherwise. Default: None.
+    pub retain_bytes_per_core: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
     /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
     /// state machine keeps up. Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls
@@ -86,6 +94,7 @@ impl Default for NodeOptions {
             inflight_bytes_max: core.raft.inflight_bytes_max,
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
+            retain_bytes_per_core: None,
             engine_stall_timeout: None,
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
@@ -124,6 +133,7 @@ impl NodeOptions {
             ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
+            ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, clamped), usize::MAX),
         ])
     }
 
@@ -150,6 +160,7 @@ impl NodeOptions {
     /// Returns the options for each core's driver.
     pub(crate) fn driver(&self) -> CoreOptions {
         let mut options = CoreOptions::default();
+        options.retain_bytes_per_core = self.retain_bytes_per_core;
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
         options.busy_poll = self.busy_poll;
@@ -180,6 +191,7 @@ impl fmt::Debug for NodeOptions {
             .field("inflight_bytes_max", &self.inflight_bytes_max)
             .field("apply_bytes_max", &self.apply_bytes_max)
             .field("snapshot_transfers_max", &self.snapshot_transfers_max)
+            .field("retain_bytes_per_core", &self.retain_bytes_per_core)
             .field("engine_stall_timeout", &self.engine_stall_timeout)
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)

@@ -181,6 +181,11 @@ pub struct DiskHealth {
     pub file_bytes: u64,
     /// The total size of the records that are still needed.
     pub live_bytes: u64,
+    /// The approximate memory that the log's index uses for the locations of those records.
+    pub index_bytes: u64,
+    /// The total size of the batches that the log has written since the node started. It includes their padding,
+    /// checkpoints and rewritten records, but not the zeroes that prepare new segments.
+    pub batch_bytes: u64,
     /// The number of entries appended, as a leader or as a follower.
     pub appended_entries: u64,
     /// The total size of the appended entries.

@@ -160,10 +160,12 @@ impl Core {
             !config.raft.leases || wal.promise() >= config.raft.promise_after_restart(),
             "a promise is durable before peers rely on it"
         );
+        let mut snapshots = Snapshots::new(seed);
+        snapshots.set_retention_budget(snapshot::expiry::default_budget(&config));
         let mut core = Core {
             admission: Admission::default(),
             leadership: Leadership::new(now),
-            snapshots: Snapshots::new(seed),
+            snapshots,
             lifecycle: Lifecycle::default(),
             conflicts: Conflicts::default(),
             checks: Checks::default(),
@@ -205,6 +207,13 @@ impl Core {
     /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
     pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {
         self.host.watch.stall_timeout = Some(timeout);
+    }
+
+    /// Sets the approximate total size of the applied entries that all groups of this core retain for lagging followers.
+    /// `u64::MAX` means no limit. Default: 256 MiB, or no limit if [`CoreConfig::retain_bytes`] or
+    /// [`CoreConfig::retain_entries`] differs from its default.
+    pub fn set_retention_budget(&mut self, bytes: u64) {
+        self.snapshots.set_retention_budget(bytes);
     }
 
     /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise starts at `now`, so an

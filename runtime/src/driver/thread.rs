@@ -89,6 +89,9 @@ pub(super) fn run(
     if let Some(timeout) = options.engine_stall_timeout {
         opened.core.set_engine_stall_timeout(timeout);
     }
+    if let Some(bytes) = options.retain_bytes_per_core {
+        opened.core.set_retention_budget(bytes);
+    }
     if let Some(trace) = options.trace {
         opened.core.trace_with(trace, clock::now);
     }

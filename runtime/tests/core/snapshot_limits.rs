@@ -1,5 +1,6 @@
 //! The limits on snapshots: their rate, their slots, the log that they hold, and the time that they wait for an engine.
 
+mod budget;
 mod cluster;
 
 use cluster::{Call, Cluster, TIMEOUT};

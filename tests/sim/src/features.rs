@@ -24,5 +24,6 @@ impl Shape {
         if rng.chance(15) {
             self.old_nodes = (0..self.all()).filter(|_| rng.chance(60)).collect();
         }
+        self.retention_budget = rng.chance(25).then(|| 1_000 << rng.below(6));
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Shape {
     pub(crate) uncommitted_bytes_max: usize,
     /// The bytes and entries that are retained for lagging peers. `None` selects the defaults, which a simulation never reaches.
     pub(crate) retained: Option<(u64, u64)>,
+    /// The budget for the entries that each core retains. `None` selects the default, which a simulation never reaches.
+    pub(crate) retention_budget: Option<u64>,
     /// The options of each node's first start.
     pub(crate) options: Options,
     /// Whether nodes restart with different options, crash during startup, and host single-replica groups that move between cores
@@ -108,6 +110,7 @@ impl Shape {
             leases: rng.chance(50),
             uncommitted_bytes_max: if rng.chance(30) { 4 << 10 } else { 1 << 20 },
             retained: rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(12))),
+            retention_budget: None,
             options,
             restless,
             late_writes: rng.chance(30),

@@ -205,6 +205,9 @@ impl SimNode {
             if let Some(timeout) = shape.engine_stall_timeout {
                 opened_core.set_engine_stall_timeout(timeout);
             }
+            if let Some(bytes) = shape.retention_budget {
+                opened_core.set_retention_budget(bytes);
+            }
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
             }

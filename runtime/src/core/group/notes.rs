@@ -18,6 +18,8 @@ pub(in crate::core) struct Kept {
     pub(in crate::core) reset_due: bool,
     /// Whether the group is on the list of logs to compact.
     pub(in crate::core) queued: bool,
+    /// Whether the log is due for compaction because it has entries that the core's budget no longer covers.
+    pub(in crate::core) has_expired: bool,
     /// The applied index at which the state machine last declined to produce a snapshot, or zero if it produced one. It is asked
     /// again once the log has grown by the number of entries that are retained for lagging peers.
     pub(in crate::core) refused_at: LogIndex,

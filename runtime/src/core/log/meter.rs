@@ -21,6 +21,10 @@ impl Meter {
         self.bytes += bytes;
     }
 
+    pub(in crate::core) fn appended_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Notes which batches were submitted, and which became durable, in this turn.
     pub(in crate::core) fn note_turn(&mut self, wal: &Wal, now: Instant) {
         // Time spent waiting for disk space does not count as write latency.
@@ -42,6 +46,8 @@ impl Meter {
             full: wal.is_full(),
             file_bytes: usage.segments + usage.free,
             live_bytes: usage.live,
+            index_bytes: wal.index_bytes(),
+            batch_bytes: wal.batch_bytes(),
             appended_entries: self.entries,
             appended_bytes: self.bytes,
             writes: self.writes,

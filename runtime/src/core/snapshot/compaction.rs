@@ -9,7 +9,7 @@
 //! - The running replica has already applied the entries.
 //! - A snapshot takes effect only through a record that follows all of its chunks.
 
-use super::saving::CompactionRequest;
+use super::saving::{CompactionRequest, TURN_BYTES_MAX};
 use crate::core::config::CoreConfig;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::notes::Kept;
@@ -25,6 +25,8 @@ use raftyard_storage::wal::{BatchSeq, StateChange};
 
 /// Maximum number of groups whose logs are checked or compacted per turn.
 const COMPACTIONS_MAX: u32 = 256;
+/// Maximum number of additional times per turn that snapshots are saved to free their slots for more groups.
+const SAVES_MAX: u32 = 8;
 /// Maximum number of pending compaction requests.
 const REQUESTS_MAX: usize = 1024;
 /// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
@@ -62,10 +64,23 @@ impl Snapshots {
                 );
             }
         }
+        if self.expiry.is_due(host) {
+            self.expire_entries(host);
+        }
         self.sweep_floors(host);
         self.serve_requests(host);
+        let (room, mut saves) = (host.log.wal.room_bytes(), 0);
         self.save_snapshots(host);
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
+            // With many groups, entries expire in more groups per turn than there are slots for their small snapshots.
+            if self.saving.len() >= host.cx.config.snapshots_max
+                && saves < SAVES_MAX
+                && self.compactions.front().is_some_and(|slot| host.groups[*slot].kept.has_expired)
+                && room.saturating_sub(host.log.wal.room_bytes()) < TURN_BYTES_MAX / 2
+            {
+                saves += 1;
+                self.save_snapshots(host);
+            }
             if !host.log.wal.has_room_for(0) {
                 return;
             }
@@ -75,6 +90,19 @@ impl Snapshots {
             if group.runs() && !self.compact_log(host, slot) {
                 host.groups[slot].kept.queued = true;
                 self.compactions.push_back(slot);
+            }
+        }
+    }
+
+    /// Queues the logs that have entries which the core's budget no longer covers.
+    #[cold]
+    fn expire_entries(&mut self, host: &mut Host) {
+        for slot in self.expiry.sweep(host) {
+            host.groups[slot].kept.has_expired = true;
+            self.check_log_length(host, slot);
+            if host.groups[slot].engine.is_some() {
+                // If the engine's durable position holds the log back, the poll starts to watch that position.
+                host.poll_again(slot);
             }
         }
     }
@@ -95,7 +123,11 @@ impl Snapshots {
             }
             Ok(None) => {
                 let saved = group.kept.snapshot.map_or(LogIndex(0), |(position, _)| position.index);
-                if host.log.wal.is_full() && saved > group.kept.base {
+                let full = host.log.wal.is_full();
+                let covers_expired = group.kept.has_expired
+                    && saved >= self.expiry.discardable(host, slot)
+                    && !group.exceeds_retention(&host.cx.config);
+                if (full && saved > group.kept.base) || (!full && covers_expired) {
                     self.compact_entries(host, slot, saved, None, LogIndex(0));
                 } else if planted(Bug::CompactedUnsaved) {
                     self.compact_entries(host, slot, applied, None, LogIndex(0));
@@ -122,10 +154,12 @@ impl Snapshots {
         let keeps = !full && self.keeps_log(host, slot);
         let retained = if keeps { u64::MAX } else { host.groups[slot].retained(&host.cx.config, full) };
         let floor = self.witness_floor(host, slot).unwrap_or(held);
+        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(host, slot) };
         let Replica { raft, kept, .. } = &mut host.groups[slot];
+        kept.has_expired &= held < expired;
         assert!(held <= raft.applied() && held <= raft.durable(), "only applied and durable entries are compacted");
         let last = raft.last().index;
-        let index = LogIndex(held.0.saturating_sub(retained)).min(floor);
+        let index = LogIndex(held.0.saturating_sub(retained)).max(expired.min(held)).min(floor);
         let index = index.max(at_least).max(kept.base).min(held.max(kept.base));
         // The members at `index` may be known only later in the log.
         let later = || raft.base_at(held).filter(|_| !keeps && held <= floor);
@@ -276,8 +310,7 @@ impl Replica {
         }
     }
 
-    /// Whether the log is due for compaction. It must hold more than twice the amount retained for lagging peers, and the gain
-    /// must exceed the size of the snapshot that has to be written. On a full disk, any net gain is enough.
+    /// Whether the log is due for compaction. On a full disk, any net gain is enough.
     #[inline]
     pub(super) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let kept = &self.kept;
@@ -292,7 +325,16 @@ impl Replica {
         if self.options.as_ref().is_some_and(|options| options.compact_by_hand) {
             return false;
         }
-        let retention = self.retention(config);
+        kept.has_expired || self.exceeds_retention(config)
+    }
+
+    /// Whether the log holds more than twice the amount retained for lagging peers, and the gain of a compaction exceeds the
+    /// size of the snapshot that has to be written.
+    #[inline]
+    fn exceeds_retention(&self, config: &CoreConfig) -> bool {
+        let (kept, retention) = (&self.kept, self.retention(config));
+        let entries = self.raft.applied().0 - kept.base.0;
+        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
         kept.entry_bytes > retention.threshold_bytes(snapshot_bytes)
             || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
     }

@@ -2,6 +2,7 @@
 
 mod budget;
 pub(super) mod compaction;
+pub(super) mod expiry;
 pub(super) mod exporting;
 pub(super) mod permits;
 pub(super) mod receiving;
@@ -15,6 +16,7 @@ mod witness;
 use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
 use crate::mail::{Mail, SnapshotError};
+use expiry::Expiry;
 use exporting::Export;
 use raftyard_raft::Instant;
 use raftyard_storage::wal::FetchId;
@@ -38,6 +40,7 @@ pub(super) struct Snapshots {
     export_number: u64,
     stalls: Stalls,
     floors: Floors,
+    expiry: Expiry,
     /// Groups whose logs are too long; each at most once.
     compactions: VecDeque<Slot>,
     /// The slot that was last checked because the disk is full.
@@ -60,12 +63,18 @@ impl Snapshots {
             export_number: 0,
             stalls: Stalls::default(),
             floors: Floors::default(),
+            expiry: Expiry::new(u64::MAX),
             compactions: VecDeque::new(),
             compact_hand: 0,
             requests: VecDeque::new(),
             refused: Vec::new(),
             restoring: FxHashMap::default(),
         }
+    }
+
+    /// Sets how many bytes of entries all groups together retain.
+    pub(super) fn set_retention_budget(&mut self, bytes: u64) {
+        self.expiry = Expiry::new(bytes);
     }
 
     /// When a transfer times out, or a read is retried.
@@ -99,6 +108,7 @@ impl Snapshots {
     pub(super) fn forget(&mut self, host: &mut Host, slot: Slot) {
         self.end_exports(host, SnapshotError::Interrupted, |of| of == slot);
         self.drop_snapshots(host, slot);
+        self.expiry.forget(slot);
         self.compactions.retain(|queued| *queued != slot);
     }
 }

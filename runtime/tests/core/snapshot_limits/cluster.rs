@@ -136,6 +136,9 @@ pub(super) struct Setup {
     pub(super) config: CoreConfig,
     pub(super) wire_version: u8,
     pub(super) witness: bool,
+    pub(super) retention_budget: Option<u64>,
+    /// The `retain_entries` option of all groups.
+    pub(super) group_retention: Option<u64>,
 }
 
 impl Cluster {
@@ -155,10 +158,11 @@ impl Cluster {
                 ..config()
             };
             config.raft.uncommitted_bytes_max = 1 << 20;
-            let mut setup = Setup { config, wire_version: u8::MAX, witness: false };
+            let mut setup =
+                Setup { config, wire_version: u8::MAX, witness: false, retention_budget: None, group_retention: None };
             adjust(id, &mut setup);
             let (mut disk, probes, mut options) = (SimDisk::new(), probes.clone(), GroupOptions::default());
-            options.witness = setup.witness;
+            (options.witness, options.retain_entries) = (setup.witness, setup.group_retention);
             let wal = WalConfig { initialised: false, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
             let (wal, recovered) = Wal::open(&mut disk, wal, 7).expect("the disk is intact");
             let engine = move |group: GroupId| Ok(Counting(probes.of(id, group.0), LogPosition::default()));
@@ -167,6 +171,9 @@ impl Cluster {
             let opened = Core::open(setup.config, wal, recovered, engines, &mut load, Instant(0), id);
             let mut core = opened.expect("an empty log opens");
             core.limit_wire_version(setup.wire_version);
+            if let Some(bytes) = setup.retention_budget {
+                core.set_retention_budget(bytes);
+            }
             (id, Node { core, disk, jobs: Vec::new() })
         };
         let nodes = (1..=count).map(open).collect();

@@ -1,0 +1,156 @@
+//! Limits the entries that all groups of a core retain together.
+//!
+//! Each group's retention is small, but a core may host many thousands of groups. Without a common budget, the log and
+//! its index would grow with the number of groups, and segments would hardly ever be recycled.
+//!
+//! A *sweep* visits every group once while the log grows by half of the budget. If the log is above half of the budget,
+//! the entries that a group had applied at its previous visit *expire*, and they are compacted. The groups of a core thus
+//! retain history of about the same age, regardless of how busy they are, and old segments become garbage as a whole.
+//!
+//! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
+//! holds them durably, and that no snapshot transfer or witness needs them.
+
+use crate::core::config::CoreConfig;
+use crate::core::group::deadlines::Slot;
+use crate::core::group::replica::Replica;
+use crate::core::host::Host;
+use raftyard_raft::{LogIndex, Role};
+
+/// The budget if neither it nor the retention of the groups is configured.
+const BUDGET_BYTES_DEFAULT: u64 = 256 << 20;
+/// Maximum number of groups that are visited per turn.
+const VISITS_MAX: u32 = 256;
+/// Expired entries are compacted only if they take at least this many bytes, or this fraction of a small budget. Less
+/// is not worth a record.
+const GAIN_BYTES_MIN: u64 = 8 << 10;
+const GAIN_DIVISOR: u64 = 64;
+/// Expired entries justify a new snapshot if they are this many times as large as the last snapshot.
+const GAIN_PER_SNAPSHOT: u64 = 2;
+
+/// The budget, and the progress of the sweep.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    /// `u64::MAX` means that there is no budget.
+    budget_bytes: u64,
+    /// The slot to visit next.
+    hand: Slot,
+    /// The total size of the appended entries at which that visit is due.
+    due_at: u64,
+    /// Indexed by slot. A core with few writes has no marks.
+    marks: Vec<Mark>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Mark {
+    /// The applied index at the last visit.
+    applied: LogIndex,
+    /// The entries up to this index have expired.
+    expired: LogIndex,
+}
+
+/// Returns the budget of a core for which none is set. A core whose groups have a configured retention gets no budget,
+/// because the budget would override that setting.
+pub(in crate::core) fn default_budget(config: &CoreConfig) -> u64 {
+    let defaults = CoreConfig::default();
+    let is_default = (config.retain_bytes, config.retain_entries) == (defaults.retain_bytes, defaults.retain_entries);
+    if is_default { BUDGET_BYTES_DEFAULT } else { u64::MAX }
+}
+
+impl Expiry {
+    pub(super) fn new(budget_bytes: u64) -> Expiry {
+        Expiry { budget_bytes, hand: 0, due_at: budget_bytes / 4, marks: Vec::new() }
+    }
+
+    /// Returns whether a visit is due.
+    #[inline]
+    pub(super) fn is_due(&self, host: &Host) -> bool {
+        host.log.meter.appended_bytes() >= self.due_at
+    }
+
+    /// Visits the groups that are due. Returns those whose expired entries should be compacted.
+    pub(super) fn sweep(&mut self, host: &Host) -> Vec<Slot> {
+        let (groups, period) = (host.groups.count(), self.budget_bytes / 2);
+        let is_tight = host.log.wal.usage().live > period || self.is_index_full(host);
+        // A sweep that has fallen behind must not visit a group twice in quick succession.
+        self.due_at = self.due_at.max(host.log.meter.appended_bytes().saturating_sub(period / 4));
+        let mut found = Vec::new();
+        for _ in 0..groups.min(VISITS_MAX) {
+            if !self.is_due(host) {
+                break;
+            }
+            self.due_at = self.due_at.saturating_add((period / u64::from(groups)).max(1));
+            let slot = self.hand % groups;
+            self.hand = slot + 1;
+            if self.visit(host, slot, is_tight) {
+                found.push(slot);
+            }
+        }
+        found
+    }
+
+    fn visit(&mut self, host: &Host, slot: Slot, is_tight: bool) -> bool {
+        let replica = &host.groups[slot];
+        if !replica.runs() || replica.has_own_retention() {
+            return false;
+        }
+        if self.marks.len() <= slot as usize {
+            self.marks.resize(slot as usize + 1, Mark::default());
+        }
+        let expired = if is_tight { self.marks[slot as usize].applied } else { LogIndex(0) };
+        self.marks[slot as usize] = Mark { applied: replica.raft.applied(), expired };
+        let (upto, kept) = (self.discardable(host, slot), &replica.kept);
+        let entries = (replica.raft.last().index.0.saturating_sub(kept.base.0)).max(1);
+        let gain = (kept.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(kept.base.0));
+        let snapshot_bytes = kept.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
+        let gain_min = if self.is_index_full(host) { 0 } else { GAIN_BYTES_MIN.min(self.budget_bytes / GAIN_DIVISOR) };
+        gain > gain_min.max(snapshot_bytes.saturating_mul(GAIN_PER_SNAPSHOT))
+    }
+
+    /// Returns the index up to which a group's entries have expired and no member is known to need them. If the log's
+    /// index has outgrown the budget, lagging members are disregarded, and they will get a snapshot.
+    pub(super) fn discardable(&self, host: &Host, slot: Slot) -> LogIndex {
+        let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
+        let raft = &host.groups[slot].raft;
+        if expired == LogIndex(0) || self.is_index_full(host) {
+            return expired.min(raft.applied());
+        }
+        // A follower does not know the positions of the other members, but it may become their leader.
+        let is_away = |node| node != host.cx.config.node && !host.links.reaches(node, raft.group());
+        if raft.role() != Role::Leader && raft.configuration().members().iter().any(|member| is_away(member.node)) {
+            return LogIndex(0);
+        }
+        expired.min(raft.needed_by_none())
+    }
+
+    fn is_index_full(&self, host: &Host) -> bool {
+        host.log.wal.index_bytes() > self.budget_bytes
+    }
+
+    /// Forgets a group that leaves this core.
+    pub(super) fn forget(&mut self, slot: Slot) {
+        if let Some(mark) = self.marks.get_mut(slot as usize) {
+            *mark = Mark::default();
+        }
+    }
+}
+
+impl Replica {
+    /// Whether the group's options determine when its log is compacted.
+    fn has_own_retention(&self) -> bool {
+        let options = self.options.as_deref();
+        options.is_some_and(|it| it.compact_by_hand || it.retain_bytes.is_some() || it.retain_entries.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configured_retention_disables_the_default_budget() {
+        let defaults = CoreConfig::default;
+        assert_eq!(default_budget(&defaults()), BUDGET_BYTES_DEFAULT);
+        assert_eq!(default_budget(&CoreConfig { retain_bytes: 1 << 30, ..defaults() }), u64::MAX);
+        assert_eq!(default_budget(&CoreConfig { retain_entries: 10, ..defaults() }), u64::MAX);
+    }
+}
