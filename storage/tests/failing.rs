@@ -475,7 +475,7 @@ fn compaction_frees_space_after_a_startup_on_a_full_disk() {
         disk.kill(&mut || 0);
         let mut wal = Wal::open(&mut disk, small(true), 2).unwrap().0;
         come_to_rest(&mut wal, &mut disk);
-        full += u64::from(!wal.has_room());
+        full += u64::from(wal.is_cramped());
         model.record(&mut wal, Step::Compact(GroupId(1), index));
         let mut looked = 0;
         while wal.is_full() || !wal.has_room() {

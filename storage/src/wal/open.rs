@@ -164,11 +164,11 @@ fn begin(
         stage.remove(disk, config, reading)?;
         // Leave space for the next startup, both on an almost full disk and when using the reserve. Half of the reserve
         // is enough to rewrite a few records and free segments.
-        let scarce = disk.free_bytes().is_some_and(|free| free < OPENING_BYTES_MAX + opening_reserve_bytes(config));
-        let wanted = match stage {
-            Removable::Always if scarce => least,
-            Removable::Always => OPENING_BYTES_MAX,
-            Removable::Reserve | Removable::BehindTheEnd => reserve / 2,
+        let scarce = disk.free_bytes().filter(|free| *free < OPENING_BYTES_MAX + opening_reserve_bytes(config));
+        let wanted = match (stage, scarce) {
+            (Removable::Always, Some(free)) => (reserve.min(free) / 2).next_multiple_of(BLOCK_BYTES as u64),
+            (Removable::Always, None) => OPENING_BYTES_MAX,
+            (Removable::Reserve | Removable::BehindTheEnd, _) => reserve / 2,
         };
         // The last kept batch may have touched more groups than the current settings allow.
         let usual = config.segment_bytes.max(least);
