@@ -24,8 +24,9 @@ impl Raft {
         self.send_heartbeats(now);
     }
 
-    /// Sends a heartbeat to every peer. A lagging peer that has not replied to any append since the last heartbeat also gets an
-    /// empty append, so that the leader detects and resends a lost append. Has no effect unless this replica is the leader.
+    /// Sends a heartbeat to every peer. A lagging peer also gets an empty append if it has not replied to any append since
+    /// the last heartbeat. The reply lets the leader detect a lost append and resend it. Has no effect unless this replica
+    /// is the leader.
     pub fn send_heartbeats(&mut self, now: Instant) {
         if let State::Leader(leadership) = &mut self.state {
             leadership.start_round(now);

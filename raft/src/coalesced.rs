@@ -9,8 +9,9 @@ use crate::raft::{NOBODY, Raft, State};
 use crate::types::{Instant, LogIndex, ReplicaId};
 
 impl Raft {
-    /// Reports that a heartbeat from this replica's leader was received at `at`, which is in the past. The effect is the same as
-    /// that of an individual heartbeat at that time. Has no effect if the replica has no leader.
+    /// Reports that a coalesced heartbeat from this replica's leader was received at the past time `at`. A coalesced
+    /// heartbeat is one message that replaces the individual heartbeats of many groups. The effect is the same as that of an
+    /// individual heartbeat at that time. Has no effect if the replica has no leader.
     pub fn handle_leader_heard(&mut self, at: Instant) {
         if self.leader == NOBODY || !matches!(self.state, State::Follower(_)) {
             return;
@@ -25,7 +26,8 @@ impl Raft {
         self.remind();
     }
 
-    /// A peer has acknowledged a coalesced heartbeat that was sent at `sent`. No effect unless this replica leads.
+    /// Reports that `peer` has acknowledged the coalesced heartbeat that was sent at `sent`.
+    /// Has no effect unless this replica is the leader.
     pub fn handle_heartbeat_acked(&mut self, peer: ReplicaId, sent: Instant, keeps_promises: bool) {
         // A read with the same timestamp may have started after the heartbeat was sent, so this heartbeat must not confirm it.
         let sent = Instant(sent.0.saturating_sub(1));
@@ -73,8 +75,8 @@ impl Raft {
         settled
     }
 
-    /// The leader that this replica follows reports that its log ends at `last` and is wholly committed, and that this
-    /// replica has acknowledged all of it. Returns whether the commit index rose.
+    /// Reports that the leader's log ends at `last` and is fully committed. The leader must also have confirmed that this
+    /// replica has acknowledged the whole log. Returns whether the commit index advanced.
     pub fn handle_all_committed(&mut self, last: LogIndex) -> bool {
         // A replica whose disk has lost entries may lack some that it had acknowledged.
         let able = matches!(self.state, State::Follower(_)) && self.leader != NOBODY && !self.is_limited();
@@ -92,8 +94,8 @@ impl Raft {
         self.ask_again() | self.fetch_again()
     }
 
-    /// Whether this replica has unanswered requests to its leader or its disk, or has committed entries to apply. If
-    /// so, it has to be reminded with every heartbeat interval ([`remind`](Raft::remind)).
+    /// Returns whether this replica has unanswered requests to its leader or its disk, or has committed entries to apply. If
+    /// so, call [`remind`](Raft::remind) once per heartbeat interval.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         let asks = self

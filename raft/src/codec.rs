@@ -33,7 +33,7 @@ pub struct DecodeError;
 /// The contents of an entry of kind [`EntryKind::Configuration`](crate::EntryKind::Configuration).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigurationEntry {
-    /// The members from this entry on.
+    /// The membership that takes effect with this entry.
     pub configuration: Configuration,
     /// The context that the change was proposed with. It is empty in the entry that leaves a joint configuration.
     pub context: Bytes,

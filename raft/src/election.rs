@@ -27,9 +27,8 @@ pub enum CampaignError {
     /// The replica is not a voter, so it cannot lead.
     #[error("this replica is not a voter in its group")]
     NotVoter,
-    /// It is too early for an election. A follower that is in contact with its leader promises not to start an election for a
-    /// while. A replica that has just restarted may also have to wait, because it may have made such a promise before
-    /// the restart.
+    /// It is too early for an election. A follower that is in contact with its leader promises not to start an election for
+    /// a while. A replica may also have to wait after a restart, in case it made such a promise before it stopped.
     #[error("this replica has promised a leader not to start an election yet")]
     Promised {
         /// The time at which the promise expires.
@@ -84,8 +83,8 @@ impl Raft {
         Ok(())
     }
 
-    /// Postpones an expired election deadline by another timeout. Call this when there is no capacity for another campaign. Has
-    /// no effect on a leader.
+    /// Postpones an expired election deadline by another timeout. Call this when the caller cannot afford to start another
+    /// election now. Has no effect on a leader.
     pub fn put_off(&mut self, now: Instant) {
         if now >= self.deadline && !matches!(self.state, State::Leader(_)) {
             self.reset_deadline(now);
@@ -182,9 +181,9 @@ impl Raft {
         }
     }
 
-    /// The committed configuration at `index` does not contain this replica, according to the replica's own leader or to
-    /// a member that the caller asked on behalf of a stopped replica. The replica stays quiet until a leader contacts it.
-    /// Nothing changes if the replica has a later configuration.
+    /// Reports that the committed configuration at `index` does not contain this replica. The information must come from the
+    /// replica's own leader, or from a member that the caller asked on behalf of a stopped replica. The replica then starts
+    /// no election until a leader contacts it. Has no effect if the replica has a later configuration.
     pub fn handle_removal(&mut self, index: LogIndex) {
         if index > self.configuration_index || (index == self.configuration_index && self.seat.is_none()) {
             self.forget_leader();

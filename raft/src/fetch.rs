@@ -19,7 +19,7 @@ use bytes::Bytes;
 pub struct Fetch {
     /// The index of the first entry. At least this entry must be returned.
     pub first: LogIndex,
-    /// The index of the last entry that is useful.
+    /// The index of the last entry that the replica needs.
     pub last: LogIndex,
     /// Approximate maximum number of bytes ([`Entry::cost`]) to return.
     pub bytes_max: usize,
@@ -32,9 +32,9 @@ pub struct Fetch {
 /// The reason why entries are fetched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// To be applied.
+    /// The entries will be applied to the state machine.
     Apply,
-    /// To be sent to this peer.
+    /// The entries will be sent to this peer.
     Append(ReplicaId),
 }
 
@@ -57,9 +57,9 @@ enum Content {
 }
 
 impl Raft {
-    /// Evicts the entries up to `upto` from memory, as far as they are applied and durable. They are read from disk if they are
-    /// needed again ([`poll_fetch`](Raft::poll_fetch)). Returns the number of bytes ([`Entry::cost`]) freed. The running time is
-    /// proportional to the number of evicted entries.
+    /// Evicts the entries up to `upto` from memory. Only entries that are both applied and durable are evicted. They are
+    /// read from disk if they are needed again ([`poll_fetch`](Raft::poll_fetch)). Returns the number of bytes
+    /// ([`Entry::cost`]) freed. The running time is proportional to the number of evicted entries.
     pub fn evict(&mut self, upto: LogIndex) -> usize {
         let freed = self.evict_keeping_capacity(upto);
         if freed > 0 {
@@ -81,8 +81,8 @@ impl Raft {
         self.log.free_if_empty();
     }
 
-    /// Like [`evict`](Raft::evict), but evicts all durable entries, even if they are not applied. Use it when memory is full of
-    /// entries that no majority accepts. Entries that are needed later, to be sent or applied, are read from disk again.
+    /// Like [`evict`](Raft::evict), but evicts all durable entries, even if they are not applied. Use it when memory is full
+    /// of entries that cannot be committed. An evicted entry is read from disk again when it has to be sent or applied.
     pub fn evict_unapplied(&mut self) -> usize {
         let durable = self.log.durable();
         let bytes = self.log.bytes_between(self.commit, durable);
@@ -93,9 +93,9 @@ impl Raft {
         self.log.evict(durable)
     }
 
-    /// Returns the index up to which entries are not expected to be needed again. They are applied here and, if this replica is
-    /// the leader, every member has them. Pass it to [`evict`](Raft::evict). A later leader that needs them reads them from its
-    /// own disk.
+    /// Returns an index to pass to [`evict`](Raft::evict). The entries up to this index are unlikely to be needed again,
+    /// because this replica has applied them. On a leader, the index covers only entries that every member has. If a later
+    /// leader needs the entries, it reads them from its own disk.
     #[must_use]
     pub fn needed_by_none(&self) -> LogIndex {
         match &self.state {
@@ -144,8 +144,9 @@ impl Raft {
         Some(fetch)
     }
 
-    /// Returns the leading entries of `fetch` that can be reconstructed without a disk read. The first entry of a term is empty
-    /// unless it is a configuration. After a restart, most groups of a large node need no other entries, so they need no read.
+    /// Returns the leading entries of `fetch` that can be reconstructed without a disk read. This is possible for the first
+    /// entry of a term, which is empty unless it is a configuration. After a restart, most groups of a large node need only
+    /// such entries, so those groups avoid reading the disk.
     #[must_use]
     pub fn known_entries(&self, fetch: &Fetch) -> Option<Vec<Entry>> {
         let mut known = Vec::new();
@@ -159,17 +160,17 @@ impl Raft {
         (!known.is_empty()).then_some(known)
     }
 
-    /// Returns the last index of `fetch` that is worth a disk read, which is the end of the first entry's term. The first entry
-    /// of the next term can usually be reconstructed.
+    /// Returns the index at which the disk read for `fetch` can stop. This is the last index of `fetch` that has the same
+    /// term as its first entry. The first entry of the next term can usually be reconstructed without a read.
     #[must_use]
     pub fn unknown_until(&self, fetch: &Fetch) -> LogIndex {
         self.log.term(fetch.first).map_or(fetch.last, |term| self.log.highest_at_most(fetch.last, term))
     }
 
-    /// Completes `fetch`. `entries` must start at its first index and contain at least one entry, and should respect its last
-    /// index and its byte limit. The entries are held, and counted in [`log_bytes`](Raft::log_bytes), until they are handed out
-    /// or no longer needed. The call is ignored if `fetch` is not in flight. Entries that do not match the log count as a failed
-    /// fetch.
+    /// Completes `fetch`. `entries` must contain at least one entry and start at `fetch.first`. It should stay within
+    /// `fetch.last` and `fetch.bytes_max`. The replica keeps the entries until a poll has returned them or they are no
+    /// longer needed. Until then, they count towards [`log_bytes`](Raft::log_bytes). The call is ignored if `fetch` is not
+    /// in flight. Entries that do not match the log count as a failed fetch.
     pub fn handle_fetched(&mut self, fetch: Fetch, mut entries: Vec<Entry>) {
         let most = fetch.last.0.saturating_sub(fetch.first.0).saturating_add(1);
         entries.truncate(usize::try_from(most).unwrap_or(usize::MAX));

@@ -82,14 +82,14 @@ pub enum DiskLoss {
     /// No data was lost.
     #[default]
     None,
-    /// The log ended at this position when it was last written, and the replica may have acknowledged all of it. Only a prefix of
-    /// an earlier state of the log remains. The term and the vote are intact.
+    /// The replica lost entries. When its log was last written, the log ended at this position, and the replica may have
+    /// acknowledged all of it. Only a prefix of an earlier state of the log remains. The term and the vote are intact.
     ///
     /// The replica accepts entries from its leader, and votes only for logs that are at least as up to date as this position. It
     /// does not campaign until it has been repaired.
     ///
-    /// If a restricted replica loses more data, there are two such positions. Ignore a position that the remaining log contains,
-    /// and use the newer of the rest, by term and then by index.
+    /// If a restricted replica loses more data, each loss has its own position. Ignore a position if the remaining log
+    /// contains it. If both positions are left, use the newer one, comparing first by term and then by index.
     Bound(LogPosition),
     /// The end of the log, the vote or the term is unknown. The replica permanently ignores all messages and sends none.
     Amnesia,

@@ -83,7 +83,7 @@ impl Raft {
     }
 
     /// Checks whether a membership change can start now. If so, this leader's [`configuration`](Raft::configuration) is
-    /// committed, and it remains the starting point of the next change until this replica handles another input.
+    /// committed. A change is based on that configuration if it starts before this replica handles another input.
     ///
     /// # Errors
     ///
@@ -115,8 +115,8 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// Returns an error if this replica is the leader, was recently in contact with a leader, has amnesia, or is not in its own
-    /// configuration, or if the requested members are invalid.
+    /// Returns an error if this replica is the leader, was recently in contact with a leader, is restricted by
+    /// `DiskLoss::Amnesia`, or is not in its own configuration. Also returns an error if the requested members are invalid.
     pub fn force_membership(&mut self, now: Instant, learners: Vec<Member>) -> Result<(), ForceError> {
         if matches!(self.state, State::Leader(_)) {
             return Err(ForceError::Leads);
@@ -144,7 +144,7 @@ impl Raft {
         Ok(())
     }
 
-    /// The last configuration that is known to be committed, and its index.
+    /// Returns the last configuration that is known to be committed, and its index.
     #[must_use]
     pub fn committed_configuration(&self) -> (&Arc<Configuration>, LogIndex) {
         self.configuration_at(self.commit)

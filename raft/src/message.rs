@@ -56,7 +56,8 @@ pub enum Body<'a> {
     Vote {
         /// Where the sender's log ends.
         last: LogPosition,
-        /// The leader requested this election ([`Body::TimeoutNow`]), so promises to that leader do not block the vote.
+        /// Whether the leader requested this election ([`Body::TimeoutNow`]). If so, the receiver may vote even though it
+        /// has promised that leader not to.
         transfer: bool,
     },
     /// The response to [`Body::Vote`].
@@ -75,17 +76,17 @@ pub enum Body<'a> {
     },
     /// The follower's durable log matches the leader's log up to `matched`.
     AppendAccepted {
-        /// Last index known to be equal.
+        /// The last index at which the two logs are known to match.
         matched: LogIndex,
     },
     /// The follower's log does not contain the `previous` position of an append.
     AppendRejected {
-        /// Index of that `previous`.
+        /// The index of the `previous` position in the rejected append.
         rejected: LogIndex,
         /// The follower's last index, so that the leader does not probe beyond it.
         last: LogIndex,
-        /// The follower's highest position at or below `rejected` whose term is not higher than the term of `previous`. This is
-        /// the next position at which the logs can match.
+        /// The next position at which the logs can match. The follower searches its log backwards from `rejected`, and
+        /// returns the first position whose term is at most the term of `previous`.
         hint: LogPosition,
         /// The follower's disk lost entries ([`DiskLoss::Bound`](crate::DiskLoss::Bound)), so it may have fewer entries than it
         /// acknowledged.
@@ -145,22 +146,24 @@ pub enum Body<'a> {
 pub struct Sender {
     /// The authenticated node that sent the message.
     pub node: NodeId,
-    /// Whether that node keeps the promises in its heartbeat responses across a restart. If not, they do not count for leases.
+    /// Whether that node keeps its promises across a restart. Each heartbeat response promises not to elect another leader
+    /// for a while. If a restart can lose that promise, the node's responses do not count for leases.
     pub keeps_promises: bool,
 }
 
 /// When a message may be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// Immediately, in parallel with this replica's own write (Raft thesis, section 10.2.1). This applies to appends, heartbeats,
-    /// pre-vote requests and responses, and all other messages that do not depend on durable state.
+    /// The message may be sent immediately, in parallel with this replica's own write (Raft thesis, section 10.2.1). This
+    /// applies to appends, heartbeats, pre-vote requests and responses, and all other messages that do not depend on durable
+    /// state.
     Now,
-    /// Only after everything that this replica has handed out to be persisted so far is durable. This applies to vote requests,
-    /// and to every response to a vote request, an append or a heartbeat.
+    /// The message must wait until all state that `poll_persist` has returned so far is durable. This applies to vote
+    /// requests, and to every response to a vote request, an append or a heartbeat.
     AfterPersist,
 }
 
-/// A message to send, and when.
+/// A message to send, with its destination and the condition for sending it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outgoing<'a> {
     /// The message.

@@ -26,11 +26,11 @@ pub struct Receipt {
     pub(crate) hard: HardState,
 }
 
-/// The state to make durable in one write. A crash may preserve all of it, none of it, or a prefix of the entries together with
-/// all other fields.
+/// The state to make durable in one write. A crash may preserve all of the write or none of it. It may also preserve only a
+/// prefix of the entries, provided that it preserves all other fields.
 #[derive(Clone, Debug)]
 pub struct Persist<'a> {
-    /// The new base of the log, if a snapshot has replaced the whole log.
+    /// The log's new starting point (its base), if a snapshot has replaced the whole log.
     pub base: Option<Base>,
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
@@ -82,9 +82,10 @@ pub(crate) enum OwedAnswer {
 type Draft = (Member, Durability, Term, Body<'static>);
 
 impl Raft {
-    /// Returns the next state to make durable, or `None` if everything has been handed out. The state may include a new base, a
-    /// changed hard state, the end of a data loss restriction (once the entries that ended it are durable), and new entries. The
-    /// entries total at most `bytes_max` bytes ([`Entry::cost`](crate::Entry::cost)), but a single entry may exceed that.
+    /// Returns the next state to make durable, or `None` if earlier calls have returned all of it. The state may include a
+    /// new base, a changed hard state and new entries. It may also clear a data loss restriction, but only once the entries
+    /// that repaired the replica are durable. The entries total at most `bytes_max` bytes
+    /// ([`Entry::cost`](crate::Entry::cost)), but a single entry may exceed that limit.
     #[inline]
     pub fn poll_persist(&mut self, bytes_max: usize) -> Option<Persist<'_>> {
         let limit = self.take_lifted();
@@ -189,22 +190,23 @@ impl Raft {
         seen
     }
 
-    /// Whether [`poll_persist`](Raft::poll_persist) would yield something.
+    /// Returns whether [`poll_persist`](Raft::poll_persist) would return something.
     #[must_use]
     pub fn has_to_persist(&self) -> bool {
         !self.all_handed_out()
     }
 
-    /// Returns the size in bytes of the next entry that [`poll_persist`](Raft::poll_persist) hands out regardless of its byte
-    /// limit, or 0 if there is none.
+    /// Returns the size in bytes of the next entry to persist, or 0 if there is none. [`poll_persist`](Raft::poll_persist)
+    /// returns this entry even if it exceeds the byte limit.
     #[must_use]
     pub fn next_to_persist(&self) -> usize {
         let (handed, last) = (self.log.handed(), self.log.last_index());
         if handed < last { self.log.prefix(handed.next(), last, 0).1 } else { 0 }
     }
 
-    /// Returns whether any poll may return something. There can be false positives, but no false negatives. A caller with many
-    /// replicas can use this to skip the polls after an input that produced no output, which is true of most acknowledgements.
+    /// Returns whether any poll may return something. There can be false positives, but no false negatives. A caller with
+    /// many replicas can use this to skip the polls after an input that produced no output. Most acknowledgements produce
+    /// none.
     #[must_use]
     pub fn has_output(&self) -> bool {
         let answers = self.flags.has(Flag::AcceptedOwed) || self.flags.has(Flag::HeartbeatOwed);
@@ -219,7 +221,7 @@ impl Raft {
         }
     }
 
-    /// Returns the log's base and the configuration at that position.
+    /// Returns the log's base, which consists of the position before its first entry and the configuration at that position.
     #[must_use]
     pub fn base(&self) -> Base {
         let (configuration, configuration_index) = self.base_configuration();

@@ -3,15 +3,16 @@
 
 use crate::raft::{Raft, State};
 
-/// Receives references to parts of a replica. Only their addresses matter, not their contents.
+/// Receives references to parts of a replica, so that the caller can prefetch them into the CPU cache. Only their addresses
+/// matter, not their contents.
 pub trait Viewer {
     /// Visits one part.
     fn view<T: ?Sized>(&self, part: &T);
 }
 
 impl Raft {
-    /// Visits the allocations that the replica points to and that most inputs need. This reads the replica, so the replica itself
-    /// should already be cached.
+    /// Visits the replica's most frequently used heap allocations. This method reads the replica, so the replica itself
+    /// should already be in the CPU cache.
     pub fn show_parts(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&**leadership);
@@ -21,7 +22,8 @@ impl Raft {
         }
     }
 
-    /// Visits the allocations that those parts point to.
+    /// Visits the allocations that are reached through the parts from `show_parts`: the progress of each peer, and the data
+    /// of the newest entry.
     pub fn show_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             leadership.peers.iter().for_each(|peer| viewer.view(peer));

@@ -12,17 +12,17 @@ use crate::types::{LogIndex, ReplicaId};
 use bytes::Bytes;
 
 impl Raft {
-    /// Prevents the automatic promotion of a learner until [`release_promotion`](Raft::release_promotion) is called, for
-    /// example because its state machine has not applied the log yet. Only a leader holds promotions, and only for its
-    /// current term.
+    /// Prevents the automatic promotion of a learner until [`release_promotion`](Raft::release_promotion) is called. Use it,
+    /// for example, while the learner's state machine is still applying the log. Has no effect unless this replica is the
+    /// leader. The hold ends with the leader's current term.
     pub fn hold_promotion(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.set_promotion_held(true);
         }
     }
 
-    /// Ends a [hold](Raft::hold_promotion) and promotes the learner immediately if it has the log. Call this only for a
-    /// learner that is known to be alive.
+    /// Ends a [hold](Raft::hold_promotion) on a learner's promotion. If the learner's log has caught up, the leader promotes
+    /// it immediately. Therefore, call this only for a learner that is known to be alive.
     pub fn release_promotion(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.set_promotion_held(false);

@@ -212,7 +212,7 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// Returns an error if a setting is invalid, or if the recovered state is not a state that this crate could have persisted.
+    /// Returns an error if a setting is invalid, or if this crate could not have persisted the recovered state.
     pub fn new(
         group: GroupId,
         replica: ReplicaId,
@@ -396,8 +396,9 @@ impl Raft {
         }
     }
 
-    /// Appends a command to the leader's log. The command is committed when [`poll_committed`](Raft::poll_committed) returns an
-    /// entry with the returned position. If it returns a different entry at that index, the command will never be committed.
+    /// Appends a command to the leader's log. The command is committed when [`poll_committed`](Raft::poll_committed) returns
+    /// an entry with the returned position. If `poll_committed` returns a different entry at that index, the command will
+    /// never be committed.
     ///
     /// # Errors
     ///

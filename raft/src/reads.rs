@@ -51,7 +51,8 @@ pub enum ReadError {
     /// Leases are off ([`Settings::leases`](crate::Settings::leases)).
     #[error("leases are disabled")]
     LeasesOff,
-    /// No majority has recently made a durable promise not to elect another leader, or a leadership transfer has ended the lease.
+    /// The leader holds no lease. Either no majority has recently made a durable promise not to elect another leader, or a
+    /// leadership transfer has ended the lease.
     #[error("the leader currently holds no lease")]
     NoLease,
 }

@@ -16,26 +16,29 @@ pub struct Restored {
     pub hard_state: HardState,
     /// The position and configuration that precede the log's first entry.
     pub base: Base,
-    /// The metadata of the entries after the base that stay on disk.
+    /// Describes the first part of the log, whose entries stay on disk until they are needed ("paged" entries). This part
+    /// starts directly after `base`.
     pub paged: Paged,
-    /// All entries after the paged ones.
+    /// The remaining entries of the log, which follow the paged entries and are loaded into memory.
     pub entries: Vec<Entry>,
-    /// The state machine's applied index, which is at or above the base. Ignored if `machine` is set.
+    /// The state machine's applied index. It must be at least the index of `base`. Ignored if `machine` is set.
     pub applied: LogIndex,
     /// The position of a state machine that has its own storage.
     ///
-    /// The position may be ahead of the log, or at an entry that the log has lost. The log then continues from that position, and
-    /// the first [`poll_persist`](crate::Raft::poll_persist) returns the new base. This happens if the node crashed while it
-    /// installed a snapshot, and the position's term may then be higher than the term in the hard state.
+    /// The position may be ahead of the log, or at an entry that the log has lost. The log then continues from that
+    /// position, and the first [`poll_persist`](crate::Raft::poll_persist) returns the new base. This happens if the node
+    /// crashed while it installed a snapshot. In that case, the position's term may be higher than the term in the hard
+    /// state.
     ///
-    /// With a [`DiskLoss::Bound`], this field is required for such a state machine, because the entry that it applied may differ
-    /// from the log's entry at that index.
+    /// After a [`DiskLoss::Bound`], this field is required if the state machine has its own storage. An index alone is not
+    /// enough, because the applied entry may differ from the log's entry at that index.
     pub machine: Option<Base>,
     /// The restriction that applies because the replica's disk lost data.
     pub limit: DiskLoss,
-    /// How long from now the replica must keep the promises that it may have made before the restart. Use
-    /// [`Settings::promise_after_restart`](crate::Settings::promise_after_restart) of its previous settings, or zero if none of
-    /// its responses can have counted for a lease.
+    /// How long from now the replica must refuse to elect a new leader. Before the restart, it may have promised this to a
+    /// leader whose lease relies on the promise. Use
+    /// [`Settings::promise_after_restart`](crate::Settings::promise_after_restart) of the replica's previous settings. Use
+    /// zero if none of its responses can have counted for a lease.
     pub promised_for: Duration,
 }
 
@@ -44,8 +47,8 @@ pub struct Restored {
 pub struct Paged {
     /// The index of the last paged entry. Ignored if there are no paged entries.
     pub last: LogIndex,
-    /// The first position of each term, in ascending order, starting with the entry after the base. Empty if there are no paged
-    /// entries.
+    /// The position of the first paged entry of each term, in ascending order. The list starts with the entry directly after
+    /// the log's base. It is empty if there are no paged entries.
     pub terms: Vec<LogPosition>,
     /// The paged entries of kind [`Configuration`](EntryKind::Configuration), in ascending index order.
     pub configurations: Vec<(LogIndex, Configuration)>,
@@ -74,7 +77,7 @@ impl Base {
 }
 
 impl Restored {
-    /// A replica that was just created.
+    /// Returns the state of a newly created replica.
     #[must_use]
     pub fn fresh(configuration: Arc<Configuration>) -> Restored {
         Restored {

@@ -5,7 +5,8 @@ use core::time::Duration;
 /// The limits and timeouts of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Minimum time without contact from a leader before a follower campaigns. It also rejects pre-votes during this time.
+    /// Minimum time without contact from a leader before a follower campaigns. The follower also rejects pre-votes during
+    /// this time.
     pub election_timeout_min: Duration,
     /// Maximum time without contact from a leader before a follower campaigns. Keep it well above the minimum, or split votes may
     /// repeat indefinitely (Raft paper, section 5.2).
@@ -19,8 +20,9 @@ pub struct Settings {
     /// Maximum size in bytes of the uncommitted entries. A proposal that would exceed it is rejected, unless no other entry is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
-    /// Whether a leader may serve reads on its followers' promises alone ([`Raft::lease_read`](crate::Raft::lease_read)).
-    /// Safe only while no clock drifts by more than `clock_drift_max_ppm`.
+    /// Whether a leader may serve reads under a lease, without contacting its followers
+    /// ([`Raft::lease_read`](crate::Raft::lease_read)). This is safe only while no clock drifts by more than
+    /// `clock_drift_max_ppm`.
     pub leases: bool,
     /// Maximum rate at which any clock in the group may run fast or slow, in parts per million. Leases are shortened accordingly.
     pub clock_drift_max_ppm: u32,
@@ -114,8 +116,9 @@ impl Settings {
         Ok(())
     }
 
-    /// Returns the duration of a lease, measured from when the heartbeat was sent. This is the followers' promise of
-    /// [`Settings::election_timeout_min`], shortened for the worst case of a slow leader clock and a fast follower clock.
+    /// Returns the duration of a lease, measured from when the heartbeat was sent. Followers promise not to elect another
+    /// leader for [`Settings::election_timeout_min`]. The lease is shorter, to allow for the worst case of a slow leader
+    /// clock and a fast follower clock.
     #[must_use]
     pub fn lease(&self) -> Duration {
         let ppm = u128::from(self.clock_drift_max_ppm);
@@ -123,8 +126,8 @@ impl Settings {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 
-    /// Returns how long a restarted replica keeps the promises that it may have made before the restart. This covers the time for
-    /// which any leader relies on them, even if the replica's clock runs fast.
+    /// Returns how long a restarted replica must refuse to elect a new leader, in case it promised this before the restart.
+    /// The duration outlasts any lease that relies on such a promise, even if the replica's clock runs fast.
     #[must_use]
     pub fn promise_after_restart(&self) -> Duration {
         let ppm = u128::from(self.clock_drift_max_ppm);

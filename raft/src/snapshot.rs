@@ -28,11 +28,12 @@ pub enum CompactError {
     Compacted {
         /// The index asked for.
         index: LogIndex,
-        /// The log's base.
+        /// The log's base (its compaction point).
         base: LogIndex,
     },
-    /// The configuration at this index is unknown, so a snapshot could not record it. This replica joined the group later and
-    /// received the log from the start, but no entry contains the initial configuration.
+    /// The configuration at this index is unknown, so a snapshot could not record it. This happens on a replica that joined
+    /// an existing group and received the log from the start. No entry contains the initial configuration, so such a replica
+    /// never learns it.
     #[error(
         "the membership at index {index} is not known on this node; compact at or after the first membership \
          change"
@@ -49,7 +50,8 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// Returns an error if `index` is not applied yet, is below the log's base, or has no known configuration.
+    /// Returns an error if `index` is not applied yet, is below the log's base (its compaction point), or has no known
+    /// configuration.
     pub fn compact(&mut self, index: LogIndex) -> Result<(), CompactError> {
         let (applied, base) = (self.applied, self.log.base().index);
         if index > applied {
@@ -76,8 +78,9 @@ impl Raft {
         known.then(|| Base { position, configuration: Arc::clone(configuration), configuration_index })
     }
 
-    /// Reports that a snapshot did not reach `replica`, or that the replica lost it in a crash before the protocol's write was
-    /// durable. The leader tries again. Has no effect unless this replica is the leader.
+    /// Reports that a snapshot did not reach `replica`. Also call this if the replica lost the snapshot because it crashed
+    /// before the write from `poll_persist` was durable. The leader tries again. Has no effect unless this replica is the
+    /// leader.
     pub fn handle_snapshot_failed(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.snapshot_failed();
@@ -85,8 +88,8 @@ impl Raft {
     }
 
     /// Starts a joining replica from an imported state instead of an empty state. An operator gives the same state to every
-    /// member of a new group, and it must be complete and durable here. Returns false, and changes nothing, if this replica has a
-    /// log, knows any members, or has lost data.
+    /// member of a new group. The state must already be complete and durable on this node. Returns false, and changes
+    /// nothing, if this replica has a log, knows any members, or has lost data.
     pub fn begin_with(&mut self, now: Instant, base: Base) -> bool {
         let is_new = self.configuration.is_empty() && self.log.last() == LogPosition::default();
         if !is_new || self.limit() != DiskLoss::None {

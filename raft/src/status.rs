@@ -11,17 +11,17 @@ use alloc::sync::Arc;
 /// A replica's role in its group (Raft paper, section 5.1; for the pre-candidate, Raft thesis, section 9.6).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// Follows a leader, or waits for one.
+    /// The replica follows a leader, or waits for one.
     Follower,
-    /// Asks whether it could win an election.
+    /// The replica is asking whether it could win an election.
     PreCandidate,
-    /// Runs for leader.
+    /// The replica is requesting votes.
     Candidate,
-    /// Leads.
+    /// The replica is the leader.
     Leader,
 }
 
-/// Another member, as far as the leader knows.
+/// The leader's view of another member's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// The peer's replica and node.
@@ -98,20 +98,20 @@ impl Raft {
         (self.leader != NOBODY).then(|| self.leading())
     }
 
-    /// Whether `replica` is the leader of this replica's term, as far as this replica knows.
+    /// Returns whether this replica knows `replica` as the leader of its current term.
     #[must_use]
     #[inline]
     pub fn is_led_by(&self, replica: ReplicaId) -> bool {
         self.leader == replica
     }
 
-    /// Highest index known to be committed.
+    /// Returns the highest index that is known to be committed.
     #[must_use]
     pub fn commit(&self) -> LogIndex {
         self.commit
     }
 
-    /// Highest index handed out to be applied.
+    /// Returns the highest index that has been passed to the caller to be applied.
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         self.applied
@@ -123,7 +123,7 @@ impl Raft {
         self.log.last()
     }
 
-    /// Highest index that is durable here.
+    /// Returns the highest index that is durable on this replica.
     #[must_use]
     pub fn durable(&self) -> LogIndex {
         self.log.durable()
@@ -142,7 +142,7 @@ impl Raft {
         self.flags.has(Flag::Quiet)
     }
 
-    /// Whether this replica knows that it was a member and that its removal is committed. Unlike
+    /// Returns whether this replica knows that it was a member and that its removal is committed. Unlike
     /// [`is_removed`](Raft::is_removed), this is false for a new replica that has not received the entry that adds it.
     #[must_use]
     #[inline]
@@ -176,13 +176,14 @@ impl Raft {
         self.log.bytes() + self.fetched_bytes()
     }
 
-    /// Term of the entry at `index`; `None` if there is none, or the log no longer knows it.
+    /// Returns the term of the entry at `index`. Returns `None` if there is no such entry, or if the log no longer knows its
+    /// term.
     #[must_use]
     pub fn entry_term(&self, index: LogIndex) -> Option<Term> {
         self.log.term(index).filter(|_| index > LogIndex(0))
     }
 
-    /// The entries from `first` to `last`, both included, as far as the log has them in memory
+    /// Returns the entries from `first` to `last`, inclusive. Entries that are not in memory are omitted
     /// ([`first_in_memory`](Raft::first_in_memory)).
     #[must_use]
     pub fn entries(&self, first: LogIndex, last: LogIndex) -> Entries<'_> {

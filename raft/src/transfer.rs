@@ -74,12 +74,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Steps down immediately. Use this when the state machine has failed, so that this replica can no longer apply entries.
+    /// Steps down immediately. Use this when the state machine has failed and this replica can no longer apply entries.
     ///
-    /// The returned message asks the voter with the longest log to take over. That voter does not need the whole log, because the
-    /// election rules let only a replica with all committed entries win (Raft paper, section 5.4.1). If the message is lost, the
-    /// followers campaign after an election timeout. Returns `None` if this replica was not the leader or there is no other
-    /// voter.
+    /// The returned message asks the voter with the longest log to take over. This is safe even if that voter lacks some
+    /// entries, because only a replica with all committed entries can win an election (Raft paper, section 5.4.1). If the
+    /// message is lost, the followers campaign after an election timeout. Returns `None` if this replica was not the leader
+    /// or there is no other voter.
     pub fn resign(&mut self, now: Instant) -> Option<Outgoing<'static>> {
         self.resign_preferring(now, |_| true)
     }

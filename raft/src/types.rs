@@ -90,16 +90,16 @@ impl LogPosition {
     }
 }
 
-/// A moment, in nanoseconds since an origin that only the caller knows. The protocol compares and adds; it never reads
-/// a clock.
+/// A point in time, in nanoseconds since an origin that the caller chooses. The protocol only compares instants and adds
+/// durations to them. It never reads a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// A moment that never comes.
+    /// An instant that is never reached.
     pub const NEVER: Instant = Instant(u64::MAX);
 
-    /// This moment and `duration` later; saturates at the end of time (584 years).
+    /// Returns this instant plus `duration`. The result saturates at the maximum, which is 584 years after the origin.
     #[must_use]
     pub const fn after(self, duration: Duration) -> Instant {
         let nanos = duration.as_nanos();
@@ -107,7 +107,7 @@ impl Instant {
         Instant(self.0.saturating_add(nanos))
     }
 
-    /// How long after `earlier` this moment is; zero if it is not after it.
+    /// Returns the time from `earlier` to this instant, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -122,12 +122,12 @@ pub enum EntryKind {
     Command = 0,
     /// The empty entry that a new leader appends in order to commit the entries of earlier terms (Raft paper, section 8).
     Empty = 1,
-    /// The group's members from here on ([`ConfigurationEntry`](crate::ConfigurationEntry)).
+    /// A new membership, which takes effect with this entry ([`ConfigurationEntry`](crate::ConfigurationEntry)).
     Configuration = 2,
 }
 
 impl EntryKind {
-    /// The kind whose discriminant is `byte`, or `None` for a byte that names no kind.
+    /// Returns the kind whose discriminant is `byte`, or `None` if there is no such kind.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Option<EntryKind> {
         match byte {
@@ -142,24 +142,24 @@ impl EntryKind {
 /// One entry of a group's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The term in which a leader appended it.
+    /// The term in which a leader appended the entry.
     pub term: Term,
-    /// Its position in the log.
+    /// The entry's index in the log.
     pub index: LogIndex,
     /// The kind of the entry.
     pub kind: EntryKind,
-    /// The command, or the members; empty for [`EntryKind::Empty`]. Cloning shares the bytes.
+    /// The command or the encoded configuration. It is empty for [`EntryKind::Empty`]. Cloning shares the bytes.
     pub data: Bytes,
 }
 
 impl Entry {
-    /// Index and term of this entry.
+    /// Returns the index and term of this entry.
     #[must_use]
     pub const fn position(&self) -> LogPosition {
         LogPosition { index: self.index, term: self.term }
     }
 
-    /// Bytes this entry counts for in every limit: its data and its own memory.
+    /// Returns the size that this entry counts for in every byte limit. It includes the data and the `Entry` struct itself.
     #[must_use]
     pub const fn cost(&self) -> usize {
         self.data.len() + core::mem::size_of::<Entry>()

@@ -41,16 +41,16 @@ pub struct CoreConfig {
     pub store: StoreId,
     /// A random number, new at every start of the process.
     pub boot: u64,
-    /// The incarnation number of this process ([`raftyard_storage::starts`]). If it is 0, starts are not numbered, so peers
-    /// cannot detect that the data directory is an older copy.
+    /// The incarnation number of this process, which increases with each startup ([`raftyard_storage::starts`]). If it is 0,
+    /// startups are not numbered, so peers cannot detect that the data directory is an older copy.
     pub start: u64,
-    /// The names that the data directory has recorded for this incarnation and earlier ones.
+    /// The random ids that the data directory has recorded for this startup and for recent earlier startups.
     pub names: Names,
     /// The initial peers.
     pub peers: Vec<NodeId>,
     /// Reports which other nodes can be resolved.
     pub directory: Directory,
-    /// Settings of every group's protocol.
+    /// The Raft settings, which apply to every group.
     pub raft: Settings,
     /// Time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
@@ -58,9 +58,9 @@ pub struct CoreConfig {
     pub proposal_timeout: Duration,
     /// Maximum number of proposals in flight.
     pub proposals_max: usize,
-    /// The number of commands that one group may propose per turn while other groups are also writing. Every 256 bytes count as
-    /// one additional command. The rest follows in later turns. One log batch takes at most this number times 256 bytes of a
-    /// group's entries.
+    /// The number of commands that one group may propose per turn while other groups are also writing. A turn is one
+    /// iteration of the core's event loop. Every 256 bytes count as one additional command. Further commands wait for later
+    /// turns. The setting also limits each group's entries in one log batch to `turn_share * 256` bytes.
     pub turn_share: u16,
     /// Maximum number of reads that wait for confirmation.
     pub reads_max: usize,
@@ -69,15 +69,16 @@ pub struct CoreConfig {
     /// Maximum size in bytes of the entries that a core keeps in memory, over all groups. Above it, the core rejects proposals
     /// with `Overloaded`.
     pub log_bytes_max: usize,
-    /// Size in bytes up to which a frame is filled. It must hold the largest command.
+    /// The size in bytes up to which the core adds messages to a frame. It must be large enough for the largest command.
     pub frame_bytes_max: usize,
-    /// Bytes that may wait to be sent on one connection. Messages beyond this are dropped, and the protocol sends them
-    /// again.
+    /// Maximum number of bytes that wait to be sent on one connection. Further messages are dropped, and the protocol sends
+    /// them again.
     pub send_buffer_bytes_max: usize,
     /// Roughly how many bytes of a group's applied entries the log keeps for peers that lag behind.
     pub retain_bytes: u64,
-    /// Maximum number of applied entries that a group's log retains for lagging peers. A log is compacted once it holds twice
-    /// this number or twice `retain_bytes`, and the excess is larger than the snapshot that compaction has to write.
+    /// Maximum number of applied entries that a group's log retains for lagging peers. A log becomes due for compaction once
+    /// it holds twice this number or twice `retain_bytes`. It is then compacted only if the excess is larger than the
+    /// snapshot that compaction has to write.
     pub retain_entries: u64,
     /// Maximum number of concurrent snapshot transfers to peers. The same limit applies to transfers from peers, and to snapshots
     /// written to the log. Further snapshots wait.
@@ -148,8 +149,8 @@ impl CoreConfig {
         if self.raft.leases { u64::try_from(nanos).unwrap_or(u64::MAX) } else { 0 }
     }
 
-    /// Bytes of entries in memory above which followers refuse appends. It is higher than the limit for proposals, so
-    /// that followers never hold back a leader that is within its own limit.
+    /// Followers reject appends while the entries in memory exceed this many bytes. The value is higher than the limit for
+    /// proposals, so that followers never hold back a leader that is within its own limit.
     #[must_use]
     pub const fn follower_log_bytes_max(&self) -> usize {
         self.log_bytes_max.saturating_add(self.log_bytes_max / 4)

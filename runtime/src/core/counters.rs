@@ -1,6 +1,6 @@
 //! The counters of a core.
 
-/// Events that are counted rather than logged, because a peer could cause them at will.
+/// Counts of events on a core. These events are not logged, because a peer could cause them at will and flood the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Messages for groups that this core doesn't host.
@@ -13,7 +13,7 @@ pub struct Counters {
     pub nodes_forgotten: u64,
     /// Logs of groups that were compacted.
     pub logs_compacted: u64,
-    /// Snapshot transfers that ended because the peer has the snapshot or no longer needs one.
+    /// Snapshot transfers to a peer that completed, or that the peer no longer needed.
     pub snapshots_sent: u64,
     /// Snapshots that replaced a state machine and its log.
     pub snapshots_installed: u64,
@@ -21,38 +21,39 @@ pub struct Counters {
     pub snapshots_failed: u64,
     /// Snapshot transfers that resumed after their connection had broken.
     pub snapshots_resumed: u64,
-    /// Replicas of this node that its disk lost, and that were re-created under new ids.
+    /// Replicas that were re-created under new ids because this node's disk had lost them.
     pub replicas_renewed: u64,
-    /// Replicas that were re-created although this node's log had no record of them left.
+    /// Replicas that were re-created although this node's log had lost every record of them.
     pub replicas_remembered: u64,
-    /// Proposals that were deferred to another turn, because their groups had used up their share of this one.
+    /// Proposals that were deferred to a later turn because their group had reached its `turn_share`.
     pub proposals_deferred: u64,
-    /// Members of groups led here that were replaced because their nodes had lost them.
+    /// Members that a leader on this core replaced because their nodes had lost them.
     pub replicas_replaced: u64,
-    /// Followers of groups led here whose heartbeats were coalesced.
+    /// Times that a leader on this core started to coalesce a follower's heartbeats. A coalesced follower gets no individual
+    /// heartbeats, and relies on the heartbeats between the two cores instead.
     pub groups_covered: u64,
-    /// Releases that this core sent, each ending the coalescing of one follower because its group changed.
+    /// Times that this core stopped coalescing a follower's heartbeats because the follower's group had changed.
     pub covers_ended: u64,
-    /// Heartbeat sessions that ended while groups were coalesced in them.
+    /// Heartbeat sessions with another core that ended while groups were still relying on their heartbeats.
     pub sessions_ended: u64,
-    /// Times that a group led here became idle.
+    /// Times that a group with its leader on this core became idle.
     pub groups_settled: u64,
     /// Leaders on this core that resigned because its disk was stalled.
     pub leaders_resigned: u64,
-    /// Leadership transfers from this core to a preferred leader, or away from this core while it was draining or its disk was
-    /// full.
+    /// Completed leadership transfers from this core. This counts transfers to a preferred leader, and transfers made
+    /// because the core was draining or its disk was full.
     pub leaders_handed_over: u64,
-    /// Such transfers that failed.
+    /// Failed leadership transfers, of the same kinds as in `leaders_handed_over`.
     pub handovers_failed: u64,
-    /// Followers of groups led here that were coalesced again after a session had ended, by a digest of many groups
-    /// instead of a request each.
+    /// Followers whose heartbeats a leader on this core coalesced again after a heartbeat session had ended. This counts
+    /// only followers that were covered by a digest of many groups, and not by an individual request.
     pub groups_returned: u64,
-    /// Digests from a peer that differed from the one computed here.
+    /// Digests of idle groups that a peer sent and that differed from this core's own digest.
     pub digests_differed: u64,
-    /// Digests that were cut short before a group that was not idle.
+    /// Digests whose range of groups was shortened to exclude a group that was not idle.
     pub buckets_narrowed: u64,
-    /// Sessions that ended because the audit found that two idle cores disagreed about a coalesced group. This indicates a bug in
-    /// Raftyard or memory corruption.
+    /// Heartbeat sessions that ended because two idle cores kept disagreeing about the state of a coalesced group. This
+    /// indicates a bug in Raftyard or memory corruption.
     pub disagreements: u64,
 }
 

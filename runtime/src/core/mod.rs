@@ -216,8 +216,8 @@ impl Core {
         self.snapshots.set_retention_budget(bytes);
     }
 
-    /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise starts at `now`, so an
-    /// earlier reading would make the promise expire too soon.
+    /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another
+    /// leader starts at `now`, so an earlier reading would make the promise expire too soon.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
         let now = input.came_by(now);
         self.host.cx.now = now;
@@ -258,7 +258,7 @@ impl Core {
         self.host.cx.outputs.pop_front().or_else(|| self.host.cx.jobs.next().map(Output::Job))
     }
 
-    /// The latest time at which the driver must pass [`Input::Deadline`].
+    /// Returns the latest time at which the driver must pass [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.host.cx.phase {
@@ -271,8 +271,8 @@ impl Core {
         next.chain(self.host.links.next_deadline()).min()
     }
 
-    /// Whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should start another
-    /// turn soon.
+    /// Returns whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should
+    /// start another turn soon.
     #[must_use]
     pub fn has_work(&self) -> bool {
         let wait = !self.host.groups.dirty.is_empty()
@@ -284,13 +284,13 @@ impl Core {
         runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.has_readers()
     }
 
-    /// The core's counters.
+    /// Returns the core's counters.
     #[must_use]
     pub const fn counters(&self) -> Counters {
         self.host.cx.counters
     }
 
-    /// The replicas of this core, for tests that check their invariants.
+    /// Returns the replicas of this core, for tests that check their invariants.
     pub fn replicas(&self) -> impl Iterator<Item = &Raft> {
         let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
         let held = all.map(|(_, slot)| &self.host.groups[slot]);
@@ -299,7 +299,7 @@ impl Core {
         whole.map(|held| &held.raft)
     }
 
-    /// The replica of a group; `None` if this core doesn't host the group or its replica failed.
+    /// Returns the replica of a group. Returns `None` if this core doesn't host the group or its replica has failed.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<&Raft> {
         let slot = *self.host.groups.index.get(&group)?;
@@ -307,7 +307,7 @@ impl Core {
         group.runs().then_some(&group.raft)
     }
 
-    /// The groups that failed on this core, and why.
+    /// Returns the groups that have failed on this core, with the cause of each failure.
     pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
         let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
         all.filter_map(|(group, slot)| Some((group, self.host.groups[slot].life.failure()?.into_owned())))
@@ -378,21 +378,22 @@ impl Core {
         self.admission.measure_with(clock);
     }
 
-    /// Lets the core write timestamps of proposals to `trace`. Its behaviour never depends on this clock either.
+    /// Lets the core write timestamps of proposals to `trace`. The core's behaviour never depends on this clock.
     pub fn trace_with(&mut self, trace: Trace, clock: fn() -> Instant) {
         self.host.cx.tracer = Some(Box::new(Tracer::new(trace, self.host.cx.config.node, clock)));
     }
 
-    /// How many more proposals the core can take now.
+    /// Returns how many more proposals the core can accept now.
     #[must_use]
     pub fn free_proposals(&self) -> usize {
         self.admission.free_places(&self.host)
     }
 
-    /// How many groups one prefetch covers.
+    /// Maximum number of groups that one prefetch loads.
     pub const PREFETCH_MAX: usize = Host::PREFETCH_MAX;
 
-    /// Prefetches the groups of the commands that the core handles next, in this order.
+    /// Loads the groups of the next commands into the CPU cache. Pass the commands in the order in which the core will
+    /// handle them.
     pub fn prefetch_mails<'a>(&self, mails: impl Iterator<Item = &'a Mail>) {
         self.host.prefetch_groups(mails.take(Self::PREFETCH_MAX).filter_map(|mail| match mail {
             Mail::Propose { group, .. } | Mail::Read { group, .. } => Some(*group),
@@ -400,21 +401,21 @@ impl Core {
         }));
     }
 
-    /// Whether the log lost records that belonged to unknown groups. This node may then have voted in a group of which it has no
-    /// replica, so it must not create a replica under an old id.
+    /// Returns whether the log lost records without knowing which groups they belonged to. If so, this node may have voted
+    /// in a group that it no longer remembers. It must therefore not create a replica under an old id.
     #[must_use]
     pub const fn may_have_lost_replicas(&self) -> bool {
         self.lifecycle.may_have_lost_replicas()
     }
 
-    /// Records that another log of this node lost records of unknown groups, during this startup or an earlier one. See
-    /// [`Core::may_have_lost_replicas`].
+    /// Records that another log of this node lost records without knowing which groups they belonged to. The loss may have
+    /// been found at this startup or an earlier one. See [`Core::may_have_lost_replicas`].
     pub fn forget(&mut self) {
         self.lifecycle.note_lost_replicas();
     }
 
-    /// Call this when the losses that the log reported are durable in the node's manifest. Until then the log keeps the
-    /// evidence, so it can't be compacted and grows.
+    /// Reports that the node's manifest has durably recorded the losses that the log found. Until this call, the log keeps
+    /// the evidence of those losses. It therefore cannot be compacted and keeps growing.
     pub fn note_damage(&mut self) {
         self.host.log.wal.note_loss();
     }

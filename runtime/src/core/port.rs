@@ -15,19 +15,19 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u16);
 
-/// The id of one connection of this core, never used again. A connection carries frames in one direction, from the core
-/// that dialled it to the one that accepted it; only the reply to the handshake goes back.
+/// The id of one connection of this core. Ids are never reused. A connection carries frames in one direction, from the
+/// dialling core to the accepting core. Only the reply to the handshake travels in the other direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(u64);
 
 impl LinkId {
-    /// The `n`-th connection that this core dialled. The core numbers them.
+    /// Returns the id of the `n`-th connection that this core dialled. The core assigns these numbers.
     #[must_use]
     pub const fn dialled(n: u64) -> LinkId {
         LinkId(n << 1)
     }
 
-    /// The `n`-th connection that this core accepted. The driver numbers them.
+    /// Returns the id of the `n`-th connection that this core accepted. The driver assigns these numbers.
     #[must_use]
     pub const fn accepted(n: u64) -> LinkId {
         LinkId(n << 1 | 1)
@@ -58,16 +58,16 @@ pub enum Aggregate {
         link: LinkId,
         /// The node that sent them.
         from: Sender,
-        /// One for each core that sent a heartbeat.
+        /// The heartbeats, with one part for each sending core.
         parts: Vec<HeartbeatPart>,
-        /// The progress of the log of that node's first core.
+        /// The progress of the log on the sending node's first core.
         mark: LogMark,
-        /// When they arrived, by the clock that all cores of a node share.
+        /// The arrival time of the heartbeats, on the clock that all cores of a node share.
         at: Instant,
     },
-    /// The first core, which sends the heartbeats of all cores, is running.
+    /// Reports that the node's first core is running. That core sends the heartbeats of all cores.
     Carried,
-    /// The number of batches of another core's log that became durable in the last interval.
+    /// Reports how many batches of another core's log became durable in the last heartbeat interval.
     Wrote(u64),
 }
 
@@ -87,10 +87,11 @@ pub enum Input<'a> {
         /// Any number of bytes; frames may be split anywhere.
         bytes: &'a [u8],
     },
-    /// More bytes have arrived than were handed to the core in this turn. The rest follows in the next one.
+    /// The driver has received more bytes than it passed to the core in this turn. It passes the remaining bytes in the next
+    /// turn.
     Behind,
-    /// The buffer of this link's last [`Output::Send`] was passed to the kernel. The core gets it back to fill it
-    /// again.
+    /// The buffer of this link's last [`Output::Send`] was passed to the kernel. This input returns the buffer to the core
+    /// for reuse.
     Sent {
         /// The connection.
         link: LinkId,
@@ -108,7 +109,7 @@ pub enum Input<'a> {
     },
     /// Mail for another core could not be delivered: that core has stopped, or its mailbox is full.
     Undelivered {
-        /// The core that it was for.
+        /// The destination core.
         core: CoreId,
         /// The mail.
         mail: Mail,
@@ -179,8 +180,8 @@ pub enum Output {
         /// The mail to deliver.
         mail: Mail,
     },
-    /// This core hosts a group that [`core_of`](crate::core::core_of) places on another core: deliver the group's mail
-    /// here.
+    /// Deliver this group's mail to this core from now on. The core hosts the group, although
+    /// [`core_of`](crate::core::core_of) assigns it to another core.
     Placed(GroupId),
     /// Pass this event to the subscribers of the node's events.
     Event(Event),
@@ -229,8 +230,8 @@ pub enum Notice {
 }
 
 impl Notice {
-    /// Whether the node must stop. A failed log alone is not fatal, because the core's leaders have stepped down and every
-    /// response reports the failure.
+    /// Returns whether the node must stop. A failed log alone is not fatal, because the core's leaders have stepped down and
+    /// every response reports the failure.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
         matches!(self, Notice::Outdated { .. })

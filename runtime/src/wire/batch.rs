@@ -93,14 +93,14 @@ impl BatchWriter {
         });
     }
 
-    /// Upper estimate of the open frame's size in bytes once it is finished.
+    /// Returns an upper estimate of the size in bytes that the open frame will have once it is finished.
     #[must_use]
     pub fn open_bytes(&self, out: &[u8]) -> usize {
         let Some(start) = self.start else { return 0 };
         out.len() - start + self.batch.messages.len() * MESSAGE_BYTES + self.batch.entries.len() * ENTRY_BYTES + 64
     }
 
-    /// Upper estimate of the bytes that `message` adds to a frame.
+    /// Returns an upper estimate of the bytes that `message` adds to a frame.
     #[must_use]
     pub fn bytes_of(message: &Message<'_>) -> usize {
         let Body::Append { entries, .. } = message.body else { return MESSAGE_BYTES };
@@ -221,8 +221,8 @@ impl Batch<'_> {
         self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes))
     }
 
-    /// Reads the next message; `None` at the end. An append costs one allocation: its entries' data is copied out of
-    /// the receive buffer, which could not be freed otherwise.
+    /// Reads the next message, or returns `None` at the end of the batch. An append costs one allocation, because its
+    /// entries' data is copied out of the receive buffer. Without the copy, the entries would keep the whole buffer alive.
     ///
     /// # Errors
     /// Fails if a message or the end of the batch is malformed. Earlier messages have already been returned.
@@ -331,8 +331,8 @@ const fn position(index: u64, term: u64) -> LogPosition {
     LogPosition { index: LogIndex(index), term: Term(term) }
 }
 
-/// Checksum of a sample batch as this build lays it out. rkyv's layout depends on features that any crate of a build
-/// can turn on, so two nodes compare this in the handshake instead of trusting the version alone.
+/// Returns the checksum of a sample batch as this build encodes it. rkyv's layout depends on Cargo features that any crate
+/// in a build can enable. Two nodes therefore compare this checksum in the handshake, instead of trusting the version alone.
 #[must_use]
 pub fn format_descriptor() -> u32 {
     let mut writer = BatchWriter::default();

@@ -45,9 +45,10 @@ pub enum FrameKind {
     ReplacementRequest = 10,
     /// The leader's reply to a replacement request.
     ReplacementAnswer = 11,
-    /// The heartbeats of all cores of a node, for their coalesced groups.
+    /// The heartbeats of all cores of a node. They replace the individual heartbeats of coalesced groups.
     Heartbeats = 12,
-    /// A leader's core requests coalescing for groups.
+    /// A leader's core asks to coalesce groups, which means to replace their individual heartbeats with the heartbeats
+    /// between the two cores.
     CoalesceRequest = 13,
     /// A follower's core accepts a coalescing request.
     CoalesceAnswer = 14,
@@ -66,13 +67,14 @@ pub enum FrameKind {
 pub struct Frame<'a> {
     /// Its kind.
     pub kind: FrameKind,
-    /// Entry data.
+    /// The bulk data of the frame, such as the data of entries.
     pub payload: &'a [u8],
-    /// Everything else.
+    /// The remaining fields of the frame.
     pub body: &'a [u8],
 }
 
-/// Why bytes are not a valid frame. The connection is closed, because nothing after them can be trusted.
+/// The reason why received bytes are not a valid frame. The connection is closed, because the bytes that follow cannot be
+/// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The bytes are not from a Raftyard peer.
@@ -119,7 +121,8 @@ pub fn start_frame(out: &mut Vec<u8>) -> usize {
     start
 }
 
-/// Completes the frame that starts at `start` and already has its payload: appends `body` and fills in the header.
+/// Completes the frame that starts at `start` by appending `body` and filling in the header. The frame must already contain
+/// its payload.
 pub fn finish_frame(out: &mut Vec<u8>, start: usize, kind: FrameKind, body: &[u8]) {
     let payload_len = out.len() - start - HEADER_BYTES;
     out.extend_from_slice(body);
@@ -137,8 +140,8 @@ pub fn finish_frame(out: &mut Vec<u8>, start: usize, kind: FrameKind, body: &[u8
 }
 
 impl<'a> Frame<'a> {
-    /// Reads the frame at the start of `bytes`. Returns it with its length, or `None` while bytes are missing. A bad
-    /// header is an error at once, before anything is allocated for the lengths in it.
+    /// Reads the frame at the start of `bytes`. Returns the frame and its length, or `None` if the frame is incomplete. An
+    /// invalid header fails immediately, so no memory is allocated for the lengths that it claims.
     ///
     /// # Errors
     /// Fails if the frame is invalid. The rest of the stream cannot be trusted after that.

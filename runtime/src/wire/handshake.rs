@@ -40,12 +40,12 @@ pub struct Hello {
     pub to_node: NodeId,
     /// The core that the dialling core intends to reach.
     pub to_core: CoreId,
-    /// Largest command that it may send, in bytes.
+    /// The size in bytes of the largest command that the dialling node may send.
     pub entry_bytes_max: u32,
-    /// Largest frame that it may send, in bytes.
+    /// The size in bytes of the largest frame that the dialling node may send.
     pub frame_bytes_max: u32,
-    /// The duration, in nanoseconds, for which the node's replicas keep the promise in a heartbeat response even across
-    /// a restart. This is the promise not to vote, on which leases depend. Zero means that a restart loses the promise.
+    /// How long the node's replicas keep their promise not to vote, even across a restart, in nanoseconds. Each heartbeat
+    /// response makes this promise, and leases depend on it. Zero means that a restart loses the promise.
     pub promise_nanos: u64,
     /// What the connection is used for.
     pub purpose: Purpose,
@@ -66,7 +66,7 @@ pub struct Welcome {
     pub boot: u64,
 }
 
-/// Additional handshake data, which both sides send since version 6 in the payload of the handshake frames. Version 5
+/// Additional handshake data. Since wire version 6, both sides send it in the payload of their handshake frames. Version 5
 /// ignores the payload, and later versions append to it. Two nodes use the lower of their versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Introduction {
@@ -74,9 +74,9 @@ pub struct Introduction {
     pub speaks: u8,
     /// The node's startup number ([`raftyard_storage::starts`]), or 0 if the node does not number its startups.
     pub start: u64,
-    /// The names that identify this startup and the preceding startups.
+    /// The random ids of this startup and the preceding startups.
     pub names: Names,
-    /// The last batch in the node's first log when this startup opened the log, or 0 if unknown.
+    /// The number of the last batch that this startup found in the node's first log, or 0 if unknown.
     pub opened_at: BatchSeq,
 }
 
@@ -111,8 +111,8 @@ pub enum Refusal {
          an empty directory under the old id could lose acknowledged writes"
     )]
     Store,
-    /// The dialling node runs on an older copy of its data directory. The same applies to all its startups up to this
-    /// number.
+    /// The dialling node runs on an older copy of its data directory. The value is a startup number. All of the node's
+    /// startups up to this number count as older copies.
     #[error(
         "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy. \
          Acknowledged writes are missing from that copy. The replicas in that directory will be discarded and \

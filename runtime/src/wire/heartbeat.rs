@@ -5,34 +5,37 @@ use super::frame::FrameError;
 use crate::core::port::CoreId;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Term};
 
-/// A coalesced heartbeat, which also acknowledges the peer's last heartbeat. Coalescing requests and their replies use
+/// A heartbeat from one core to a core of another node. It replaces the individual heartbeats of the groups that the two
+/// cores have agreed to coalesce. It also acknowledges the peer's last heartbeat. Coalescing requests and their replies use
 /// the same fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreHeartbeat {
-    /// The sender's id for the session.
+    /// The sender's id for the heartbeat session between the two cores.
     pub own: u64,
     /// The receiver's id for the session, as far as the sender knows.
     pub heard: u64,
     /// When the last heartbeat was sent, by the sender's clock.
     pub sent: Instant,
-    /// Acknowledges the receiver's last heartbeat by repeating its send time, on the receiver's clock. Zero if no
-    /// heartbeat has arrived since the receiver chose its current id.
+    /// Acknowledges the last heartbeat from the other core by repeating that heartbeat's `sent` value. The time is therefore
+    /// on the other core's clock. It is zero if no heartbeat has arrived since the other core chose its current session id.
     pub answered: Instant,
-    /// The highest release number that the sender has received from the receiver. A release ends coalescing for a
-    /// group.
+    /// The highest sequence number of a release that has arrived from the other core. A release is a notice that ends the
+    /// coalescing of a group.
     pub taken: u64,
     /// The number of bytes that the sender has sent so far on its message connection to the receiver.
     pub spoken: u64,
-    /// The number of the receiver's last bucket that matched the sender's groups; zero if none did.
+    /// Acknowledges a digest (a `Bucket`) from the other core. This is the number of the last bucket that matched the
+    /// sender's own groups, or zero if no bucket has matched.
     pub same: u64,
-    /// In a heartbeat: released groups. In a request or reply: groups to coalesce.
+    /// In a heartbeat, these are the groups that are no longer coalesced. In a request or a reply, they are the groups to
+    /// coalesce.
     pub groups: Vec<CoalescedGroup>,
-    /// In a heartbeat: at most one bucket, for the receiver to compare. In a request or reply: groups to coalesce,
-    /// without listing each group.
+    /// Digests of ranges of groups. A heartbeat carries at most one digest, which the receiver compares with its own groups.
+    /// In a request or a reply, the digests identify the groups to coalesce without listing each group.
     pub buckets: Vec<Bucket>,
 }
 
-/// One follower of one group.
+/// Identifies one follower of one group in a coalescing request, a reply or a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoalescedGroup {
     /// The group.
@@ -44,20 +47,21 @@ pub struct CoalescedGroup {
     /// The sequence number of the request or release. It increases with each request or release that a core sends. A
     /// reply repeats the number of its request.
     pub number: u64,
-    /// The leader's last index, which is committed. A follower that agrees has that entry and knows that it is
-    /// committed. Zero in a release.
+    /// The leader's last index, which is committed. By accepting the request, the follower confirms that it has this entry
+    /// and knows that the entry is committed. The field is zero in a release.
     pub last: LogIndex,
 }
 
-/// A digest of the idle groups in a range of ids that the sender's core leads and the receiver's core follows. See
-/// `core/liveness/digests.rs`.
+/// A digest of the idle groups in a range of group ids. It covers only groups that have their leader on the sending core and
+/// a follower on the receiving core. See `core/liveness/digests.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bucket {
-    /// The lowest id that a group in it may have.
+    /// The lowest group id of the range.
     pub first: GroupId,
-    /// The highest id that a group in it may have.
+    /// The highest group id of the range.
     pub last: GroupId,
-    /// Numbered like a coalesced group. Also the key of the digest.
+    /// The sequence number of the bucket, from the same counter as `CoalescedGroup::number`. It also seeds the hashes in the
+    /// digest.
     pub number: u64,
     /// The wrapping sum of the groups' hashes.
     pub digest: u128,
@@ -155,7 +159,7 @@ pub struct HeartbeatPart {
 const PART_HEAD_BYTES: usize = 8;
 
 impl HeartbeatPart {
-    /// How many bytes [`write`](HeartbeatPart::write) appends.
+    /// Returns how many bytes [`write`](HeartbeatPart::write) appends.
     #[must_use]
     pub fn bytes(&self) -> usize {
         PART_HEAD_BYTES + self.beat.bytes()

@@ -4,7 +4,7 @@ use super::frame::FrameError;
 use crate::core::port::CoreId;
 use raftyard_raft::GroupId;
 
-/// The reply to a core that sent a message for a group which the receiving core doesn't host.
+/// Tells a core that it sent a group's message to the wrong core of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Redirect {
     /// The group of that message.

@@ -1,7 +1,8 @@
 //! Whether a core is willing to lead. An unwilling core reports this with every heartbeat. The report is the payload of
 //! a coalescing request that belongs to no session, which older versions ignore.
 
-/// The reason why a core prefers not to lead. Leadership is transferred only to a core that is less reluctant.
+/// The reason why a core prefers not to lead. The variants are in order of increasing reluctance. Leadership is transferred
+/// only to a core that is less reluctant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Reluctance {

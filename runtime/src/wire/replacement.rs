@@ -4,7 +4,7 @@
 use super::frame::FrameError;
 use raftyard_raft::{GroupId, ReplicaId};
 
-/// Sent to the group's members by a node that has lost its replica.
+/// A request for a new replica. A node that has lost its replica sends it to the group's members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplacementRequest {
     /// The group.
@@ -23,7 +23,8 @@ pub struct ReplacementAnswer {
     pub group: GroupId,
     /// The token of the request.
     pub token: u64,
-    /// The highest replica id that the group has ever had. The leader has confirmed its leadership since the request.
+    /// The highest replica id that the group has ever had. The value is current, because the leader confirmed its leadership
+    /// after it received the request.
     pub highest: ReplicaId,
 }
 

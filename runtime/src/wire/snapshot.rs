@@ -46,7 +46,7 @@ pub struct SnapshotEnd {
     pub checksum: u32,
 }
 
-/// The receiver's report on a transfer, sent over the receiver's message connection to the sender's core.
+/// The receiver's report on a transfer, which it sends to the sender's core over its connection for protocol messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotAnswer {
     /// The transfer.
@@ -81,7 +81,7 @@ pub enum Said {
     Floor {
         /// The group.
         group: GroupId,
-        /// No voter with data needs the witness's entries up to this index.
+        /// The index up to which the witness may compact its log. No voter with data needs those entries from the witness.
         index: LogIndex,
     },
 }
@@ -95,7 +95,8 @@ impl SnapshotBegin {
     /// The first wire version that has [requests](SnapshotBegin::is_request).
     pub(crate) const REQUEST_VERSION: u8 = 7;
 
-    /// Whether this frame only requests a slot at the receiver. The sender has no snapshot yet, so the position is zero.
+    /// Returns whether this frame only asks the receiver to reserve capacity (a slot) for a transfer. In such a request, the
+    /// position is zero, because the sender has no snapshot yet.
     #[must_use]
     pub fn is_request(&self) -> bool {
         self.base.position == LogPosition::default()
