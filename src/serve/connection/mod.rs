@@ -8,7 +8,6 @@ mod intake;
 mod order;
 mod output;
 mod pipeline;
-mod relay;
 
 pub(super) use pipeline::Work;
 
@@ -20,7 +19,6 @@ use dispatch::Dispatch;
 use futures_timer::Delay;
 use output::Output;
 use pipeline::Pipeline;
-use relay::RelayedWaker;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
@@ -69,7 +67,6 @@ pub(super) struct Connection {
     input: Input,
     dispatch: Dispatch,
     pipeline: Pipeline,
-    pipeline_waker: RelayedWaker,
     output: Output,
     budget: Budget,
     /// When the first bytes of the incomplete request arrived.
@@ -93,7 +90,6 @@ impl Connection {
             input: Input::Wanted,
             pipeline: Pipeline::new(Arc::clone(&front), permit.client.core),
             dispatch: Dispatch::new(Arc::clone(&front), permit),
-            pipeline_waker: RelayedWaker::default(),
             output: Output::default(),
             budget: Budget::new(Arc::clone(&front.counters), front.limits.in_flight_bytes_max),
             announced: None,
@@ -127,8 +123,7 @@ impl Connection {
             self.refuse_if_excess(now);
             let before = self.input;
             self.take_requests(now);
-            let mut relayed = Context::from_waker(self.pipeline_waker.of(context.waker()));
-            let answered = self.pipeline.poll(&mut relayed, &mut self.output, now);
+            let answered = self.pipeline.poll(context, &mut self.output, now);
             let sent = self.send(Pin::new(&mut *socket), context)?;
             if self.all_sent && self.all_read {
                 return Poll::Ready(Ok(()));
