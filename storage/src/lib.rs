@@ -5,7 +5,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod aligned;
-pub mod checksum;
+mod checksum;
 pub mod device;
 pub mod format;
 pub mod io;

@@ -5,8 +5,8 @@ use super::field::{Fields, checksum_around, is_zero, put};
 use super::record::append_signed;
 use super::segment::ChecksumSeed;
 use super::{BatchSeq, FORMAT_VERSION};
-use crate::checksum::crc32c_append;
 use crate::io::{BLOCK_BYTES, SegmentNumber};
+use crc32c::crc32c_append;
 use raftyard_raft::planted::{Bug, planted};
 use std::ops::Range;
 

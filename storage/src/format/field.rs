@@ -1,6 +1,6 @@
 //! Helpers for fixed-width little-endian fields: bounds-checked reads, and writes at a given offset.
 
-use crate::checksum::crc32c_append;
+use crc32c::crc32c_append;
 
 /// Reads fields from the front of a slice. Each method returns `None` if too few bytes remain.
 #[derive(Clone, Debug)]

@@ -2,8 +2,8 @@
 
 use super::field::{Fields, checksum_around, is_zero, put};
 use super::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
-use crate::checksum::{crc32c, crc32c_append};
 use crate::io::{BLOCK_BYTES, SegmentNumber, WalId};
+use crc32c::{crc32c, crc32c_append};
 
 /// The magic number at the start of a segment header.
 pub const SEGMENT_MAGIC: [u8; 8] = *b"RYSEGMNT";

@@ -6,9 +6,10 @@ use super::{
     KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
 };
 use crate::aligned::AlignedBuf;
-use crate::checksum::{append_known, crc32c, crc32c_append};
+use crate::checksum::append_known;
 use crate::format::StoreId;
 use crate::format::field::put;
+use crc32c::{crc32c, crc32c_append};
 use raftyard_raft::{
     Configuration, DiskLoss, Entries, Entry, EntryKind, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId,
     Term,
