@@ -159,8 +159,8 @@ pub enum IoOp {
         /// The destination. The completion returns it, truncated to the number of bytes read.
         buffer: AlignedBuf,
     },
-    /// Writes zeroes. The blocks are really written, not left as a hole. If `offset` is beyond the end of the file, the
-    /// blocks before it are allocated too, but they need not be written.
+    /// Writes zeroes. The blocks are really written, not left as a hole. `offset` is beyond the end of the file
+    /// only if the device [allocates gaps](Disk::allocates_gaps).
     Zero {
         /// The file.
         file: FileId,
@@ -252,6 +252,13 @@ pub trait Disk {
     /// Returns the free space on the disk in bytes, or `None` if it is unknown.
     fn free_bytes(&mut self) -> Option<u64> {
         None
+    }
+
+    /// Returns whether an [`IoOp::Zero`] beyond the end of a file also allocates the blocks before it, which need not be
+    /// written. This must hold for the driver that executes the running log's operations too. If it is false, the log
+    /// zero-fills each new file completely, which writes more. Default: false.
+    fn allocates_gaps(&self) -> bool {
+        false
     }
 
     /// Waits before a failed operation is retried. A simulated disk returns immediately.

@@ -65,6 +65,11 @@ struct Seen {
 }
 
 impl Disk for Life {
+    /// The runs cover both ways of preparing files.
+    fn allocates_gaps(&self) -> bool {
+        self.depth != 2
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         let ended = Err(IoError { operation: "after the end", errno: 5 });
         if self.left == u64::MAX {

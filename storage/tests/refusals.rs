@@ -53,6 +53,10 @@ impl Moody {
 }
 
 impl Disk for Moody {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         let failed = |errno| Err(IoError { operation: "read", errno });
         if let IoOp::Read { offset, buffer, .. } = &op

@@ -189,3 +189,32 @@ fn log_that_is_compacted_regularly_is_neither_rewritten_nor_zero_filled() {
     let index_bytes = log.wal.index_bytes();
     assert!((24 * RETAINED..40 * RETAINED).contains(&index_bytes), "{index_bytes}");
 }
+
+#[test]
+fn a_device_that_does_not_allocate_gaps_gets_files_without_holes() {
+    /// Checks that no zero-filling starts beyond the end of its file.
+    struct Plain(SimDisk, std::collections::HashMap<FileId, u64>);
+
+    impl Disk for Plain {
+        fn execute(&mut self, op: IoOp) -> raftyard_storage::io::IoResult {
+            if let IoOp::Zero { file, offset, len } = op {
+                let end = self.1.entry(file).or_default();
+                assert_eq!(offset, *end);
+                *end += len;
+            }
+            self.0.execute(op)
+        }
+    }
+
+    let (mut disk, mut model) = (Plain(SimDisk::new(), Default::default()), rig::Model::default());
+    let (mut wal, _) = rig::open(&mut disk, false).unwrap();
+    let group = raftyard_raft::GroupId(1);
+    model.record(&mut wal, rig::Step::Create(group));
+    for index in 1..=40 {
+        let entries = vec![rig::entry(1, index, &[7; 16_000])];
+        model.record(&mut wal, rig::Step::Write { group, hard_state: None, entries });
+        rig::settle(&mut wal, &mut disk);
+    }
+    assert!(disk.1.len() >= 4, "segments and reserve files were prepared while the log ran");
+    assert_eq!(rig::state(&mut disk).unwrap().0, model.now);
+}

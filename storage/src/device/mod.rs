@@ -359,6 +359,10 @@ impl UringDisk {
 }
 
 impl Disk for UringDisk {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn pause(&mut self, time: std::time::Duration) {
         std::thread::sleep(time);
     }

@@ -388,6 +388,10 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         let operation = op.name();
         match self.run(op) {

@@ -118,7 +118,7 @@ impl Wal {
             segment,
             zeroing: Zeroing::new(),
             files,
-            pipeline: Pipeline::new(&config, seed, short),
+            pipeline: Pipeline::new(&config, seed, short, disk.allocates_gaps()),
             checkpoints,
             gc: GarbageCollection::default(),
             fetches: Fetches::default(),

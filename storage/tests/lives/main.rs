@@ -62,6 +62,10 @@ struct Seen {
 }
 
 impl Disk for Life {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         match self.left {
             ENDED => return Err(IoError { operation: "after the end", errno: 5 }),

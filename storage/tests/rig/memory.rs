@@ -87,6 +87,10 @@ impl MemDisk {
 }
 
 impl Disk for MemDisk {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         let operation = op.name();
         self.perform(op).ok_or(IoError { operation, errno: 2 })

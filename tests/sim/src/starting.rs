@@ -89,6 +89,10 @@ struct Mortal<'a> {
 }
 
 impl Disk for Mortal<'_> {
+    fn allocates_gaps(&self) -> bool {
+        true
+    }
+
     fn execute(&mut self, op: IoOp) -> IoResult {
         let ended = Err(IoError { operation: "after the end", errno: EIO });
         if self.left == 0 {

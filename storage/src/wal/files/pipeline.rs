@@ -17,6 +17,8 @@ use crate::wal::operations::{Operations, Purpose};
 pub(crate) struct Pipeline {
     /// The seed from which segment salts are derived.
     seed: u64,
+    /// If the device cannot allocate blocks without writing them, files are zero-filled in chunks of this size.
+    zero_chunk_bytes: Option<u64>,
     /// The next segment, which is being prepared or is ready.
     next: Preparation,
     /// The reserve file that is being prepared.
@@ -40,9 +42,10 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     /// Creates an idle pipeline. `refused` means that the active segment was shortened for lack of space.
-    pub(crate) fn new(config: &WalConfig, seed: u64, refused: bool) -> Pipeline {
+    pub(crate) fn new(config: &WalConfig, seed: u64, refused: bool, allocates_gaps: bool) -> Pipeline {
         Pipeline {
             seed,
+            zero_chunk_bytes: (!allocates_gaps).then_some(config.zero_chunk_bytes),
             next: Preparation::reserve(config.wal, SegmentNumber(0), config.segment_bytes, config.segment_bytes),
             reserve: None,
             awaited: false,
@@ -86,7 +89,7 @@ impl Pipeline {
 
     /// Starts preparing the next segment.
     pub(crate) fn begin(&mut self, next: Preparation) {
-        self.next = next;
+        self.next = next.zero_filled(self.zero_chunk_bytes);
     }
 
     /// Notes that the next segment needs a new file. If the reserve ran out of space, this file probably will too, so
@@ -186,7 +189,7 @@ impl Pipeline {
             (self.spares, self.written) = (self.spares + 1, 0);
             (SegmentNumber(RESERVE_NUMBERS + self.spares), segment_bytes, config.zero_chunk_bytes)
         };
-        self.reserve = Some(Preparation::reserve(wal, number, bytes, first_bytes));
+        self.reserve = Some(Preparation::reserve(wal, number, bytes, first_bytes).zero_filled(self.zero_chunk_bytes));
     }
 
     fn made_for(&mut self, purpose: Purpose) -> &mut Preparation {

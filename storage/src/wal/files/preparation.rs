@@ -107,6 +107,11 @@ impl Preparation {
         }
     }
 
+    /// If `chunk_bytes` is set, zero-fills the file in chunks of that size instead of only allocating it.
+    pub(crate) fn zero_filled(self, chunk_bytes: Option<u64>) -> Preparation {
+        Preparation { fill: chunk_bytes.map_or(self.fill, Fill::Zeroes), ..self }
+    }
+
     /// Like [`Preparation::op`], but returns `None` if the step has to wait. Must not be called while an operation on
     /// this file is in flight.
     pub(crate) fn next_op(&self) -> Option<IoOp> {
