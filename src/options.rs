@@ -43,8 +43,7 @@ pub struct NodeOptions {
     /// still needs are kept until the log's index takes this much memory. Groups whose
     /// [`GroupOptions`](crate::GroupOptions) set their retention are exempt.
     ///
-    /// `None` means 256 MiB if `retain_bytes` and [`NodeConfig::retain_entries`] both have their defaults, and no limit
-    /// otherwise. Default: None.
+    /// Set it if a core hosts many busy groups. `None` means no limit. Default: None.
     pub retain_bytes_per_core: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
     /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose

@@ -160,12 +160,10 @@ impl Core {
             !config.raft.leases || wal.promise() >= config.raft.promise_after_restart(),
             "a promise is durable before peers rely on it"
         );
-        let mut snapshots = Snapshots::new(seed);
-        snapshots.set_retention_budget(snapshot::expiry::default_budget(&config));
         let mut core = Core {
             admission: Admission::default(),
             leadership: Leadership::new(now),
-            snapshots,
+            snapshots: Snapshots::new(seed),
             lifecycle: Lifecycle::default(),
             conflicts: Conflicts::default(),
             checks: Checks::default(),
@@ -210,8 +208,7 @@ impl Core {
     }
 
     /// Sets the approximate total size of the applied entries that all groups of this core retain for lagging followers.
-    /// `u64::MAX` means no limit. Default: 256 MiB, or no limit if [`CoreConfig::retain_bytes`] or
-    /// [`CoreConfig::retain_entries`] differs from its default.
+    /// `u64::MAX` means no limit, which is the default.
     pub fn set_retention_budget(&mut self, bytes: u64) {
         self.snapshots.set_retention_budget(bytes);
     }

@@ -111,7 +111,7 @@ pub struct CoreOptions {
     pub trace: Option<Trace>,
     /// See [`Core::set_engine_stall_timeout`](crate::Core::set_engine_stall_timeout). `None` selects the default.
     pub engine_stall_timeout: Option<Duration>,
-    /// See [`Core::set_retention_budget`](crate::Core::set_retention_budget). `None` selects the default.
+    /// See [`Core::set_retention_budget`](crate::Core::set_retention_budget). `None` means no limit.
     pub retain_bytes_per_core: Option<u64>,
     /// Maximum time that [`opened`] waits for the engine of one group. `None` means no limit.
     pub engine_open_timeout: Option<Duration>,

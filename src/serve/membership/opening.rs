@@ -25,6 +25,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+/// The size of the applied entries that all groups of a core retain, unless the operator has changed `retain_bytes`.
+const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
+
 /// How long a new member waits for the other members to learn about it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 
@@ -145,6 +148,8 @@ impl Membership {
             ..options.node.clone()
         };
         let mut further = NodeOptions::default();
+        let has_default_retention = options.node.retain_bytes == NodeConfig::default().retain_bytes;
+        further.retain_bytes_per_core = has_default_retention.then_some(RETAIN_BYTES_PER_CORE);
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.busy_poll = options.busy_poll;
         further.wal_dirs.clone_from(&options.wal_dirs);

@@ -10,14 +10,11 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
-use crate::core::config::CoreConfig;
 use crate::core::group::deadlines::Slot;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use raftyard_raft::{LogIndex, Role};
 
-/// The budget if neither it nor the retention of the groups is configured.
-const BUDGET_BYTES_DEFAULT: u64 = 256 << 20;
 /// Maximum number of groups that are visited per turn.
 const VISITS_MAX: u32 = 256;
 /// Expired entries are compacted only if they take at least this many bytes, or this fraction of a small budget. Less
@@ -46,14 +43,6 @@ struct Mark {
     applied: LogIndex,
     /// The entries up to this index have expired.
     expired: LogIndex,
-}
-
-/// Returns the budget of a core for which none is set. A core whose groups have a configured retention gets no budget,
-/// because the budget would override that setting.
-pub(in crate::core) fn default_budget(config: &CoreConfig) -> u64 {
-    let defaults = CoreConfig::default();
-    let is_default = (config.retain_bytes, config.retain_entries) == (defaults.retain_bytes, defaults.retain_entries);
-    if is_default { BUDGET_BYTES_DEFAULT } else { u64::MAX }
 }
 
 impl Expiry {
@@ -139,18 +128,5 @@ impl Replica {
     fn has_own_retention(&self) -> bool {
         let options = self.options.as_deref();
         options.is_some_and(|it| it.compact_by_hand || it.retain_bytes.is_some() || it.retain_entries.is_some())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn configured_retention_disables_the_default_budget() {
-        let defaults = CoreConfig::default;
-        assert_eq!(default_budget(&defaults()), BUDGET_BYTES_DEFAULT);
-        assert_eq!(default_budget(&CoreConfig { retain_bytes: 1 << 30, ..defaults() }), u64::MAX);
-        assert_eq!(default_budget(&CoreConfig { retain_entries: 10, ..defaults() }), u64::MAX);
     }
 }
