@@ -13,6 +13,7 @@
 use crate::core::group::deadlines::Slot;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::wire::Said;
 use raftyard_raft::{LogIndex, Role};
 
 /// Maximum number of groups that are visited per turn.
@@ -100,11 +101,17 @@ impl Expiry {
     pub(super) fn discardable(&self, host: &Host, slot: Slot) -> LogIndex {
         let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
         let raft = &host.groups[slot].raft;
+        // A leader of an earlier release does not tell a witness which entries the other voters still need.
+        let is_old = |node| node != host.cx.config.node && !host.links.supports(node, Said::FLOOR_VERSION);
+        if host.groups[slot].is_witness && raft.leader().is_some_and(|leader| is_old(leader.node)) {
+            return LogIndex(0);
+        }
         if expired == LogIndex(0) || self.is_index_full(host) {
             return expired.min(raft.applied());
         }
         // A follower does not know the positions of the other members, but it may become their leader.
-        let is_away = |node| node != host.cx.config.node && !host.links.reaches(node, raft.group());
+        let is_reachable = |node| host.links.is_connected(node) && host.links.reaches(node, raft.group());
+        let is_away = |node| node != host.cx.config.node && !is_reachable(node);
         if raft.role() != Role::Leader && raft.configuration().members().iter().any(|member| is_away(member.node)) {
             return LogIndex(0);
         }
@@ -128,5 +135,33 @@ impl Replica {
     fn has_own_retention(&self) -> bool {
         let options = self.options.as_deref();
         options.is_some_and(|it| it.compact_by_hand || it.retain_bytes.is_some() || it.retain_entries.is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::placement::core_of;
+    use crate::core::port::CoreId;
+    use crate::core::testing::TestHost;
+    use bytes::Bytes;
+    use raftyard_raft::{Body, Entry, EntryKind, GroupId, LogPosition, NodeId, Term};
+
+    #[test]
+    fn follower_keeps_entries_for_a_node_whose_core_it_has_never_dialled() {
+        let group = (1..).find(|group| core_of(GroupId(*group), 2) == CoreId(1)).expect("a group on the second core");
+        let mut host = TestHost::new();
+        let slot = host.add_group(group, &[1, 2, 3], &[]);
+        let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Empty, data: Bytes::new() };
+        let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(1), entries: (&[entry], &[]) };
+        host.hear(slot, 2, 1, append);
+        host.settle(slot);
+        host.connect(2);
+        host.links.set_cores(NodeId(3), 2);
+        let mut expiry = Expiry::new(1 << 30);
+        expiry.marks.push(Mark { applied: LogIndex(1), expired: LogIndex(1) });
+        assert_eq!(expiry.discardable(&host, slot), LogIndex(0));
+        host.connect(3);
+        assert_eq!(expiry.discardable(&host, slot), LogIndex(1));
     }
 }

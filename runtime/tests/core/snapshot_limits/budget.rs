@@ -89,3 +89,13 @@ fn a_lagging_member_does_not_make_the_index_outgrow_the_budget() {
     cluster.until(SECOND * 4, |cluster| has_caught_up(cluster, 1, 1, 2));
     assert_eq!(cluster.installed(2), 1);
 }
+
+#[test]
+fn a_witness_ignores_the_budget_under_a_leader_of_an_earlier_release() {
+    let mut cluster = three_voters(Cluster::new(3, |node, setup| {
+        (setup.retention_budget, setup.witness) = (Some(BUDGET), node == 3);
+        setup.wire_version = if node == 1 { 6 } else { 7 };
+    }));
+    write(&mut cluster, 1, 60);
+    assert!(log_length(&cluster, 2) <= 24 && log_length(&cluster, 3) >= 60);
+}

@@ -3,7 +3,7 @@
 
 use crate::core::placement::core_of;
 use crate::core::port::CoreId;
-use crate::core::transport::links::Links;
+use crate::core::transport::links::{Dialled, Links};
 use crate::wire::Purpose;
 use raftyard_raft::{GroupId, NodeId};
 
@@ -18,6 +18,12 @@ impl Links {
     fn core_among(&self, node: NodeId, group: GroupId, cores: u16) -> CoreId {
         let moved = if self.moved.is_empty() { None } else { self.moved.get(&(node, group)).copied() };
         moved.unwrap_or_else(|| core_of(group, cores))
+    }
+
+    /// Whether the connection to the first core of a node is up. Unlike the others, that connection is always dialled.
+    pub(in crate::core) fn is_connected(&self, node: NodeId) -> bool {
+        let place = self.out_by_place.get(&(node, CoreId(0), Purpose::Messages));
+        place.is_some_and(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
     }
 
     /// The connection for a group's messages to a node.
