@@ -2,7 +2,7 @@
 
 mod budget;
 pub(super) mod compaction;
-pub(super) mod expiry;
+mod expiry;
 pub(super) mod exporting;
 pub(super) mod permits;
 pub(super) mod receiving;
