@@ -76,8 +76,10 @@ pub(super) struct Ring {
     in_flight: usize,
     /// Whether completions signal an eventfd.
     notifies: bool,
-    /// Whether a send was queued since the last flush.
-    has_sends: bool,
+    /// The connections on which a send was queued since the last flush. Each appears at most once.
+    queued: Vec<ConnectionIndex>,
+    /// The connections whose queued sends the last flush submitted.
+    flushed: Vec<ConnectionIndex>,
     /// The time at which the pending timeout wakes the ring.
     #[cfg(feature = "executor")]
     alarm: Option<std::time::Instant>,
@@ -102,7 +104,8 @@ impl Ring {
             connections: Vec::new(),
             in_flight: 0,
             notifies: false,
-            has_sends: false,
+            queued: Vec::new(),
+            flushed: Vec::new(),
             #[cfg(feature = "executor")]
             alarm: None,
             #[cfg(feature = "executor")]
@@ -188,28 +191,32 @@ impl Ring {
         let Some(connection) = self.connection(place).filter(|connection| !connection.over) else { return Ok(None) };
         assert!(connection.sending.is_none(), "a connection has at most one send in flight");
         connection.sending = Some((buffer, 0));
-        self.has_sends = true;
+        self.queued.push(place);
         self.send_rest(place).map(|()| None)
     }
 
     /// Whether a send is waiting for a [`flush`](Ring::flush).
     pub(super) const fn has_sends(&self) -> bool {
-        self.has_sends
+        !self.queued.is_empty()
     }
 
     /// Submits all queued operations without waiting.
     pub(super) fn flush(&mut self) -> io::Result<()> {
-        self.has_sends = false;
+        std::mem::swap(&mut self.queued, &mut self.flushed);
+        self.queued.clear();
         self.ring.flush()
     }
 
     /// Returns the buffer of a send that the kernel has accepted in full. Most sends complete during the
     /// [`flush`](Ring::flush), and their completions would otherwise end the next sleep immediately.
+    ///
+    /// Only the sends of the last flush are returned. The core may have buffered more messages while an earlier send
+    /// was in flight, so the completion of that send must end the sleep and start another turn.
     pub(super) fn poll_sent(&mut self) -> Option<(ConnectionIndex, Vec<u8>)> {
-        let connections = &mut self.connections;
+        let (connections, flushed) = (&mut self.connections, &self.flushed);
         let completions = self.ring.completions();
         let (at, sent) = completions.iter().enumerate().find_map(|(at, &(data, outcome))| {
-            let place = Some(place_of(data)).filter(|_| data & KIND == SEND)?;
+            let place = Some(place_of(data)).filter(|place| data & KIND == SEND && flushed.contains(place))?;
             let connection = connections[place.0 as usize].as_mut().filter(|connection| !connection.over)?;
             let sending = &mut connection.sending;
             let (buffer, _) = sending.take_if(|(buffer, sent)| usize::try_from(outcome) == Ok(buffer.len() - *sent))?;
@@ -566,6 +573,25 @@ mod tests {
         }
         let (received, _) = reader.join().expect("no panic").expect("all bytes arrive");
         assert!(received[3..] == large && returned == Some(large));
+    }
+
+    #[test]
+    fn the_completion_of_an_earlier_send_ends_the_next_sleep() {
+        let bell = Bell::new().expect("an eventfd");
+        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let [(earlier, _first_peer), (later, _second_peer)] = [1, 2].map(|byte| {
+            let (own, peer) = std::os::unix::net::UnixStream::pair().expect("sockets");
+            let place = ring.open(own.into()).expect("the ring works");
+            assert_eq!(ring.queue_send(place, vec![byte]).expect("the ring works"), None);
+            ring.flush().expect("the ring works");
+            (place, peer)
+        });
+        assert_eq!(ring.poll_sent(), Some((later, vec![2])));
+        assert_eq!(ring.poll_sent(), None);
+        assert!(ring.has_completions());
+        let mut reported = false;
+        ring.events(|event| reported = matches!(event, Event::Sent(of, _) if of == earlier)).expect("the ring works");
+        assert!(reported);
     }
 
     #[test]
