@@ -193,7 +193,7 @@ impl Mailbox {
     }
 
     /// Whether the core must take the queued requests even if it holds proposals.
-    pub(crate) fn ends_hold(&self) -> bool {
+    fn ends_hold(&self) -> bool {
         self.others.load(Ordering::Relaxed) > 0
             || self.exceeds_hold(self.queue.len(), self.bytes.load(Ordering::Relaxed))
     }
@@ -275,8 +275,8 @@ impl Mailbox {
         self.receive_posted().or_else(|| self.pop())
     }
 
-    /// For the core: returns the next request that was [posted](Mailbox::post). These requests are never held.
-    pub(crate) fn receive_posted(&self) -> Option<Mail> {
+    /// For the core: returns the next request that was [posted](Mailbox::post).
+    fn receive_posted(&self) -> Option<Mail> {
         if !self.is_urgent.load(Ordering::Relaxed) {
             return None;
         }

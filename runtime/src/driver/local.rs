@@ -70,10 +70,10 @@ pub(crate) fn send(mailbox: &Mailbox, mail: Mail) -> Result<(), SendError> {
     Ok(())
 }
 
-/// Moves up to `count_max` requests to `mails`, unless the core `holds` proposals and all requests can wait.
-pub(super) fn receive(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>, count_max: usize) {
+/// Moves up to `count_max` requests to `mails`.
+pub(super) fn receive(mails: &mut VecDeque<Mail>, count_max: usize) {
     QUEUE.with_borrow_mut(|queue| {
-        if !queue.has_input(mailbox, holds) {
+        if queue.mails.is_empty() {
             return;
         }
         for mail in queue.mails.drain(..count_max.min(queue.mails.len())) {
@@ -84,7 +84,7 @@ pub(super) fn receive(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>
     });
 }
 
-/// Whether [`receive`] would return a request.
+/// Whether a request is waiting. If the core `holds` proposals, they count only if there are too many to hold.
 pub(super) fn has_input(mailbox: &Mailbox, holds: bool) -> bool {
     QUEUE.with_borrow(|queue| queue.has_input(mailbox, holds))
 }
@@ -99,11 +99,11 @@ mod tests {
         let (mailbox, group, mut mails) = (Mailbox::new(64, usize::MAX, || {}), GroupId(1), VecDeque::new());
         let propose = || send(&mailbox, Mail::Propose { group, data: "x".into(), reply: oneshot::channel().0 });
         propose().expect("there is free space");
-        receive(&mailbox, true, &mut mails, 8);
-        assert!(mails.is_empty() && has_input(&mailbox, false));
+        assert!(!has_input(&mailbox, true) && has_input(&mailbox, false));
 
         send(&mailbox, Mail::Status { group, reply: oneshot::channel().0 }).expect("there is free space");
-        receive(&mailbox, true, &mut mails, 8);
+        assert!(has_input(&mailbox, true));
+        receive(&mut mails, 8);
         assert!(matches!(mails.make_contiguous(), [Mail::Propose { .. }, Mail::Status { .. }]));
         propose().expect("there is free space");
         assert!(!has_input(&mailbox, true));

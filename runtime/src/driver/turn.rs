@@ -14,6 +14,7 @@ use raftyard_raft::Instant;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::IoOp;
 use raftyard_storage::starts::Starts;
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
@@ -152,11 +153,7 @@ impl Driver {
             core.handle(now, Input::Aggregate(aggregate));
         }
         let mails_max = mails_max(core);
-        #[cfg(feature = "executor")]
-        // Local requests fill at most half of a turn, so that other threads are served too.
-        super::local::receive(mailbox, holds, mails, mails_max / 2);
-        let receive = if holds && !mailbox.ends_hold() { Mailbox::receive_posted } else { Mailbox::receive };
-        mails.extend(std::iter::from_fn(|| receive(mailbox)).take(mails_max.saturating_sub(mails.len())));
+        take_requests(mailbox, holds, mails, mails_max);
         let more = mails.len() >= mails_max;
         pace.took(now, mails.len(), more);
         if more {
@@ -337,6 +334,22 @@ fn mails_max(core: &Core) -> usize {
     core.free_proposals().clamp(MAILS_PER_TURN_MIN, MAILS_PER_TURN_MAX)
 }
 
+/// Fills `mails` with up to `mails_max` requests, unless the core `holds` proposals and all requests can wait.
+///
+/// The hold covers all queues or none. Otherwise a request in one queue could overtake an earlier proposal in another.
+fn take_requests(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>, mails_max: usize) {
+    let holds = holds && !mailbox.has_input(true);
+    #[cfg(feature = "executor")]
+    let holds = holds && !super::local::has_input(mailbox, true);
+    if holds {
+        return;
+    }
+    #[cfg(feature = "executor")]
+    // Local requests fill at most half of a turn, so that other threads are served too.
+    super::local::receive(mails, mails_max / 2);
+    mails.extend(std::iter::from_fn(|| mailbox.receive()).take(mails_max.saturating_sub(mails.len())));
+}
+
 /// Events that are handled when the ring is no longer borrowed.
 enum After {
     Sent(ConnectionIndex, Vec<u8>),
@@ -362,5 +375,49 @@ fn log_notice(notice: &Notice, data_dir: &Path) {
     match notice {
         Notice::WalFailed { .. } => tracing::error!(data_dir = %data_dir.display(), "{notice}"),
         Notice::Refused(_) | Notice::Outdated { .. } => tracing::error!("{notice}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftyard_raft::GroupId;
+
+    fn proposal(group: u64) -> Mail {
+        Mail::Propose { group: GroupId(group), data: "x".into(), reply: oneshot::channel().0 }
+    }
+
+    fn status() -> Mail {
+        Mail::Status { group: GroupId(1), reply: oneshot::channel().0 }
+    }
+
+    /// Returns the groups of the proposals that a turn takes during a hold.
+    fn proposals_taken(mailbox: &Mailbox) -> Vec<u64> {
+        let mut mails = VecDeque::new();
+        take_requests(mailbox, true, &mut mails, 8);
+        let group = |mail| if let Mail::Propose { group, .. } = mail { Some(group.0) } else { None };
+        mails.into_iter().filter_map(group).collect()
+    }
+
+    #[test]
+    fn a_posted_request_releases_held_proposals() {
+        let mailbox = Mailbox::new(64, usize::MAX, || {});
+        mailbox.send(proposal(1)).expect("there is free space");
+        assert!(proposals_taken(&mailbox).is_empty());
+        mailbox.post(status()).expect("the mailbox is open");
+        assert_eq!(proposals_taken(&mailbox), [1]);
+    }
+
+    #[test]
+    #[cfg(feature = "executor")]
+    fn a_request_from_a_task_or_a_thread_releases_the_held_proposals_of_both() {
+        for send in [super::super::local::send, Mailbox::send] {
+            let mailbox = Mailbox::new(64, usize::MAX, || {});
+            super::super::local::send(&mailbox, proposal(1)).expect("there is free space");
+            mailbox.send(proposal(2)).expect("there is free space");
+            assert!(proposals_taken(&mailbox).is_empty());
+            send(&mailbox, status()).expect("there is free space");
+            assert_eq!(proposals_taken(&mailbox), [1, 2]);
+        }
     }
 }
