@@ -90,13 +90,13 @@ impl AlignedBuf {
         self.len = 0;
     }
 
-    /// Pads with zeroes to the next multiple of the block.
+    /// Pads the buffer with zeroes to the next multiple of the block size.
     pub fn pad_to_block(&mut self) {
         let padded = self.len.checked_next_multiple_of(BLOCK_BYTES);
         self.resize(padded.expect("a buffer is smaller than the address space"));
     }
 
-    /// Bytes the buffer can hold without growing.
+    /// Returns how many bytes the buffer can hold without growing.
     #[must_use]
     pub const fn capacity(&self) -> usize {
         self.capacity

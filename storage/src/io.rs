@@ -171,14 +171,14 @@ pub enum IoOp {
     },
     /// Makes a file's data and length durable (fdatasync).
     Sync(FileId),
-    /// Renames within one directory, replacing the target. Durable after a `SyncDirectory`.
+    /// Renames a file within one directory, replacing the target. The rename is durable after a `SyncDirectory`.
     Rename {
         /// The current path.
         from: FilePath,
         /// The new path.
         to: FilePath,
     },
-    /// Removes a file. Durable after a `SyncDirectory`.
+    /// Removes a file. The removal is durable after a `SyncDirectory`.
     Remove(FilePath),
     /// Makes the names in a directory durable (fsync of the directory).
     SyncDirectory(Directory),
@@ -219,8 +219,8 @@ pub enum IoOutput {
     },
     /// The result of `Write` and `Read`: the operation's buffer.
     Buffer(AlignedBuf),
-    /// An asynchronous `Write` failed because the disk is full or the quota is exhausted. The write itself reported the
-    /// error, not a subsequent fsync, so the returned buffer can be written again. Part of it may already have been
+    /// An asynchronous `Write` failed because the disk is full or the quota is exhausted. The error came from the write
+    /// itself and not from an fsync, so it is safe to write the returned buffer again. Part of it may already have been
     /// written. [`Disk::execute`] reports this case as an error instead.
     NoRoom(AlignedBuf),
     /// The result of `List`: each file's name and length in bytes, sorted by name.

@@ -70,7 +70,7 @@ pub enum RedistributeError {
     },
 }
 
-/// Changes the number of logs in a data directory and moves each group to the log that it belongs in, including groups
+/// Changes the number of logs in a data directory and moves each group to the log that it belongs in. This includes groups
 /// that an operator had moved elsewhere. Returns the new manifest. This call blocks.
 ///
 /// # Errors
@@ -123,9 +123,9 @@ pub fn clear_copies(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), Redi
     Ok(())
 }
 
-/// Marks the log of every replica as unknown if its group has members on other nodes. Call this when the directory is
-/// an outdated copy ([`Starts::outdated`](crate::starts::Starts)). Those groups then give the node new replicas. A
-/// group whose members are all on this node is unchanged. Returns the new manifest. This call blocks.
+/// Discards the state of every replica whose group has members on other nodes, by marking the replica's log as unknown. Call
+/// this when the directory is an outdated copy ([`Starts::outdated`](crate::starts::Starts)). Those groups then give the
+/// node new replicas. A group whose members are all on this node is unchanged. Returns the new manifest. This call blocks.
 ///
 /// # Errors
 /// Returns a [`RedistributeError`]. The call can be retried after any failure or crash.

@@ -134,7 +134,8 @@ impl Lineage {
         if number == 0 { None } else { Some(Lineage { start: PeerStart { number, boot }, names }) }
     }
 
-    /// Returns whether the node is running on an older copy of the directory that it had at the startup `met`.
+    /// Returns whether the node is running on an older copy of its data directory. `met` is a startup of that node which the
+    /// caller has seen before. The directory is an older copy if its history lacks that startup.
     #[must_use]
     pub fn lacks(&self, met: PeerStart) -> bool {
         match self.start.number.checked_sub(met.number) {
@@ -158,8 +159,8 @@ pub struct LogMark {
 }
 
 impl LogMark {
-    /// Returns whether a startup that found its log at this mark is missing batches that an earlier startup had
-    /// written.
+    /// Returns whether the log has lost batches. `self` is the mark at which a startup found the log, and `earlier` is a
+    /// mark that a previous startup had reached.
     #[must_use]
     pub fn lacks(self, earlier: LogMark) -> bool {
         // A directory that has discarded its replicas since the earlier startup has nothing more to discard.
@@ -217,8 +218,8 @@ impl Default for Starts {
 }
 
 impl Starts {
-    /// Reads the history. A corrupt file is treated as missing, and peers that have seen the node then report its later
-    /// startups. This call blocks.
+    /// Reads the history. A corrupt file is treated as missing. Peers that have seen the node then report that they know of
+    /// later startups. This call blocks.
     ///
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails.

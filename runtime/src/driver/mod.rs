@@ -69,8 +69,8 @@ impl Resolver for BTreeMap<NodeId, SocketAddr> {
     }
 }
 
-/// Returns the address of a core, given the address `first` of its node's first core. Returns `None` if the port number
-/// would overflow.
+/// Returns the address of a core. `first` is the address of the first core on the same node. Returns `None` if the port
+/// number would overflow.
 #[must_use]
 pub fn address_of_core(first: SocketAddr, core: CoreId) -> Option<SocketAddr> {
     let port = first.port().checked_add(core.0)?;
@@ -272,9 +272,9 @@ impl StartError {
     }
 }
 
-/// Opens a core on a dedicated thread. The core does not serve yet. Some data must be durable before any core of the
-/// node contacts a peer, such as the manifest of a new node. Write that data between [`opened`] and
-/// [`CoreStarting::serve`]. If the result is dropped, the core stops.
+/// Opens a core on a dedicated thread. The core does not serve yet. Some data, such as the manifest of a new node, must be
+/// durable before any core of the node contacts a peer. Write that data between [`opened`] and [`CoreStarting::serve`]. If
+/// the result is dropped, the core stops.
 ///
 /// # Errors
 /// Fails if the thread cannot be started. [`opened`] reports all other errors.
@@ -285,7 +285,7 @@ pub fn start(start: CoreStart) -> Result<CoreStarting, StartError> {
 /// Like [`start`], with options.
 ///
 /// # Errors
-/// As for [`start`].
+/// Returns the same errors as [`start`].
 pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting, StartError> {
     let (reporter, report) = mpsc::sync_channel(2);
     let (go, gone) = mpsc::sync_channel(1);
@@ -299,9 +299,10 @@ pub fn start_with(start: CoreStart, options: CoreOptions) -> Result<CoreStarting
     Ok(CoreStarting { report, go, mailbox: None, opening, thread })
 }
 
-/// Waits until all cores of a node are open. The logs are opened and compared first, so that each group is on exactly
-/// one core. The groups are opened next. Returns whether a log has lost records of unknown groups, in which case the
-/// node may have lost replicas without a trace. The caller must record this in the manifest before any core serves.
+/// Waits until all cores of a node are open. The logs are opened and compared first, so that each group is on exactly one
+/// core. The groups are opened next. Returns whether a log has lost records without knowing which groups they belonged to.
+/// If so, the node may have lost replicas without a trace. The caller must record this in the manifest before any core
+/// serves.
 ///
 /// # Errors
 /// Fails if a core cannot be opened. The caller must then [abandon](CoreStarting::abandon) all cores.
@@ -330,7 +331,7 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
     Ok(lost)
 }
 
-/// The mailboxes of a node's cores, which must all be [`opened`].
+/// Returns the mailboxes of a node's cores. All of the cores must be [`opened`].
 ///
 /// # Panics
 /// Panics if a core is not open.
@@ -351,14 +352,14 @@ impl CoreStarting {
         }
     }
 
-    /// Whether an engine has exceeded [`CoreOptions::engine_open_timeout`] and still has not returned. In that case
+    /// Returns whether an engine has exceeded [`CoreOptions::engine_open_timeout`] and still has not returned. In that case
     /// [`abandon`](CoreStarting::abandon) blocks until the engine returns.
     #[must_use]
     pub fn is_stalled(&self) -> bool {
         self.opening.time_left().is_err()
     }
 
-    /// Lets an [`opened`] core serve as one of the node's [`cores`], and waits until it does. If
+    /// Tells an [`opened`] core to start serving as one of the node's [`cores`], and waits until it has started. If
     /// `may_have_lost_replicas` is set, the node creates no new groups and only joins existing ones.
     ///
     /// # Errors
@@ -390,7 +391,7 @@ impl CoreRunning {
         drop(self.mailbox.shut_down());
     }
 
-    /// Whether the core's thread has exited, for any reason.
+    /// Returns whether the core's thread has exited, for any reason.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.thread.is_finished()
@@ -405,7 +406,7 @@ impl CoreRunning {
     }
 }
 
-/// The CPUs that this process may use, in the order in which cores are pinned to them.
+/// Returns the CPUs that this process may use, in the order in which cores are pinned to them.
 #[must_use]
 pub fn cpus() -> Vec<usize> {
     core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|cpu| cpu.id).collect()

@@ -100,8 +100,8 @@ pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
     Err(bytes.map_or(DirectoryError::NoDirectIo, |bytes| DirectoryError::LargeBlocks { bytes }))
 }
 
-/// Returns a warning if fsynced data in the directory might still be lost, for a reason that does not justify rejecting
-/// the directory.
+/// Returns a warning if fsynced data in the directory might still be lost. This covers only risks that do not justify
+/// rejecting the directory.
 #[must_use]
 pub fn doubt(directory: &Path) -> Option<&'static str> {
     let opened = File::open(directory).ok()?;

@@ -123,7 +123,7 @@ impl UringDisk {
         &self.directories.root
     }
 
-    /// Makes every completion signal this eventfd.
+    /// Registers an eventfd that the kernel signals whenever an operation completes.
     ///
     /// # Errors
     /// Returns the error from the operating system.

@@ -58,8 +58,8 @@ pub fn probe() -> Result<(), ProbeError> {
     }
 }
 
-/// Adds the locked memory limit to an error from setting up a ring, if that limit is the likely cause. The kernel
-/// counts the rings of all of a user's processes against the limit, so it cannot be checked in advance.
+/// Adds the locked memory limit to an error from setting up a ring, if that limit is the likely cause. The limit cannot be
+/// checked in advance, because the kernel counts the rings of all of a user's processes against it.
 #[must_use]
 pub fn explain_ring_error(error: io::Error) -> io::Error {
     match error.kind() {

@@ -30,7 +30,7 @@ pub struct SharedRing {
 }
 
 impl SharedRing {
-    /// The bit that must be set in the user data of each SQE of the caller.
+    /// The bit that marks an SQE as the caller's. The caller must set it in the user data of every SQE that it pushes.
     pub const CALLER: u64 = 1 << 62;
 
     /// Moves an idle device to a new ring. Its open files stay open.
@@ -63,7 +63,8 @@ impl SharedRing {
         self.disk.root()
     }
 
-    /// Makes every completion signal this eventfd, for a thread that sleeps outside this ring.
+    /// Registers an eventfd that the kernel signals whenever an operation completes. Use it if the thread sleeps outside
+    /// this ring.
     ///
     /// # Errors
     /// Returns the error from the operating system.
@@ -85,8 +86,8 @@ impl SharedRing {
     /// Panics if the SQE's user data lacks [`CALLER`](Self::CALLER).
     ///
     /// # Safety
-    /// The memory that the SQE points to and its descriptor must stay valid until
-    /// [`completions`](Self::completions) has returned its completion. The SQE must not be linked to the next one.
+    /// The SQE's file descriptor and the memory that the SQE points to must stay valid until
+    /// [`completions`](Self::completions) has returned the SQE's completion. The SQE must not be linked to the next one.
     pub unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         assert!(entry.get_user_data() & Self::CALLER != 0, "the user data separates the caller's SQEs from the disk's");
         if self.disk.queue.ring.submission().len() >= QUEUED_MAX {
@@ -122,8 +123,8 @@ impl SharedRing {
         !self.disk.ready.is_empty() || !self.disk.foreign.is_empty() || !self.disk.queue.ring.completion().is_empty()
     }
 
-    /// Calls `each` for every completed disk operation, in completion order. The next step of a multi-step operation is
-    /// only queued.
+    /// Calls `each` for every completed disk operation, in completion order. If an operation has a further step, this call
+    /// queues that step but does not submit it.
     pub fn disk_completions(&mut self, mut each: impl FnMut(IoId, IoResult)) {
         self.disk.reap();
         while let Some((id, result)) = self.disk.ready.pop_front() {

@@ -12,7 +12,8 @@ use std::ops::Range;
 
 /// The magic number at the start of a batch.
 pub const BATCH_MAGIC: [u8; 4] = *b"RYBT";
-/// The size of a batch header, in bytes. The echo section follows the header.
+/// The size of a batch header, in bytes. The header is followed by the echo section, which repeats the state of the groups
+/// in the previous batch.
 pub const BATCH_HEADER_BYTES: usize = 64;
 const CHECKSUM_AT: usize = 28;
 const HEADER_CHECKSUM_AT: usize = 44;
@@ -37,8 +38,8 @@ pub struct BatchHeader {
     pub durable_upto: BatchSeq,
     /// The checksum of the previous batch, or 0 for the first batch of a log.
     pub previous_checksum: u32,
-    /// The checksum of the whole padded batch, computed with this field set to zero and seeded with the segment's salt.
-    /// The header also has a separate checksum, which only the encoder and decoder see.
+    /// The checksum of the whole padded batch. It is computed with this field set to zero, and is seeded with the segment's
+    /// salt. The header also has a separate checksum, which only the encoder and decoder see.
     pub checksum: u32,
     /// The size of the echo section, which follows the header, in bytes.
     pub echo_len: u32,
@@ -118,8 +119,8 @@ pub(crate) fn seal_with_records(
     checksum
 }
 
-/// Returns the padded size that a batch header claims, given the first `block` of a batch at `offset` in its segment.
-/// Returns `None` if the block does not start a batch of the segment with this checksum seed.
+/// Returns the padded size of a batch according to its header. `block` is the batch's first block, and `offset` is its
+/// offset in the segment. Returns `None` if the block does not start a batch of the segment with this checksum seed.
 ///
 /// Only the header's checksum is verified, so a payload that resembles a header is rejected cheaply. The caller must
 /// check the returned size against a limit before reading that many bytes.

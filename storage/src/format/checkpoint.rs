@@ -58,7 +58,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// The location of a run of a group's entries, or of a chunk of its snapshot.
+/// The location of a record that holds consecutive entries of a group (a run), or a chunk of its snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
     /// The number of the record's entries that belong to the run, or zero for a snapshot chunk.
@@ -90,9 +90,9 @@ impl Stretch {
 pub struct GroupItem {
     /// Everything except the entries.
     pub state: State,
-    /// The first position of each run of entries with the same term, after the base.
+    /// The first position of each term in the group's log.
     pub terms: Vec<LogPosition>,
-    /// The locations of all entries after the base, in order and without gaps.
+    /// The locations of all entries in the group's log, in order and without gaps.
     pub runs: Vec<Stretch>,
     /// The index and data of each configuration entry.
     pub configurations: Vec<(LogIndex, Bytes)>,
@@ -103,7 +103,7 @@ pub struct GroupItem {
     pub incoming: Option<(LogPosition, Vec<Stretch>)>,
     /// The number of times that the group has moved between logs on this node.
     pub epoch: u32,
-    /// The source log, while the replica is a copy that has not moved in yet.
+    /// The log that the replica is moving from. It is set only until the move has completed.
     pub arriving: Option<WalId>,
 }
 
@@ -112,7 +112,7 @@ pub struct GroupItem {
 pub enum Item {
     /// A group.
     Group(Box<GroupItem>),
-    /// The highest replica id of a group that was removed from this log.
+    /// Records that a group was removed from this log, and the highest replica id that it had here.
     Removed {
         /// The group.
         group: GroupId,
@@ -137,7 +137,7 @@ pub enum Item {
         /// The id of the peer's data directory.
         store: StoreId,
     },
-    /// The lease promise that replicas may have given.
+    /// The promise not to vote that replicas may have given to a leader. Leases depend on this promise.
     Promise {
         /// The maximum time for which replicas honor the promise after a restart.
         wait: Duration,
@@ -204,7 +204,7 @@ impl Item {
 
     /// Decodes the items of concatenated parts and calls `each` for every item.
     ///
-    /// Returns `None` at the first invalid item. Otherwise, returns the remaining bytes, which belong to an item that
+    /// Returns `None` at the first invalid item. Otherwise, returns the remaining bytes. They belong to an item that
     /// continues in the next part.
     pub fn read_all(bytes: &[u8], mut each: impl FnMut(Item)) -> Option<&[u8]> {
         let mut rest = bytes;

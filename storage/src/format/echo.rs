@@ -30,7 +30,7 @@ pub struct Echo {
     pub replica: ReplicaId,
     /// The state of the replica.
     pub state: EchoState,
-    /// Whether the replica was a copy from another log on this node that had not moved in yet.
+    /// Whether the replica was still an incomplete copy, which was being moved here from another log on this node.
     pub arriving: bool,
 }
 
@@ -41,9 +41,10 @@ pub enum EchoState {
     There {
         /// The replica's term and vote.
         hard_state: HardState,
-        /// The newest position that the replica may have acknowledged: its last entry, or its bound after data loss.
+        /// The newest position that the replica may have acknowledged. This is normally its last entry. After data loss, it
+        /// is the position in `DiskLoss::Bound`.
         claim: LogPosition,
-        /// Whether the replica lost data on disk that it has not recovered yet.
+        /// Whether the replica is restricted, because it lost data on disk and has not been repaired yet.
         limited: bool,
     },
     /// The replica's log is unknown, because of data loss.

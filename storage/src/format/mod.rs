@@ -61,8 +61,8 @@ impl fmt::Display for StoreId {
     }
 }
 
-/// The major, minor and patch version of the program that wrote a file. Its offset is the same in all format versions
-/// from 2 on, so an error can name the program that can read the file.
+/// The major, minor and patch version of the program that wrote a file. This field has the same offset in all format
+/// versions from 2 on. If a file's format is too new, the error can therefore still name a program version that reads it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writer(pub [u16; 3]);
 

@@ -88,7 +88,7 @@ pub enum Record<'a> {
         /// The id of the peer's data directory.
         store: StoreId,
     },
-    /// The lease promise that this core's replicas may give from now on.
+    /// The promise not to vote that this core's replicas may give to a leader from now on. Leases depend on this promise.
     Promise {
         /// The maximum time for which replicas honor the promise after a restart.
         wait: Duration,
@@ -100,7 +100,7 @@ pub enum Record<'a> {
 }
 
 impl Record<'_> {
-    /// The group and replica of the record, if it has one.
+    /// Returns the group and the replica that the record belongs to, if any.
     #[must_use]
     pub fn replica(&self) -> Option<(GroupId, ReplicaId)> {
         match self {
@@ -125,13 +125,13 @@ pub struct GroupRecord<'a> {
     pub hard_state: Option<HardState>,
     /// The position of the group's last entry, if it cannot be derived from this record's entries.
     pub last: Option<LogPosition>,
-    /// Whether the replica was restricted after data loss. A state record holds the restriction.
+    /// Whether the replica was restricted after data loss. The details of the restriction are in a separate state record.
     pub limited: bool,
     /// The entries.
     pub entries: EntriesIn<'a>,
 }
 
-/// All of a group's state except its entries. Entries at or below the base are discarded.
+/// All of a group's state except its entries. Entries at or below `base` are discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// The group.
@@ -154,7 +154,8 @@ pub struct State {
     pub reset: bool,
     /// The position and size in bytes of the state machine snapshot that is stored in this log.
     pub snapshot: Option<(LogPosition, u64)>,
-    /// Identifies the history that the replica belongs to; zero if it is unknown. The log does not interpret it.
+    /// The group's identity, which distinguishes unrelated groups that have the same id. It is zero if it is unknown. The
+    /// log does not interpret it.
     pub identity: u64,
 }
 
@@ -201,7 +202,8 @@ pub struct Move {
 /// What happens in a log when a replica moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveStep {
-    /// The replica is arriving. Its subsequent records are a copy that takes effect only once it has moved in.
+    /// The replica is arriving. Its subsequent records form a copy. The copy takes effect only when the `In` step is
+    /// recorded.
     Arrival,
     /// The replica has moved in. The copy is complete and is now authoritative.
     In,
@@ -384,8 +386,9 @@ pub fn decode_one(version: u16, bytes: &[u8]) -> Result<Record<'_>, RecordFault>
     if len == bytes.len() { Ok(record) } else { Err(RecordFault::Length) }
 }
 
-/// Like [`decode_one`], for a record whose format version is unknown. A version 2 record is recognized by its checksum.
-/// If it were misread as version 1, it would name a different group than the caller expects.
+/// Like [`decode_one`], for a record whose format version is unknown. A version 2 record is recognized by its checksum. A
+/// corrupt version 2 record may be misread as version 1. The caller can detect this, because the record then names an
+/// unexpected group.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid record in any version.

@@ -23,8 +23,8 @@ pub struct SegmentHeader {
     pub wal: WalId,
     /// The segment number. The first segment of a log is 1.
     pub number: SegmentNumber,
-    /// The segment's length in bytes. The file durably had this length before it was renamed to a segment, so a shorter
-    /// file indicates corruption and never a torn write.
+    /// The segment's length in bytes. This length was durable before the file was renamed to a segment. A shorter file
+    /// therefore indicates corruption, and never a torn write.
     pub segment_bytes: u64,
     /// A random value that seeds every batch checksum, so that stale bytes and payloads cannot be mistaken for a batch
     /// of this segment.
@@ -200,8 +200,8 @@ impl SegmentHeader {
     }
 }
 
-/// The seed for the checksums of a segment's batches. It consists of the segment's salt and, from version 2 on, the
-/// batch's offset, so that a batch is invalid at any other offset.
+/// The seed for the checksums of a segment's batches. It includes the segment's salt. From version 2 on, it also includes
+/// the batch's offset, so a batch is invalid at any other offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChecksumSeed {
     salt: u32,

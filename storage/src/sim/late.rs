@@ -12,8 +12,8 @@ pub(super) struct LateWrite {
 }
 
 impl SimDisk {
-    /// Enables late writes. [`SimDisk::kill`] then decides for each write or zeroing in flight whether its remaining
-    /// sectors reach the disk later or are dropped.
+    /// Enables late writes, which reach the disk after their process was killed. For each write or zeroing in flight,
+    /// [`SimDisk::kill`] then decides whether the remaining sectors arrive late or are dropped.
     pub fn let_writes_be_late(&mut self) {
         self.late_allowed = true;
     }

@@ -138,7 +138,7 @@ impl SimDisk {
         self.in_flight.push((id, op));
     }
 
-    /// The operations in flight, oldest first.
+    /// Returns the operations in flight, oldest first.
     pub fn in_flight(&self) -> impl Iterator<Item = IoId> + '_ {
         self.in_flight.iter().map(|(id, _)| *id)
     }
@@ -196,7 +196,8 @@ impl SimDisk {
         self.open.clear();
     }
 
-    /// Makes one future operation that matches `target` fail with `errno`, after skipping `after` matching operations.
+    /// Makes one future operation that matches `target` fail with `errno`. The first `after` matching operations are not
+    /// affected.
     ///
     /// A failed write may have reached any of its sectors. After a failed fsync, a later fsync does not make the
     /// affected data durable, because the operating system no longer considers it dirty.
@@ -221,14 +222,14 @@ impl SimDisk {
         self.struck
     }
 
-    /// The files of a directory, as a reader sees them now.
+    /// Returns the files of a directory, as a reader sees them now.
     #[must_use]
     pub fn paths(&self, directory: Directory) -> Vec<FilePath> {
         let names = self.names.list(directory).unwrap_or_default();
         names.into_iter().map(|(name, _)| FilePath { directory, name }).collect()
     }
 
-    /// The content of a file, as a reader sees it now.
+    /// Returns the content of a file, as a reader sees it now.
     #[must_use]
     pub fn content(&self, path: FilePath) -> Option<&[u8]> {
         let inode = self.names.find(path)?;

@@ -27,11 +27,11 @@ pub struct WalConfig {
     pub entry_bytes_max: usize,
     /// The maximum number of writes in flight, from 1 to [`WalConfig::DEPTH_MAX`]. Default: 1.
     pub depth: usize,
-    /// How a batch is made durable. With [`WriteMode::Volatile`], released batches can be lost. Default:
-    /// [`WriteMode::Adaptive`].
+    /// How a batch is made durable. With [`WriteMode::Volatile`], batches that were reported as durable can be lost.
+    /// Default: [`WriteMode::Adaptive`].
     pub mode: WriteMode,
-    /// How long after a restart the replicas honor lease promises that they gave before it. Once the log is open, this
-    /// value, or a longer earlier one, is durable. Default: zero.
+    /// How long after a restart the replicas keep the promises not to vote that they gave before it. Leases depend on these
+    /// promises. Opening the log stores this value durably, unless the log already stores a longer one. Default: zero.
     pub promise: Duration,
     /// The number of bytes written between the starts of two checkpoints. The interval is longer if checkpoints are
     /// large. Default: 256 MiB.
@@ -42,8 +42,8 @@ pub struct WalConfig {
     /// The number of segment-sized files held in reserve. When the disk is full, garbage collection copies live records
     /// into them. Default: 2.
     pub reserve_segments: usize,
-    /// The maximum chunk size in bytes for zero-filling a new segment and for reading old segments. A running log
-    /// zero-fills a few chunks ahead of its batches, and only while the batches are on average at most half this size.
+    /// The maximum chunk size in bytes for zero-filling a new segment and for reading old segments. A running log zero-fills
+    /// a few chunks ahead of its batches. It skips the zero-filling while the average batch is larger than half this size.
     /// Default: 256 KiB.
     pub zero_chunk_bytes: u64,
 }
@@ -120,7 +120,8 @@ impl WalConfig {
         }
     }
 
-    /// Returns the maximum number of groups per batch for which the echo section takes at most an eighth of a segment.
+    /// Returns the maximum number of groups per batch for a segment of this length. The limit keeps a batch's echo section,
+    /// which summarizes the groups of the previous batch, within an eighth of the segment.
     #[must_use]
     pub fn batch_groups_max_in(segment_bytes: u64) -> usize {
         usize::try_from(segment_bytes / 8).unwrap_or(usize::MAX) / ECHO_BYTES

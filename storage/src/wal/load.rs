@@ -11,7 +11,7 @@ use crate::io::{BLOCK_BYTES, Disk, WalId};
 use raftyard_raft::{Entry, GroupId, LogIndex, ReplicaId};
 use std::collections::BTreeMap;
 
-/// The entries of every group, starting after the group's base.
+/// The entries of every group, from the start of the group's log.
 pub type Loaded = BTreeMap<GroupId, Vec<Entry>>;
 
 impl Reading {
@@ -34,7 +34,7 @@ impl Reading {
 }
 
 impl Wal {
-    /// Like [`Reading::load`], for a running log. All recorded batches must have been released.
+    /// Like [`Reading::load`], for a running log. All recorded batches must already be durable.
     ///
     /// # Errors
     /// The same as for [`Reading::load`].
@@ -42,7 +42,7 @@ impl Wal {
         load(&self.index, disk, self.config.wal)
     }
 
-    /// Like [`Reading::load_snapshot`], for a running log. All recorded batches must have been released.
+    /// Like [`Reading::load_snapshot`], for a running log. All recorded batches must already be durable.
     ///
     /// # Errors
     /// The same as for [`Reading::load`].

@@ -101,9 +101,9 @@ pub struct Wal {
 impl Wal {
     /// Creates or recovers the log. This call blocks.
     ///
-    /// When it returns, no operation is in flight, and the recovered data, the opening batch and any restrictions that
-    /// recovery placed on replicas are durable. In production, `seed` must be unpredictable, because the segments'
-    /// salts are derived from it.
+    /// When it returns, no operation is in flight. The recovered data and the first batch of this startup are durable, as
+    /// are any restrictions that recovery placed on replicas. In production, `seed` must be unpredictable, because the
+    /// segments' salts are derived from it.
     ///
     /// # Errors
     /// Returns a [`WalError`] if a setting is invalid, if the disk fails, or if the log is missing, invalid or of an
@@ -155,17 +155,17 @@ impl Wal {
         Ok((wal, recovered))
     }
 
-    /// Notifies the log that the caller has durably recorded, outside the log, that batches were lost
-    /// ([`Recovered::damage`]). Later startups then do not need to detect the loss again.
+    /// Reports that the caller has durably recorded the loss of batches ([`Recovered::damage`]) outside the log. Later
+    /// startups then do not need to detect the loss again.
     ///
-    /// Until this call, the log writes no checkpoint and frees no segment past the loss, so it grows and takes longer
-    /// to open. The call is unnecessary if every loss is [explained](Damage::explained).
+    /// Until this call, the log writes no checkpoint and frees no segment past the loss. The log therefore grows and takes
+    /// longer to open. The call is unnecessary if every loss is [explained](Damage::explained).
     pub fn note_loss(&mut self) {
         self.checkpoints.hold(false);
     }
 
-    /// Returns how long after the next restart the replicas will honor lease promises that they give now. The value is
-    /// durable.
+    /// Returns how long after the next restart the replicas will keep the promises not to vote that they give now. Leases
+    /// depend on these promises. The value is durable.
     #[must_use]
     pub const fn promise(&self) -> Duration {
         self.promised
@@ -294,8 +294,8 @@ impl Wal {
         self.writes.handle_failure();
     }
 
-    /// The highest sequence such that its batch and all before it are durable. Everything recorded in them may be
-    /// acknowledged.
+    /// Returns the sequence number up to which all batches are durable. These batches are called *released*, and everything
+    /// that they contain may be acknowledged.
     #[must_use]
     pub fn released(&self) -> BatchSeq {
         self.writes.released()
@@ -307,14 +307,14 @@ impl Wal {
         self.failure.as_ref()
     }
 
-    /// Returns whether the active batch is empty and no batch is in flight. The next segment may still be in
-    /// preparation, which can safely be abandoned at any point.
+    /// Returns whether the active batch is empty and no batch is in flight. The log may still be preparing the next segment,
+    /// but that work can safely be abandoned at any point.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.batch.is_empty() && self.writes.count() == 0
     }
 
-    /// The file of the active segment.
+    /// Returns the file of the active segment.
     #[must_use]
     pub fn segment(&self) -> FilePath {
         FilePath::segment(self.config.wal, self.segment.number())

@@ -20,25 +20,26 @@ use std::time::Duration;
 /// A change to a group's state other than its entries. `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StateChange {
-    /// The new base: the position after which the log starts, the members at that position, and the index of the entry
-    /// that established those members.
+    /// The new starting point (base) of the group's log. The tuple contains the position before the first entry, the
+    /// configuration at that position, and the index of the entry that contains this configuration.
     pub base: Option<(LogPosition, Configuration, LogIndex)>,
     /// Whether a snapshot replaces the whole log. If so, entries after the base are discarded too.
     pub reset: bool,
-    /// Term and vote.
+    /// The new term and vote.
     pub hard_state: Option<HardState>,
     /// The restriction that applies to the replica because it lost data on disk.
     pub limit: Option<DiskLoss>,
-    /// The position and length of the group's new snapshot, whose chunks were recorded with [`Wal::record_chunk`]. The
-    /// previous snapshot is discarded.
+    /// The position and length of the group's new snapshot. Its chunks must already have been recorded with
+    /// [`Wal::record_chunk`]. The previous snapshot is discarded.
     pub snapshot: Option<(LogPosition, u64)>,
-    /// Identifies the history that the replica belongs to from now on; zero if it is unknown.
+    /// The group's new identity, or zero if it is unknown. The identity distinguishes unrelated groups that have the same
+    /// id.
     pub identity: Option<u64>,
 }
 
 impl StateChange {
-    /// Returns a change that sets all of a replica's state, for copying the replica to another log. Its entries and
-    /// snapshot chunks must be recorded separately.
+    /// Returns a change that sets all of a replica's state. Use it to copy the replica to another log. The replica's entries
+    /// and snapshot chunks must be recorded separately.
     #[must_use]
     pub fn whole(known: &RecoveredGroup) -> StateChange {
         StateChange {
@@ -86,8 +87,8 @@ impl Wal {
         self.index.slot(group).map(|slot| Arc::clone(&self.index.at(slot).configuration))
     }
 
-    /// Returns whether a replica with this id can be created. That requires that this log has no replica of the group,
-    /// and never had one with this or a higher id.
+    /// Returns whether a replica with this id can be created. This log must not have a replica of the group now. It must
+    /// also never have had a replica of the group with this id or a higher id.
     #[must_use]
     pub fn may_create(&self, group: GroupId, replica: ReplicaId) -> bool {
         let used = self.index.removed.get(&group).is_some_and(|gone| replica <= *gone);
@@ -101,11 +102,11 @@ impl Wal {
         self.index.removed.get(&group).copied()
     }
 
-    /// Records a group's part of this batch: its hard state if it changed, and entries that replace its log starting at
-    /// the first entry's index. Returns the sequence number of the batch that contains the record.
+    /// Records a group's new entries, and its hard state if that has changed. The entries replace any stored entries at or
+    /// after the first entry's index. Returns the sequence number of the batch that contains the record.
     ///
-    /// Entries in excess of [`Wal::room_bytes`] are accepted, but their write may have to wait for a segment that is
-    /// long enough.
+    /// The entries may exceed [`Wal::room_bytes`]. In that case, their write may have to wait for a segment that is long
+    /// enough.
     ///
     /// # Panics
     /// Panics if the replica is not in this log, or if the entries are not contiguous with its log or with each other.
@@ -158,13 +159,15 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Prefetches the index entries of the groups that will be recorded next, up to a few dozen. With many thousands of
-    /// groups, most index entries are not in the CPU cache, and prefetching lets those cache misses overlap.
+    /// Loads the log's in-memory index for the given groups into the CPU cache. Pass the groups that will be recorded next,
+    /// up to a few dozen. With many thousands of groups, most of the index is not cached, and prefetching lets the cache
+    /// misses overlap.
     pub fn look_ahead(&self, groups: impl IntoIterator<Item = GroupId>) {
         groups.into_iter().for_each(|group| self.index.prefetch(group));
     }
 
-    /// Records a change to a group's state other than its entries. Entries at or below the base are discarded.
+    /// Records a change to a group's state other than its entries. Entries at or below the base (the log's starting point)
+    /// are discarded.
     ///
     /// # Panics
     /// Panics if the replica is not in this log.
@@ -178,10 +181,11 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records that a replica's entries from `first` on are unreadable. Its log is truncated before `first`, and the
-    /// replica is restricted until it has caught up to its previous last position.
+    /// Records that a replica's entries from `first` on are unreadable. Those entries are removed from its log. The replica
+    /// is then restricted (`DiskLoss::Bound`) until it has caught up to its previous last position.
     ///
-    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
+    /// Returns the batch's sequence number and the replica's new state. Once that batch is durable, reopen the replica with
+    /// this state.
     ///
     /// # Panics
     /// Panics if the replica is not in this log.
@@ -194,7 +198,8 @@ impl Wal {
 
     /// Records that a replica's log, vote and term are unknown ([`DiskLoss::Amnesia`]).
     ///
-    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
+    /// Returns the batch's sequence number and the replica's new state. Once that batch is durable, reopen the replica with
+    /// this state.
     ///
     /// # Panics
     /// Panics if the replica is not in this log.
@@ -206,8 +211,8 @@ impl Wal {
 
     /// Records a replica's current state again, unchanged.
     ///
-    /// Returns the batch's sequence number, and the state with which to reopen the replica once that batch is released.
-    /// At that point, all of the replica's earlier records are durable.
+    /// Returns the batch's sequence number and the replica's state. Once that batch is durable, all of the replica's earlier
+    /// records are durable too, and the replica can be reopened with this state.
     ///
     /// # Panics
     /// Panics if the replica is not in this log.
@@ -277,8 +282,8 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Adds a batch that changes nothing, by recording a known peer again. Does nothing if no peer is known. Like
-    /// [`record_peer`](Wal::record_peer), it requires space in the active batch.
+    /// Makes the log write a batch without changing its contents. To do so, the method records a known peer again. It does
+    /// nothing if no peer is known. Like [`record_peer`](Wal::record_peer), it requires space in the active batch.
     pub fn record_noop(&mut self) {
         if let Some((&node, &store)) = self.index.peers.iter().next() {
             self.record_peer(node, store);

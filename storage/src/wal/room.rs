@@ -15,7 +15,7 @@ const VOTES_BYTES: usize = 32 << 10;
 impl Wal {
     /// Returns whether the active batch accepts another record. The limits on bytes and records are soft.
     ///
-    /// The result is false while a checkpoint needs a batch to itself, and permanently after the log has failed. For a
+    /// The result is false while a checkpoint needs a whole batch. It is permanently false after the log has failed. For a
     /// full disk, see [`Wal::has_room_for`].
     #[inline]
     #[must_use]
@@ -49,7 +49,8 @@ impl Wal {
     }
 
     /// Returns whether new records must fit in the active segment, because the disk has no space for another segment.
-    /// [`Wal::has_room`] may then stay false for a long time, so work that needs no record must not wait for it.
+    /// [`Wal::has_room`] may then stay false for a long time. Work that adds no record must therefore not wait for
+    /// `has_room`.
     #[inline]
     #[must_use]
     pub fn is_cramped(&self) -> bool {

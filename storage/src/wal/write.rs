@@ -19,9 +19,10 @@ pub(super) enum Closing {
 }
 
 impl Wal {
-    /// Submits the active batch if it has a record, fewer than [`depth`](super::WalConfig::depth) writes are in flight,
-    /// and a segment has space for it. [`Wal::poll_io`] then returns the write. Otherwise, the batch stays open for
-    /// more records, and the caller should try again after the next completion.
+    /// Submits the active batch if possible. [`Wal::poll_io`] then returns the write. The batch must have a record, and a
+    /// segment must have space for it. In addition, fewer than [`depth`](super::WalConfig::depth) writes may be in flight.
+    /// If a condition is not met, the batch stays open for more records, and the caller should try again after the next
+    /// completion.
     pub fn submit(&mut self) {
         // While the batch is waiting for its place on the disk, the log adds no internal records to it.
         let waits = self.writes.are_short_of_room()
@@ -42,8 +43,8 @@ impl Wal {
         self.close_without_room();
     }
 
-    /// Returns whether the newest batches need a following batch to prove that they were durable. If so, call
-    /// [`Wal::seal`] after the log has been idle for a while.
+    /// Returns whether the log should write an empty batch. Recovery can prove that a batch was durable only if another
+    /// batch follows it. If the result is true, call [`Wal::seal`] after the log has been idle for a while.
     #[must_use]
     pub fn wants_seal(&self) -> bool {
         let unproved = self.batch.has_repetitions() || self.gc.awaits_batch();

@@ -13,13 +13,13 @@ const SAMPLES_MIN: usize = 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Via {
-    /// The device, socket and wake-up code of a core.
+    /// Uses the same code for disk I/O, sockets and wake-ups as a core.
     Runtime,
-    /// Blocking calls: `pwritev2` with `RWF_DSYNC` on an `O_DIRECT` file, `send` and `recv`.
+    /// Uses blocking calls: `pwritev2` with `RWF_DSYNC` on an `O_DIRECT` file, `send` and `recv`.
     SystemCalls,
 }
 
-/// The time of each round.
+/// The duration of each measured operation.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Samples {
@@ -29,7 +29,8 @@ pub struct Samples {
     pub round_trips: Vec<Duration>,
 }
 
-/// Measures durable writes to a file in `dir` for about `time`, and then round trips for as long. Blocks.
+/// Measures durable writes to a file in `dir` for about `time`. It then measures loopback round trips for the same time.
+/// This call blocks.
 ///
 /// # Errors
 /// Fails if a system call or the disk fails, or if a measuring thread panics.
@@ -42,7 +43,7 @@ pub fn alone(dir: &Path, via: Via, time: Duration) -> Result<Samples, FloorError
 /// trips.
 ///
 /// # Errors
-/// As for [`alone`].
+/// Returns the same errors as [`alone`].
 pub fn contended(dir: &Path, via: Via, writers: u16, time: Duration) -> Result<Samples, FloorError> {
     let (writes, round_trips) = beside_writers(dir, via, writers, time, || round_trips(via, time))?;
     Ok(Samples { writes, round_trips: round_trips? })

@@ -23,8 +23,8 @@ const GROUP_BYTES: u64 = 1024;
 /// blocks, and the move is durable when it returns.
 ///
 /// # Errors
-/// Fails if the disk fails or an entry cannot be read. Each group is then complete in one of the two logs, and
-/// [`Wal::settle_moves`] determines which log at the next startup.
+/// Fails if the disk fails or an entry cannot be read. Each group is then complete in one of the two logs. At the next
+/// startup, [`Wal::settle_moves`] determines which of the two has the group.
 pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
     copy(disk, from, to, groups)?;
     let here = groups.iter().filter_map(|group| Some((*group, from.index.at(from.index.slot(*group)?).replica)));

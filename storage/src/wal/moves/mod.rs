@@ -31,9 +31,9 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogPosition, ReplicaId};
 
 impl Wal {
-    /// Records that a replica is arriving from another log of the node, where its epoch is `epoch`. The replica's
-    /// subsequent records take effect only once it has [moved in](Wal::record_moved_in). Any earlier data of the group
-    /// in this log is discarded.
+    /// Records that a replica is arriving from another log of the node. `epoch` is the replica's epoch (its number of moves)
+    /// in that log. The replica's subsequent records take effect only once it has [moved in](Wal::record_moved_in). Any
+    /// earlier data of the group in this log is discarded.
     pub fn record_arrival(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> BatchSeq {
         let before = self.index.away.get(&group).map_or(0, |away| away.epoch);
         let before = before.max(self.epoch(group));
@@ -59,10 +59,11 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Records that a replica has moved out to the log `to`, where its epoch is `epoch`.
+    /// Records that a replica has moved out to the log `to`. `epoch` is the replica's epoch (its number of moves) in that
+    /// log.
     ///
-    /// This method also discards a copy that never moved in. In that case, `to` is the log in which the replica stayed,
-    /// and `epoch` is its epoch there, or 1 if it has never moved.
+    /// This method also discards a copy that never moved in. In that case, `to` is the log in which the replica stayed.
+    /// `epoch` is the replica's epoch there, or 1 if it has never moved.
     ///
     /// # Panics
     /// Panics if the replica is not in this log.
@@ -90,7 +91,7 @@ impl Wal {
         self.index.slot(group).map(|slot| RecoveredGroup::of(self.index.at(slot)))
     }
 
-    /// Returns whether a group's log contains the entry at this position, or starts directly after it.
+    /// Returns whether a group's log contains the entry at this position, or starts directly after this position.
     #[must_use]
     pub fn holds(&self, group: GroupId, position: LogPosition) -> bool {
         let slot = self.index.slot(group);
@@ -108,7 +109,7 @@ impl Wal {
         self.index.away.is_empty()
     }
 
-    /// The log that a group moved to from this one.
+    /// Returns the log to which a group moved when it left this log.
     #[must_use]
     pub fn moved_to(&self, group: GroupId) -> Option<WalId> {
         self.index.away.get(&group).map(|away| away.to).filter(|to| to.0 < self.logs)

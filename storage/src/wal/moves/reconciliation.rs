@@ -14,11 +14,11 @@ impl Wal {
     /// other copies, and records peer information that only the other logs have. This call blocks, and its changes are
     /// durable when it returns.
     ///
-    /// `home` returns the log that a group belongs to. Requests go to that log first, so it must know the group's
-    /// location even if it lost that record.
+    /// `home` returns the log that a group belongs to. Requests for the group go to that log first. It must therefore know
+    /// where the group is, even if it has lost the record of the move.
     ///
-    /// Returns the groups that this log lost although another log records that they moved here. Their replicas are
-    /// recreated with an unknown log ([`DiskLoss::Amnesia`]).
+    /// Returns the groups that this log has lost. These groups are missing here, although another log records that they
+    /// moved here. Their replicas are recreated with an unknown log ([`DiskLoss::Amnesia`]).
     ///
     /// # Errors
     /// Fails if the disk fails.

@@ -31,10 +31,11 @@ pub struct Recovered {
     pub groups: Vec<RecoveredGroup>,
     /// The last recorded data directory id of each peer, sorted by node.
     pub peers: Vec<(NodeId, StoreId)>,
-    /// How long after startup the replicas must honor lease promises from before the restart. Zero if they gave none.
+    /// How long after startup the replicas must keep the promises not to vote that they gave before the restart. Leases
+    /// depend on these promises. The value is zero if the replicas gave none.
     pub promise: Duration,
-    /// The groups that have moved between this node's logs according to this log, sorted. A node with several logs
-    /// compares these lists before it uses any log ([`Settled`](super::Settled)).
+    /// This log's sorted list of the groups that have moved between the node's logs. A node with several logs compares these
+    /// lists before it uses any log ([`Settled`](super::Settled)).
     pub moves: Vec<MovedGroup>,
     /// The batches that were durable but are now lost.
     pub damage: Vec<Damage>,
@@ -63,13 +64,13 @@ pub struct RecoveredGroup {
     pub configuration_index: LogIndex,
     /// The position of the last entry, or the base if there are no entries.
     pub last: LogPosition,
-    /// The first position of each run of entries with the same term, after the base.
+    /// The first position of each term in the group's log.
     pub terms: Vec<LogPosition>,
     /// The index and data of each configuration entry.
     pub configurations: Vec<(LogIndex, Bytes)>,
     /// The position and size in bytes of the state machine snapshot that is stored in the log.
     pub snapshot: Option<(LogPosition, u64)>,
-    /// Identifies the history that the replica belongs to; zero if it is unknown.
+    /// The group's identity, which distinguishes unrelated groups that have the same id. It is zero if it is unknown.
     pub identity: u64,
 }
 
@@ -114,7 +115,7 @@ pub struct Damage {
     pub explained: bool,
 }
 
-/// What recovery read and found.
+/// Statistics about the data that recovery read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryStats {
     /// The number of segments read.

@@ -40,7 +40,7 @@ pub enum Dumped<'a> {
         /// The batch's length in bytes, including padding.
         bytes: u64,
     },
-    /// An echo of the batch.
+    /// One of the batch's echoes. An echo repeats the state of a group that the previous batch changed.
     Echo(Echo),
     /// A record of the batch.
     Record {

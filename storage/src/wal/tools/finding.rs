@@ -57,8 +57,8 @@ pub struct Finding {
 /// A kind of corruption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Durable batches are lost. If they were the first batches of the log, only the last one's sequence number is
-    /// known.
+    /// Durable batches are lost. If they were the first batches of the log, only the sequence number of the last lost batch
+    /// is known.
     Batches {
         /// The first lost batch.
         first: BatchSeq,

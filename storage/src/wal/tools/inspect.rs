@@ -34,7 +34,7 @@ pub struct SegmentSummary {
     pub bytes: u64,
     /// The file's role in the log.
     pub state: SegmentState,
-    /// Format version and writer, if its header was read.
+    /// The file's format version and the version of the program that wrote it, if the file's header was read.
     pub written: Option<(u16, Writer)>,
     /// The number of intact batches in the file that are part of the log.
     pub batches: u64,
