@@ -96,6 +96,20 @@ fn a_core_whose_log_fails_before_or_during_a_shutdown_closes_its_engines() {
     }
 }
 
+/// The first core normally keeps accepting heartbeat connections for the other cores after its log has failed.
+#[test]
+fn a_core_whose_log_fails_while_it_closes_accepts_no_more_connections() {
+    let mut rig = Rig::with_engines(CoreConfig { cores: 2, ..config() });
+    rig.settle();
+    // The next write is the batch that marks a clean shutdown.
+    rig.disk.inject_fault(raftyard_storage::sim::FaultTarget::Write, 0, crate::EIO);
+    let _ended = rig.begin_shutdown();
+    rig.settle();
+    let link = rig.accept();
+    rig.settle();
+    assert!(rig.closed.contains(&link));
+}
+
 /// A joining replica learns that its id is taken. The group is removed while the engine of the replacement replica is
 /// being opened.
 #[test]

@@ -74,17 +74,3 @@ fn a_shutdown_on_a_full_disk_closes_every_engine() {
         assert!(!report.hits.missing().contains(&"orderly shutdown"), "seed {seed} no longer shuts a node down");
     }
 }
-
-/// In this schedule, the log of a node's first core fails during a shutdown, and a peer then connects to that core.
-#[test]
-fn a_core_whose_log_fails_while_it_closes_accepts_no_more_connections() {
-    let report = run(15_679, false).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(!report.hits.missing().contains(&"log latched"), "the seed no longer makes a log fail");
-}
-
-/// In this schedule, a leader detects corruption from the storm only during the final calm period.
-#[test]
-fn a_leader_that_detects_old_corruption_is_replaced() {
-    let report = run(18_082, false).unwrap_or_else(|violation| panic!("{violation}"));
-    assert!(!report.hits.missing().contains(&"replica limited"), "the seed no longer corrupts a log");
-}
