@@ -88,6 +88,7 @@ mod tasks;
 pub mod testing;
 mod verify;
 mod wal_dirs;
+mod wal_stamps;
 
 pub use backup::{
     BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,

@@ -121,6 +121,7 @@ pub(crate) fn start(
     found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
     wal_dirs.create(config.cores, found.as_ref().map_or(&[], |manifest| &manifest.wals), random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
+    wal_dirs.stamp()?;
     let found = found.map(|manifest| settle(&mut disk, manifest, config)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
     let starts = Starts::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;

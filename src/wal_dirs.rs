@@ -10,6 +10,7 @@
 
 use crate::durable::{make_durably, sync_name};
 use crate::preflight::{DataDirLock, PreflightError};
+use crate::wal_stamps;
 use raftyard_storage::device;
 use raftyard_storage::io::{Directory, WalId};
 use std::collections::BTreeMap;
@@ -88,6 +89,48 @@ impl<'a> WalDirs<'a> {
         Ok(())
     }
 
+    /// Rejects a linked log that is older than the data directory, and then raises the [stamps](wal_stamps). The logs
+    /// must be locked, and must not have been changed yet.
+    pub(crate) fn stamp(&self) -> Result<(), PreflightError> {
+        let failed = |error| PreflightError::DataDir { path: self.data_dir.to_owned(), error };
+        let links = self.links()?;
+        // A log that was copied into the data directory is no longer stamped. Its stamp would become stale, and the log
+        // would be rejected if it were linked again.
+        for (wal, log) in logs(self.data_dir).map_err(failed)? {
+            if !links.iter().any(|(linked, ..)| *linked == wal) {
+                wal_stamps::remove(&log).map_err(failed)?;
+            }
+        }
+        if links.is_empty() {
+            return Ok(());
+        }
+        let expected = wal_stamps::read(self.data_dir).map_err(failed)?.unwrap_or(0);
+        let mut highest = expected;
+        for (_, link, target) in &links {
+            let stamp = wal_stamps::read(link).map_err(|error| self.error(target, error.kind(), error))?;
+            if stamp.is_some_and(|stamp| stamp < expected) {
+                let cause = "this log is an older copy than the data directory, so it may lack acknowledged writes; \
+                             mount the drive that holds the current log, or replace the node";
+                return Err(self.error(target, ErrorKind::InvalidData, cause));
+            }
+            highest = highest.max(stamp.unwrap_or(0));
+        }
+        for dir in links.iter().map(|(_, link, _)| link.as_path()).chain([self.data_dir]) {
+            match wal_stamps::write(dir, highest.saturating_add(1)) {
+                // The data directory keeps its old stamp, so no log appears to be older.
+                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                    tracing::warn!(
+                        "{}: {error}; until the next restart, the node cannot detect the rollback of a log",
+                        dir.display()
+                    );
+                    break;
+                }
+                written => written.map_err(|error| self.error(dir, error.kind(), error))?,
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the links and directories of the empty logs that a node with `cores` cores no longer has, so that it can
     /// start without their drives.
     pub(crate) fn remove_unused(&self, cores: u16) -> Result<(), PreflightError> {
@@ -157,8 +200,14 @@ fn foreign_log(dir: &Path, own: &[PathBuf]) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
+/// Whether a log's directory contains nothing except its stamp.
 fn is_empty(dir: &Path) -> io::Result<bool> {
-    Ok(fs::read_dir(dir)?.next().is_none())
+    for entry in fs::read_dir(dir)? {
+        if entry?.file_name() != wal_stamps::FILE {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn make_link(link: &Path, target: &Path) -> io::Result<()> {
@@ -173,6 +222,7 @@ fn remove_if_empty(link: &Path) -> io::Result<()> {
     if is_empty(&target)? {
         fs::remove_file(link)?;
         sync_name(link)?;
+        wal_stamps::remove(&target)?;
         fs::remove_dir(target)?;
     }
     Ok(())

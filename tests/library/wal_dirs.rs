@@ -27,6 +27,11 @@ impl Host {
         fs::rename(self.path(from), self.path(to)).expect("renamed");
     }
 
+    fn copy(&self, flags: &str, from: &str, to: &str) {
+        let copied = std::process::Command::new("cp").arg(flags).args([self.path(from), self.path(to)]).status();
+        assert!(copied.expect("cp runs").success());
+    }
+
     fn open(&self, data_dir: &str, cores: u16, drives: &[&str]) -> Result<Node, OpenError> {
         let (data_dir, listen) = (self.path(data_dir), crate::ports::free_runs(1, cores).expect("free ports")[0]);
         let proposal_timeout = Duration::from_secs(60);
@@ -132,8 +137,51 @@ fn a_missing_swapped_or_foreign_drive_is_rejected() {
 fn a_copy_of_the_data_directory_cannot_open_logs_that_are_in_use() {
     let host = Host::new();
     let node = host.open("data", 2, &["a", "b"]).expect("it starts");
-    let copied = std::process::Command::new("cp").arg("-a").args([host.path("data"), host.path("copy")]).status();
-    assert!(copied.expect("cp runs").success());
+    host.copy("-a", "data", "copy");
     host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
     node.shutdown().expect("it stops");
+}
+
+#[test]
+fn an_older_copy_of_one_drive_is_rejected() {
+    let (host, both) = (Host::new(), ["a", "b"]);
+    host.fill(2, &both);
+    host.copy("-a", "b", "old");
+    host.assert_intact(2, &both);
+    host.rename("b", "current");
+    host.rename("old", "b");
+    host.assert_rejected("data", &both, &["/b/log-1-", "older copy"]);
+    host.assert_rejected("data", &[], &["/b/log-1-", "older copy"]);
+
+    host.rename("b", "old");
+    host.rename("current", "b");
+    host.assert_intact(2, &both);
+}
+
+#[test]
+fn a_crash_while_the_stamps_are_written_does_not_prevent_a_restart() {
+    let (host, both) = (Host::new(), ["a", "b"]);
+    host.fill(2, &both);
+    let unwritten = ["data/wal-1/stamp", "data/stamp"].map(|name| host.path(name));
+    let before = fs::read(&unwritten[0]).expect("the log has a stamp");
+    // A stamp is either unchanged, or empty because it was being created.
+    for content in [&before[..], &[]] {
+        host.assert_intact(2, &both);
+        unwritten.iter().for_each(|path| fs::write(path, content).expect("written"));
+    }
+    host.assert_intact(2, &both);
+}
+
+#[test]
+fn a_log_can_move_into_the_data_directory_and_back() {
+    let (host, both) = (Host::new(), ["a", "b"]);
+    host.fill(2, &both);
+    host.copy("-aL", "data/wal-1", "moved");
+    fs::remove_file(host.path("data/wal-1")).expect("the link exists");
+    host.rename("moved", "data/wal-1");
+    host.assert_intact(2, &[]);
+
+    host.rename("data/wal-1", "b/log-1-moved");
+    std::os::unix::fs::symlink(host.path("b/log-1-moved"), host.path("data/wal-1")).expect("linked");
+    host.assert_intact(2, &[]);
 }
