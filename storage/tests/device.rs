@@ -7,7 +7,7 @@ use raftyard_raft::GroupId;
 use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::device::{UringDisk, probe};
 use raftyard_storage::io::{
-    BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, IoResult, SegmentNumber, WriteMode,
+    BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, IoResult, SegmentNumber, WalId, WriteMode,
 };
 use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
@@ -53,6 +53,17 @@ fn device_reports_its_free_space() {
     let directory = directory();
     let free = device(&directory).free_bytes().expect("a disk filesystem reports its free space");
     assert!(free > 1 << 20 && free < 1 << 50, "{free}");
+}
+
+#[test]
+fn the_free_space_of_the_root_directory_does_not_count_for_a_log_on_another_filesystem() {
+    let directory = directory();
+    // This filesystem reports no free space, so any number would come from the root directory.
+    std::os::unix::fs::symlink("/proc", directory.path().join("wal-0")).unwrap();
+    let mut disk = device(&directory);
+    // The operation opens the directory, whether or not the filesystem supports fsync.
+    let _ = disk.execute(IoOp::SyncDirectory(Directory::Wal(WalId(0))));
+    assert_eq!(disk.free_bytes(), None);
 }
 
 /// The log relies on this to learn of a full disk before it needs the space.

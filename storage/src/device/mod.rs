@@ -383,10 +383,13 @@ impl Disk for UringDisk {
         }
     }
 
-    /// Returns the minimum free space of the directories opened so far. A log's directory may be on a separate
-    /// filesystem.
+    /// Returns the minimum free space of the log directories opened so far, which may be on separate filesystems. The
+    /// root directory counts only until a log directory is open, because its filesystem may hold no log.
     fn free_bytes(&mut self) -> Option<u64> {
-        self.directories.open.values().filter_map(|directory| filesystem::status(directory).ok()?.free_bytes).min()
+        let open = &self.directories.open;
+        let has_logs = open.keys().any(|directory| *directory != Directory::Root);
+        let relevant = open.iter().filter(|(directory, _)| !has_logs || **directory != Directory::Root);
+        relevant.filter_map(|(_, handle)| filesystem::status(handle).ok()?.free_bytes).min()
     }
 }
 
