@@ -1,12 +1,13 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
 use crate::config::{check_ranges, clamped};
-use crate::{ConfigError, NodeConfig, Resolver, StartError, Trace};
+use crate::wal_dirs::WalDirs;
+use crate::{ConfigError, NodeConfig, PreflightError, Resolver, StartError, Trace};
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, Permits};
 use raftyard_runtime::driver::CoreOptions;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,6 +135,15 @@ impl NodeOptions {
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
             ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, clamped), usize::MAX),
         ])
+    }
+
+    /// Checks [`wal_dirs`](NodeOptions::wal_dirs) for the node whose data is in `data_dir`, which must exist. Opening a
+    /// node checks its directories too. Call this method to find a mistake before the node is added to a cluster.
+    ///
+    /// # Errors
+    /// Fails if a directory does not exist, contains a log of another data directory, or cannot hold a new node's logs.
+    pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), PreflightError> {
+        WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()
     }
 
     /// Checks that the certificate is for this node, and warns if other hosts can connect without a certificate.

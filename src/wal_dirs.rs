@@ -52,6 +52,15 @@ impl<'a> WalDirs<'a> {
         Ok(this)
     }
 
+    /// Checks that the directories can hold logs, if the data directory has no logs yet.
+    pub(crate) fn check_for_new_node(&self) -> Result<(), PreflightError> {
+        let failed = |error| PreflightError::DataDir { path: self.data_dir.to_owned(), error };
+        if self.dirs.is_empty() || !logs(self.data_dir).map_err(failed)?.is_empty() {
+            return Ok(());
+        }
+        self.dirs.iter().try_for_each(|dir| self.check_suitable(dir))
+    }
+
     /// Creates the directories and links of the logs below `cores` that are not `listed` in the manifest. Existing logs
     /// stay where they are.
     pub(crate) fn create(&self, cores: u16, listed: &[WalId], token: u64) -> Result<(), PreflightError> {
@@ -61,7 +70,7 @@ impl<'a> WalDirs<'a> {
             let is_new = !listed.contains(&wal)
                 && fs::remove_dir(&link).map_or_else(|error| error.kind() == ErrorKind::NotFound, |()| true);
             if is_new {
-                device::check_log_directory(dir).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))?;
+                self.check_suitable(dir)?;
                 let target = dir.join(format!("log-{}-{token:016x}", wal.0));
                 make_link(&link, &target).map_err(|error| self.error(dir, error.kind(), error))?;
             } else if fs::canonicalize(link.join("..")).ok() != fs::canonicalize(dir).ok() {
@@ -148,6 +157,10 @@ impl<'a> WalDirs<'a> {
             Some((wal, link, target))
         };
         Ok(logs(self.data_dir).map_err(failed)?.into_iter().filter_map(with_target).collect())
+    }
+
+    fn check_suitable(&self, dir: &Path) -> Result<(), PreflightError> {
+        device::check_log_directory(dir).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))
     }
 
     fn error(&self, dir: &Path, kind: ErrorKind, cause: impl Display) -> PreflightError {

@@ -13,7 +13,7 @@ use super::tls::Tls;
 use super::{ServeArgs, ServeError, leave};
 use crate::cli::interrupt::Signals;
 use crate::cli::voice::Voice;
-use raftyard::{CoreLost, Node};
+use raftyard::{CoreLost, Node, NodeOptions, OpenError};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::OsString;
 use std::io;
@@ -58,6 +58,14 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
     Ok(process.membership.nodes().shutdown()?)
 }
 
+/// Checks the log directories before the node asks for admission. Otherwise the cluster could add a member that cannot
+/// start.
+fn check_wal_dirs(options: &Options) -> Result<(), OpenError> {
+    let mut node_options = NodeOptions::default();
+    node_options.wal_dirs.clone_from(&options.wal_dirs);
+    Ok(node_options.check_wal_dirs(&options.node.data_dir)?)
+}
+
 impl Process<'_> {
     fn start(args: &ServeArgs) -> Result<Process<'_>, ServeError> {
         let signals = Signals::listen().map_err(ServeError::Signals)?;
@@ -74,6 +82,7 @@ impl Process<'_> {
         }
         let tls = options.tls_dir.as_deref().map(Tls::load).transpose()?;
         let directory = DataDir::open(&options.node.data_dir)?;
+        check_wal_dirs(&options)?;
         let nodes = Nodes::find(&options, cluster)?;
         let ports: Vec<_> = [&nodes.ports].into_iter().chain(nodes.peers.values()).cloned().collect();
         let listen = SocketAddr::new(options.listen_ip(&nodes.ports), nodes.ports.clients.port());

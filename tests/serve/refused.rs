@@ -65,3 +65,28 @@ fn a_wrong_setting_is_refused_in_one_line_that_names_it() {
         assert!(complaint.starts_with("raftyard") && complaint.contains(words), "{complaint}");
     }
 }
+
+#[test]
+fn a_joining_node_checks_its_log_directories_before_it_waits_for_admission() {
+    let home = tempfile::tempdir().expect("a directory");
+    let log = home.path().join("used/log-0-1");
+    std::fs::create_dir_all(&log).expect("created");
+    std::fs::write(log.join("segment-0000000000000001.wal"), "").expect("written");
+    let ports = free_ports(3);
+    for (dir, words) in [("mistyped", "there is no such directory"), ("used", "it contains the log log-0-1")] {
+        // No node listens at the address in `--join`, so this node is never admitted.
+        let mut node = raftyard(&home)
+            .arg(format!("--address={}@{}", ports[0], ports[1].port()))
+            .args([format!("--join={}", ports[2]), format!("--wal-dirs={dir}")])
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("it starts");
+        eventually("it exits or waits for admission", || {
+            let is_waiting = TcpStream::connect(ports[0]).is_ok();
+            (is_waiting && node.kill().is_ok()) || node.try_wait().expect("a child").is_some()
+        });
+        let ended = node.wait_with_output().expect("a child");
+        let complaint = String::from_utf8(ended.stderr).expect("text");
+        assert!(ended.status.code() == Some(1) && complaint.contains(words), "{complaint}");
+    }
+}
