@@ -295,6 +295,7 @@ impl Mailbox {
 
     /// Like [`may_sleep`](Mailbox::may_sleep), but proposals neither prevent nor end the sleep. The core must wake by
     /// itself to take them.
+    #[cfg(any(feature = "driver", test))]
     pub(crate) fn may_sleep_holding(&self) -> bool {
         self.may_enter(HOLDING)
     }
