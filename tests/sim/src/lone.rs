@@ -209,6 +209,16 @@ impl World {
         }
     }
 
+    /// Whether a single-replica group on a healthy disk has not yet applied its whole log. After a restart, such a group
+    /// applies nothing until it has elected itself.
+    pub(crate) fn lone_group_replays(&self) -> bool {
+        self.lone.groups.iter().filter(|lone| lone.there).any(|Lone { node, group, .. }| {
+            let node = &self.nodes[*node];
+            let replica = node.core.as_ref().and_then(|cores| cores.replica(*group));
+            !node.rotten && !node.lost && replica.is_some_and(|raft| raft.applied() < raft.last().index)
+        })
+    }
+
     /// Checks that every existing single-replica group has all its acknowledged writes.
     pub(crate) fn judge_lone(&self) -> Result<(), String> {
         for Lone { node, group, .. } in self.lone.groups.iter().filter(|lone| lone.there) {

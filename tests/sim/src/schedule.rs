@@ -213,6 +213,10 @@ impl World {
                 .collect();
             self.checks.converged(group, &applied)?;
         }
+        let end = self.now.after(CALM);
+        while self.lone_group_replays() && self.now < end {
+            self.run(self.now.after(Duration::from_millis(100)))?;
+        }
         self.judge_lone()?;
         self.clients.history.check().map_err(|violation| violation.to_string())
     }
