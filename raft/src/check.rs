@@ -10,10 +10,10 @@ use crate::types::{Entry, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Rep
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The message is addressed to another group.
-    #[error("the message is for another group, {0}")]
+    #[error("the message is addressed to group {0}, but this replica belongs to another group")]
     WrongGroup(GroupId),
     /// The message is addressed to another replica.
-    #[error("the message is for another replica, {0}")]
+    #[error("the message is addressed to replica {0}, not to this replica")]
     WrongReplica(ReplicaId),
     /// The sender is invalid: it is this replica itself, or its replica id or node id is zero.
     #[error("the message is from replica {0}, which is not a peer of this replica")]
@@ -30,7 +30,7 @@ pub enum MessageError {
     #[error("a term or an index of the message is out of range")]
     OutOfRange,
     /// The entries of an append have a gap, or do not directly follow the append's previous position.
-    #[error("an append has entry {found} where entry {expected} was expected")]
+    #[error("an append message has entry {found} where entry {expected} was expected")]
     NotContiguous {
         /// The expected index.
         expected: LogIndex,
@@ -39,8 +39,8 @@ pub enum MessageError {
     },
     /// An entry's term is zero, is lower than the previous entry's term, or is higher than the message's term.
     #[error(
-        "entry {index} of an append has the invalid term {term}: terms must start at 1, must not decrease, and must \
-         not exceed the message's term"
+        "entry {index} of an append message has the invalid term {term}: terms must be at least 1, must not decrease, \
+         and must not exceed the message's term"
     )]
     TermOutOfOrder {
         /// The entry's index.
@@ -49,10 +49,10 @@ pub enum MessageError {
         term: Term,
     },
     /// A configuration entry cannot be decoded.
-    #[error("entry {0} of an append does not contain a configuration that this version can decode")]
+    #[error("entry {0} of an append message does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
     /// The message conflicts with an entry that this replica has committed.
-    #[error("an append conflicts with the committed entry at index {index} (the commit index is {commit})")]
+    #[error("an append message conflicts with the committed entry at index {index} (the commit index is {commit})")]
     ContradictsCommitted {
         /// The index of the conflict.
         index: LogIndex,
@@ -68,7 +68,7 @@ pub enum MessageError {
         term: Term,
     },
     /// The message assumes that this replica has entries beyond the end of its log.
-    #[error("a message refers to index {index}, but the log ends at {last}")]
+    #[error("a message refers to index {index}, but this replica's log ends at index {last}")]
     BeyondLog {
         /// The index in the message.
         index: LogIndex,

@@ -17,8 +17,8 @@ use alloc::vec::Vec;
 ///
 /// - It has at most [`Configuration::MEMBERS_MAX`] members, sorted by replica id.
 /// - Replica ids are unique, and no replica id or node id is zero.
-/// - It lists at most one member per node. As an exception, a joint configuration may also list a leaving member on the
-///   same node.
+/// - It lists at most one member per node. The exception is a joint configuration, which may list both a member that is
+///   being removed and its replacement on the same node.
 /// - It has at least one voter. The only exception is the empty configuration of a [joining](Configuration::joining)
 ///   replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,8 +92,8 @@ pub enum MemberChange {
     Demote(ReplicaId),
     /// Removes a replica permanently.
     Remove(ReplicaId),
-    /// Makes this voter's node the preferred leader. The preferred leader leads the group whenever it is available. The
-    /// preference lasts as long as that node hosts a member.
+    /// Makes this voter's node the preferred leader. Whenever that node is available, it leads the group. The
+    /// preference lasts as long as the node hosts a member of the group.
     PreferLeader(ReplicaId),
 }
 
@@ -148,7 +148,7 @@ impl Configuration {
     /// Creates a configuration that has only voters.
     ///
     /// # Errors
-    /// Returns an error if the members violate an invariant of the configuration.
+    /// Returns an error if the members violate one of the invariants listed on `Configuration`.
     pub fn new(voters: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         Configuration::with_learners(voters, Vec::new())
     }
@@ -156,7 +156,7 @@ impl Configuration {
     /// Creates a configuration with voters and learners.
     ///
     /// # Errors
-    /// Returns an error if the members violate an invariant of the configuration.
+    /// Returns an error if the members violate one of the invariants listed on `Configuration`.
     pub fn with_learners(voters: Vec<Member>, learners: Vec<Member>) -> Result<Configuration, ConfigurationError> {
         if voters.is_empty() {
             return Err(ConfigurationError::Empty);
@@ -182,7 +182,8 @@ impl Configuration {
         self
     }
 
-    /// Returns the explicitly configured preferred leader. The replica on that node may currently be a learner.
+    /// Returns the node that was explicitly set as the preferred leader. The replica on that node may currently be a
+    /// learner.
     #[must_use]
     pub fn preferred_leader(&self) -> Option<NodeId> {
         (self.preferred.0 != 0).then_some(self.preferred)
@@ -198,7 +199,8 @@ impl Configuration {
     }
 
     /// Sets the preferred leader from the value that [`preferred_place`](Configuration::preferred_place) returns.
-    /// Returns `None` if `place` is out of range or is not the canonical encoding.
+    /// Returns `None` if `place` exceeds the number of members, or if `preferred_place` would return a different number
+    /// for that member's node.
     #[must_use]
     pub fn preferring_place(self, place: u8) -> Option<Configuration> {
         let Some(seat) = usize::from(place).checked_sub(1) else { return Some(self) };
@@ -244,7 +246,7 @@ impl Configuration {
         self.members.is_empty()
     }
 
-    /// Returns whether `replica` is a voter. In a joint configuration, it may be in either set.
+    /// Returns whether `replica` is a voter. In a joint configuration, both old and new voters count.
     #[must_use]
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
         self.member_index(replica).is_some_and(|seat| (self.voters | self.outgoing) & (1 << seat) != 0)
@@ -325,15 +327,16 @@ impl Configuration {
 
     /// Returns the configuration that results from applying all `changes` in one step.
     ///
-    /// If more than one voter changes, the result is a joint configuration, and [`left`](Configuration::left) returns
-    /// the final configuration. A joint configuration cannot be changed further.
+    /// If the changes add or remove more than one voter in total, the result is a joint configuration. Call
+    /// [`left`](Configuration::left) on that result to get the final configuration. A joint configuration cannot be
+    /// changed further.
     ///
     /// # Errors
     /// Returns an error if a change is invalid or the result would violate an invariant.
     ///
     /// Replacing a replica with a new voter on the same node can also fail. A node runs only one replica of a group, so
-    /// the new replica cannot start until the change has committed. The change is therefore rejected if the group could
-    /// not commit it without the new replica. In that case, add the new replica with
+    /// the new replica cannot start until the change has committed. This method therefore rejects the change if the
+    /// group cannot form a majority without the new replica. In that case, add the new replica with
     /// [`AddVoterWhenCaughtUp`](MemberChange::AddVoterWhenCaughtUp), or remove the old replica first.
     pub fn changed(&self, changes: &[MemberChange]) -> Result<Configuration, ConfigurationError> {
         assert!(!self.is_joint(), "a joint configuration cannot be changed");
@@ -407,8 +410,8 @@ impl Configuration {
         Configuration::assemble(all.collect(), &[], self.highest)
     }
 
-    /// Returns whether `agrees` returns true for a majority of the voters. A joint configuration needs a majority of
-    /// both sets.
+    /// Returns whether a majority of the voters satisfy the predicate `agrees`. A joint configuration needs a majority
+    /// of both sets.
     pub fn has_quorum(&self, agrees: impl Fn(ReplicaId) -> bool) -> bool {
         let seats = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
         self.is_quorum(seats.fold(0, |bits, (seat, _)| bits | 1 << seat))

@@ -27,8 +27,9 @@ pub enum CampaignError {
     /// The replica is not a voter, so it cannot lead.
     #[error("this replica is not a voter in its group")]
     NotVoter,
-    /// It is too early for an election. A follower that is in contact with its leader promises not to start an election for
-    /// a while. A replica may also have to wait after a restart, in case it made such a promise before it stopped.
+    /// It is too early for an election. Whenever a follower hears from its leader, it promises to wait for some time
+    /// before it starts an election. A replica may also have to wait after a restart, in case it made such a promise
+    /// before it stopped.
     #[error("this replica has promised a leader not to start an election yet")]
     Promised {
         /// The time at which the promise expires.

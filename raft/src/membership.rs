@@ -52,8 +52,8 @@ pub enum ForceError {
     /// The replica is the leader, so a majority is still available.
     #[error("this replica is the leader, so a majority is available; use an ordinary membership change")]
     Leads,
-    /// The replica cannot start an election. It is in contact with a leader, was in contact with a leader too recently,
-    /// or has lost part of its log.
+    /// A forced change requires that the replica can start an election, but it cannot. Either it has recently heard
+    /// from a leader, or it has lost part of its log.
     #[error(transparent)]
     Campaign(#[from] CampaignError),
     /// The replica does not know any members of its group.

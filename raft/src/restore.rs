@@ -127,21 +127,22 @@ pub enum RestoreError {
     #[error("entry {0} does not contain a configuration that this version can decode")]
     NoConfiguration(LogIndex),
     /// A configuration entry in the on-disk log is invalid or out of order, or its index is outside the log's range.
-    #[error("the configuration at index {0} does not match the on-disk log")]
+    #[error("the configuration at index {0} is empty, is out of order, or lies outside the on-disk log")]
     NoPagedConfiguration(LogIndex),
-    /// The log's base (its compaction point) is invalid. Either the base has an index but no term, or its configuration
-    /// entry comes after its position, or the group's initial configuration is joint.
-    #[error("the base of the log is out of range")]
+    /// The log's base (its compaction point) is invalid. For example, its index is nonzero but its term is zero, or its
+    /// term is higher than the replica's current term. The base is also invalid if its configuration index is higher
+    /// than its own index, or if the group's initial configuration is joint.
+    #[error("the log's compaction point has an invalid index, term or configuration")]
     Base,
-    /// The state machine reported an invalid log position, or a configuration entry that comes after the reported
-    /// position.
-    #[error("the position of the state machine is out of range")]
+    /// The state machine reported an impossible applied position, such as a nonzero index with term zero. This error
+    /// also occurs if the reported configuration index is higher than the applied index.
+    #[error("the state machine reported an invalid applied index, term or configuration")]
     Machine,
     /// The state machine of a new replica already contains data. That data is not in the log, so the other members
     /// would never receive it.
     #[error(
-        "its state machine already contains data that the other members would not receive: export the data, empty \
-         the state machine, and import the file"
+        "its state machine already contains data that the other members would not receive: export the data with \
+         `export_state`, empty the state machine, and pass the exported file to `Node::import_group`"
     )]
     NotEmpty,
     /// The node already has a replica with this group id, but that replica was created with different members or a
@@ -151,9 +152,10 @@ pub enum RestoreError {
          different initial state; remove that replica first"
     )]
     OtherHistory,
-    /// The replica lost data earlier, and stored a record of the loss. The log position in that record is invalid for
-    /// the replica's term.
-    #[error("the position in the replica's data loss record is out of range")]
+    /// The replica lost data earlier, and stored a record of the loss. The log position in that record is impossible:
+    /// its term is higher than the replica's current term, its index is above the maximum, or only one of its index and
+    /// term is zero.
+    #[error("this replica lost log data earlier, and its stored record of that loss has an invalid index or term")]
     Bound,
     /// The state machine reported its applied index but not the term of that entry. The term is required because the
     /// replica's log has lost data.
@@ -170,7 +172,7 @@ pub enum RestoreError {
     TermOutOfRange(Term),
     /// The state machine's applied index is higher than the log's last index, or lower than the log's base (its
     /// compaction point).
-    #[error("applied index {applied} is not within the log, from {base} to {last}")]
+    #[error("applied index {applied} is outside the log, which runs from index {base} to index {last}")]
     AppliedOutsideLog {
         /// The state machine's applied index.
         applied: LogIndex,
@@ -243,7 +245,8 @@ impl Restored {
 }
 
 impl Base {
-    /// Returns whether this is a valid base for a replica that is in the given term.
+    /// Returns whether this is a valid base for a replica whose current term is `current`. The error
+    /// `RestoreError::Base` describes what makes a base invalid.
     #[must_use]
     pub fn is_valid(&self, current: Term) -> bool {
         let begins_joint = self.position.index.0 == 0 && self.configuration.is_joint();

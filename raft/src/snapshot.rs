@@ -24,7 +24,7 @@ pub enum CompactError {
         applied: LogIndex,
     },
     /// The log has already been compacted past this index.
-    #[error("index {index} is below the log's base {base}")]
+    #[error("index {index} is below the log's compaction point, index {base}")]
     Compacted {
         /// The index asked for.
         index: LogIndex,
@@ -35,8 +35,8 @@ pub enum CompactError {
     /// an existing group and received the log from the start. No entry contains the initial configuration, so such a replica
     /// never learns it.
     #[error(
-        "the membership at index {index} is not known on this node; compact at or after the first membership \
-         change"
+        "the membership at index {index} is not known on this node; pass an index that is at least the index of \
+         the group's first membership change"
     )]
     MembersUnknown {
         /// The index asked for.
