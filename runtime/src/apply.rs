@@ -5,12 +5,12 @@ use std::time::Duration;
 
 /// Whether a replica's state machine keeps up with its log. The variants are ordered from best to worst.
 ///
-/// The variant depends on how long work waits for the state machine, not on the number of unapplied entries. Every call
-/// into an [`Engine`](crate::engine::Engine) counts as work. The waiting time includes the wait for a free apply
+/// The variant depends on how long the state machine keeps work waiting, not on the number of unapplied entries. Every
+/// call into an [`Engine`](crate::engine::Engine) counts as work. The waiting time includes the wait for a free apply
 /// thread.
 ///
 /// A replica returns to a better variant only when its state machine finishes a whole backlog of work. The new variant
-/// depends on how long the backlog took.
+/// depends on how long the state machine took to finish that backlog.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
@@ -18,11 +18,11 @@ pub enum ApplyState {
     /// The state machine is idle or completes its work promptly.
     #[default]
     Current,
-    /// Work has waited for a quarter of `engine_stall_timeout`. The replica is not chosen as a leader while another
-    /// replica's state is `Current`.
+    /// The state machine has kept work waiting for at least a quarter of `engine_stall_timeout`. The replica is not
+    /// chosen as a leader while another replica's state is `Current`.
     Lagging,
-    /// Work has waited for `engine_stall_timeout`. If the replica leads, it transfers the leadership to a replica that
-    /// is not stalled.
+    /// The state machine has kept work waiting for at least `engine_stall_timeout`. If the replica is the leader, it
+    /// transfers the leadership to a replica that is not stalled.
     Stalled,
 }
 

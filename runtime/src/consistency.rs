@@ -6,8 +6,9 @@ use std::{fmt, io};
 
 /// The checksum of a state machine's state. The checksum can be computed at once or in steps.
 ///
-/// Equal states must have equal checksums on all nodes and in all versions of the application. Leave out anything that
-/// may differ between replicas, such as the iteration order of a hash map or the layout of files.
+/// Equal states must have equal checksums on all nodes and in all versions of the application. The checksum must not
+/// depend on anything that may differ between replicas, such as the iteration order of a hash map or the layout of
+/// files.
 pub struct Checksum(Box<dyn FnMut() -> io::Result<Option<u64>> + Send>);
 
 impl Checksum {
@@ -115,13 +116,13 @@ pub enum ChecksumOutcome {
     #[error("its state machine does not provide a checksum")]
     NotOffered,
     /// The node runs a release that has no consistency check.
-    #[error("its node runs an older release; upgrade it")]
+    #[error("its node runs an older release that has no consistency check; upgrade that node")]
     OlderRelease,
     /// The replica could not provide a checksum. The replica may be unreachable, may have failed or moved, or may
     /// already be past the checked index. It is also possible that the checksum computation failed.
     #[error("it is unreachable or could not compute the checksum; try again")]
     Unavailable,
-    /// The replica did not reach the index and compute the checksum within the timeout.
+    /// The timeout expired before the replica had applied the log up to the checked index and computed its checksum.
     #[error("it did not reply in time; the replica may be lagging, or its engine may be stalled")]
     TimedOut,
 }

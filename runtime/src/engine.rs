@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
 /// storage engine.
 ///
-/// An engine has the same contract as a [`StateMachine`], but runs on [`ApplyThreads`] instead of its group's core.
+/// An engine has the same contract as a [`StateMachine`], but runs on [`ApplyThreads`] rather than on its group's core.
 /// Calls to one engine are made one at a time and in order. Different engines run concurrently.
 ///
 /// An error or a panic stops the group's replica on this node, and
@@ -94,8 +94,8 @@ pub trait Engine: Send {
     /// opened. This method is called after every batch of commands, so it should return a cached value.
     ///
     /// An engine may fsync in the background, so the position can advance between batches. Raftyard therefore polls
-    /// this method while the log is due for compaction or the disk is full. It also calls the method when you request a
-    /// compaction.
+    /// this method while the log is due for compaction, and while the disk is full. It also calls the method when you
+    /// request a compaction.
     ///
     /// # Errors
     /// Return an error if the storage cannot be read.
@@ -133,7 +133,7 @@ pub trait Engine: Send {
     /// report the problem in that command's response instead.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
 
-    /// Serves a query. It must not change the replicated state. The default returns an empty response.
+    /// Serves a query. This method must not change the replicated state. The default returns an empty response.
     ///
     /// # Errors
     /// Return an error if the storage cannot be read. An error stops the replica. If the query is merely invalid,
@@ -287,8 +287,8 @@ pub trait EngineFactory: Send + Sync {
     /// Opens the engine of `group`.
     ///
     /// # Errors
-    /// Return an error if the engine cannot be opened. The group then fails on this node, and reports the error as the
-    /// reason. The node's other groups keep running.
+    /// Return an error if the engine cannot be opened. The group then fails on this node, and its status shows the
+    /// error as the reason. The node's other groups keep running.
     fn open(&self, group: GroupId) -> io::Result<Box<dyn Engine>>;
 
     /// Returns the options of `group` on this node. See [`StateMachineFactory::options`].
@@ -356,7 +356,7 @@ impl Drop for HostingCore {
 impl ApplyThreads {
     /// Creates a pool of `threads` threads, which all cores of the node share.
     ///
-    /// If `threads` engines block at the same time, all other engines wait. With 0 threads, engines run directly on
+    /// If every thread is occupied by a blocked engine, all other engines wait. With 0 threads, engines run directly on
     /// their cores, which is faster for engines that never block.
     pub fn new(threads: usize, engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads {
@@ -376,9 +376,9 @@ impl ApplyThreads {
     /// engine, while the core's groups and other engines continue. If an engine blocks in any other way, or is busy
     /// computing, the whole core waits.
     ///
-    /// An engine stays on the core that opened it. It may therefore hold values that are not `Send`. Put such values in
-    /// a wrapper that implements `Send` and checks the thread at run time. If the group moves to another core, the
-    /// engine stays on the old core until the node restarts.
+    /// An engine stays on the core that opened it. The engine may therefore hold values that are not `Send`. Put such
+    /// values in a wrapper that implements `Send` and checks the thread at run time. If the group moves to another
+    /// core, the engine stays on the old core until the node restarts.
     #[cfg(feature = "executor")]
     pub fn on_cores(engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads { cores: Some(Arc::default()), ..ApplyThreads::new(0, engines) }

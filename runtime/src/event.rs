@@ -36,7 +36,7 @@ pub enum Event {
     /// This node's replica has stopped, because its state machine failed or the disk lost part of its log.
     ///
     /// If the disk lost data, the replica restarts automatically. If that restart fails, this event is sent again. A
-    /// stopped replica follows no leader.
+    /// stopped replica has no known leader.
     #[non_exhaustive]
     GroupFailed {
         /// The group.
@@ -44,7 +44,8 @@ pub enum Event {
         /// The reason for the failure.
         failure: Box<Failure>,
     },
-    /// This node's replica is running again after a failure, or a new replica has replaced it.
+    /// This node's replica is running again after a failure, or a new replica has replaced the old replica on this
+    /// node.
     #[non_exhaustive]
     GroupRestarted {
         /// The group.

@@ -21,11 +21,11 @@ pub struct GroupConfig {
     /// The node that should lead the group whenever it is available. If this is `None`, Raftyard picks a voter based on
     /// the group's id, which spreads leaders evenly over the nodes.
     ///
-    /// The preferred leader starts an election as soon as the group is created. New groups therefore do not wait for an
-    /// election timeout or hold competing elections. While the preferred leader is unavailable, any voter can lead.
-    /// Leadership returns to the preferred leader when it is available again.
+    /// The preferred leader starts an election as soon as the group is created. A new group therefore does not wait for
+    /// an election timeout, and its voters do not start competing elections. While the preferred leader is unavailable,
+    /// any voter can lead. Leadership returns to the preferred leader when it is available again.
     ///
-    /// Pass the same value on every node. It is stored with the membership, and
+    /// Pass the same value on every node. The preferred leader is stored with the membership, and
     /// [`MemberChange::PreferLeader`](raftyard_raft::MemberChange::PreferLeader) changes it.
     pub preferred_leader: Option<NodeId>,
 }
@@ -75,9 +75,9 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The node that should lead the group whenever it is available, or `None` if the replica knows no members yet.
     pub preferred_leader: Option<NodeId>,
-    /// The newest configuration in this replica's log, which may be uncommitted. There is one exception: once this
-    /// replica learns that it was removed, it is omitted from the members, even if its log lacks the entry for the
-    /// removal.
+    /// The newest configuration in this replica's log. This configuration may be uncommitted. Once this replica learns
+    /// that it was removed from the group, this field no longer lists the replica. That is true even if the replica's
+    /// log lacks the entry for the removal.
     pub configuration: Arc<Configuration>,
     /// The index of the entry that contains `configuration`, or zero for the initial configuration.
     pub configuration_index: LogIndex,
@@ -124,7 +124,7 @@ pub struct PeerStatus {
     /// The member has durably stored every entry up to this index.
     pub match_index: LogIndex,
     /// The time since the member last acknowledged a heartbeat. The value is `None` unless the member has been silent
-    /// for longer than `election_timeout_max`. A new leader starts counting when it is elected.
+    /// for longer than `election_timeout_max`. A new leader measures this time from its election.
     pub down_for: Option<Duration>,
     /// Whether this node is connected to the core that hosts the member.
     pub reachable: bool,
@@ -327,8 +327,8 @@ pub trait StateMachine: Send {
     ///
     /// One instance of a state machine receives each command at most once. After a restart, however, Raftyard **replays
     /// commands** to the new instance. The replay starts after the [`durable`](StateMachine::durable) position. For an
-    /// in-memory state machine, it starts after the last snapshot. Side effects outside the state machine can therefore
-    /// be repeated.
+    /// in-memory state machine, the replay starts after the last snapshot. Side effects outside the state machine can
+    /// therefore be repeated.
     ///
     /// A panic stops this node's replica. The node's other groups keep running.
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses);
@@ -336,9 +336,9 @@ pub trait StateMachine: Send {
     /// Returns a function that estimates how long a command or query takes to execute. Implement this method if a
     /// command of only a few bytes can take a long time. The returned function must be fast.
     ///
-    /// In each iteration of a core's event loop, all its groups share a budget of 10 ms of estimated work. When the
-    /// budget is used up, the core defers the remaining expensive work to later iterations. Deferring keeps heartbeats,
-    /// elections and other groups responsive, and does not change the order of the work.
+    /// In each iteration of a core's event loop, all groups on that core share a budget of 10 ms of estimated work.
+    /// When the budget is used up, the core defers the remaining expensive work to later iterations. This keeps
+    /// heartbeats, elections and other groups responsive. The order of the work does not change.
     ///
     /// Replicas may use different estimates. Without an estimator, which is the default, the core limits only the
     /// number of bytes that it processes per iteration.
@@ -356,8 +356,8 @@ pub trait StateMachine: Send {
         self.cost_estimator().map_or(std::time::Duration::ZERO, |cost| cost(command))
     }
 
-    /// Serves a query from `GroupHandle::read` or `GroupHandle::read_stale`. It must not change the replicated state.
-    /// The default returns an empty response.
+    /// Serves a query from `GroupHandle::read` or `GroupHandle::read_stale`. This method must not change the replicated
+    /// state. The default returns an empty response.
     fn read(&mut self, query: &Bytes) -> Bytes {
         let _ = query;
         Bytes::new()
@@ -366,10 +366,10 @@ pub trait StateMachine: Send {
     /// Called for each committed membership change, in log order with the commands. `context` is the data that the
     /// caller passed with the change.
     ///
-    /// A change of more than one voter causes two calls. The first call has the joint configuration and the caller's
-    /// context. The second call has the final configuration and an empty context. [`Configuration::is_joint`]
-    /// distinguishes the two calls. If you need the context when the change completes, keep it in the state machine's
-    /// state between the calls.
+    /// If a change affects more than one voter, Raftyard calls this method twice. The first call has the joint
+    /// configuration and the caller's context. The second call has the final configuration and an empty context.
+    /// [`Configuration::is_joint`] distinguishes the two calls. If you need the context when the change completes, keep
+    /// it in the state machine's state between the calls.
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         let _ = (index, configuration, context);
     }
@@ -379,8 +379,8 @@ pub trait StateMachine: Send {
     ///
     /// The call comes after the change, so the leader may already have changed again. Short-lived changes may be
     /// skipped, but the latest change is always reported. Use this callback to prepare for leadership or to route
-    /// requests. Even if the callback names this node, that is **not** a guarantee: another node may already be the
-    /// leader.
+    /// requests. The call does **not** guarantee that this node is the leader, even if `leader` is this node. Another
+    /// node may already have taken over.
     fn on_leader_change(&mut self, leader: Option<NodeId>, term: Term) {
         let _ = (leader, term);
     }
@@ -388,18 +388,21 @@ pub trait StateMachine: Send {
     /// Called when the replica fails because of a panic or an error in this state machine. This includes panics and
     /// errors in the state machine's snapshot sources and sinks.
     ///
-    /// This is the last call on this instance, and the state may be partially updated. A restart opens a new instance.
+    /// This is the last call on this instance. The failure may have left the state partially updated. A restart opens a
+    /// new instance.
     fn on_fatal(&mut self, reason: &str) {
         let _ = reason;
     }
 
     /// Deletes all data that the state machine has stored, because this node's replica is being removed permanently.
     ///
-    /// The deletion must be durable. The group cannot be added to this node again while any of the data remains. If a
-    /// state machine is dropped without this call, it must keep its data, because Raftyard will open the replica again.
+    /// The deletion must be durable. The group cannot be added to this node again while any of the data remains.
+    /// Dropping a state machine without this call must not delete its data, because Raftyard will open the replica
+    /// again.
     ///
-    /// Raftyard calls this method before it has durably recorded the removal. If the node crashes between the two
-    /// steps, the next startup may find the group without its data. You must then remove the group again.
+    /// Raftyard calls this method before it has durably recorded the removal. If the node crashes after the call but
+    /// before the removal is recorded, the group may still exist at the next startup, without its data. You must then
+    /// remove the group again.
     ///
     /// # Errors
     /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.
@@ -422,8 +425,8 @@ pub trait StateMachine: Send {
     /// Returns a sink that builds a new state machine from a snapshot. The new state machine replaces this instance
     /// when the sink finishes. Until then, this instance stays in use.
     ///
-    /// The snapshot comes from another node, from an imported file, or from the local log. The local log is the source
-    /// when an in-memory state machine is reopened.
+    /// The snapshot comes from another node, from an imported file, or from the local log. Raftyard uses the snapshot
+    /// in the local log when it reopens an in-memory state machine.
     ///
     /// `None` means that the state machine cannot accept a snapshot now. The leader **tries again later**, and the
     /// replica cannot catch up until this method returns a sink. If the snapshot comes from an imported file or from
@@ -529,31 +532,33 @@ pub struct GroupOptions {
     /// Overrides `NodeConfig::retain_entries` for this group. This is the maximum number of applied entries that the
     /// log retains for lagging followers. Default: None.
     pub retain_entries: Option<u64>,
-    /// Whether to disable automatic compaction. If it is disabled, the application calls `GroupHandle::compact`, and so
-    /// controls when snapshots are taken. The node still compacts the log if its disk is full. Default: false.
+    /// Whether to disable automatic compaction. If this is true, your program calls `GroupHandle::compact` to compact
+    /// the log, and thereby controls when snapshots are taken. The node still compacts the log if its disk is full.
+    /// Default: false.
     pub compact_by_hand: bool,
     /// The election priority of this node's replica, from 0 to 254. A higher value makes the replica more likely to
     /// lead.
     ///
     /// Priority breaks ties between replicas whose logs are equally up to date. The replica with the higher priority
-    /// rejects the other replica's pre-vote and starts an election itself. Priority is only a preference. A higher
-    /// priority never deposes a leader. A majority can still elect a replica with a lower priority, and a leader can
-    /// transfer leadership to any voter.
+    /// rejects the other replica's pre-vote and starts an election itself. Priority is only a preference. A replica
+    /// never deposes the current leader merely because it has a higher priority. A majority can still elect a replica
+    /// with a lower priority, and a leader can transfer leadership to any voter.
     ///
-    /// Automatic leader balancing does not move the leadership away from a replica with a priority above 0, unless the
-    /// group has an explicit [`GroupConfig::preferred_leader`]. Default: 0.
+    /// If the leader's priority is above 0, automatic leader balancing leaves the leadership with that replica. The
+    /// exception is a group that has an explicit [`GroupConfig::preferred_leader`]. Default: 0.
     pub election_priority: u8,
     /// Whether this node's replica is a witness. A witness votes and stores the log, but has no state machine.
     ///
-    /// A group of two ordinary voters and one witness tolerates the failure of any one node, but stores only two copies
-    /// of the data. Witnesses must be fewer than half of the voters.
+    /// An ordinary voter is a voter that is not a witness. A group of two ordinary voters and one witness tolerates the
+    /// failure of any one node, but stores only two copies of the data. Witnesses must make up less than half of a
+    /// group's voters.
     ///
     /// A witness cannot send snapshots, so it retains log entries until every ordinary voter has them. While an
     /// ordinary voter is down, the witness's log **grows until its disk is full**. Only then does the witness compact
     /// its log. A member that needs the compacted entries must wait for a snapshot from an ordinary member.
     ///
     /// A witness rejects proposals and reads with `NotLeader`. If a witness is elected leader, it sends the other
-    /// members their missing entries and then transfers leadership.
+    /// members the entries that they lack, and then transfers leadership.
     ///
     /// To convert a witness into an ordinary member, restart its node without this option. If the witness's log was
     /// compacted, the replica fails at startup, because it cannot rebuild the state. You must then call

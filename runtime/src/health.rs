@@ -181,10 +181,10 @@ pub struct DiskHealth {
     pub file_bytes: u64,
     /// The total size of the records that are still needed.
     pub live_bytes: u64,
-    /// The approximate memory that the log's index uses for the locations of those records.
+    /// The approximate amount of memory that the log's index uses to locate the records that are still needed.
     pub index_bytes: u64,
-    /// The total size of the batches that the log has written since the node started. It includes their padding,
-    /// checkpoints and rewritten records, but not the zeroes that prepare new segments.
+    /// The total size of the batches that the log has written since the node started. The total includes padding,
+    /// checkpoints and rewritten records. It excludes the zeroes that the log writes to prepare new segments.
     pub batch_bytes: u64,
     /// The number of entries appended, as a leader or as a follower.
     pub appended_entries: u64,
@@ -202,7 +202,8 @@ pub struct DiskHealth {
 #[non_exhaustive]
 pub struct WriteLatency {
     /// The number of writes in each bucket. [`BOUNDS_MICROS`](Self::BOUNDS_MICROS) lists the inclusive upper bound of
-    /// each bucket. The counts are not cumulative. The last bucket counts all slower writes.
+    /// each bucket. The counts are not cumulative. The last bucket counts the writes that took longer than the highest
+    /// bound.
     pub counts: [u64; WriteLatency::BOUNDS_MICROS.len() + 1],
     /// The sum of all durations.
     pub sum: Duration,

@@ -34,14 +34,14 @@ pub enum Unavailable {
     /// A queue is full. Try again after the suggested delay.
     #[error(transparent)]
     Overloaded(Overload),
-    /// The group is not on this node. `GroupHandle::locate` may know which nodes have it.
+    /// The group is not on this node. `GroupHandle::locate` may be able to tell you which nodes host the group.
     #[error("no such group on this node")]
     NoSuchGroup,
     /// This node's replica has failed. The group's status contains the reason.
-    #[error("the group failed on this node; see its status")]
+    #[error("the group failed on this node; see the group's status")]
     GroupFailed,
     /// The core's write-ahead log has failed, so the core no longer serves requests.
-    #[error("this core's write-ahead log failed; see the node's log")]
+    #[error("this core's write-ahead log failed; see the node's log messages")]
     WalFailed,
     /// The node is shutting down, or the group's core has stopped.
     #[error("the node stopped")]
@@ -67,7 +67,7 @@ pub enum GroupLocation {
         /// nodes may know its new location.
         ///
         /// The list is empty if this node no longer remembers the group's members. Each core remembers the members of
-        /// several thousand removed groups, but only in memory. It therefore forgets them when the node stops.
+        /// several thousand removed groups, but only in memory. This information is therefore lost when the node stops.
         nodes: Vec<NodeId>,
     },
     /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
@@ -128,7 +128,8 @@ pub struct ReadAnswer {
 /// The reason why a read failed. It is always safe to retry a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This replica is not the leader. For [`ReadMode::Follower`], it means that the replica has no known leader.
+    /// This replica is not the leader. For [`ReadMode::Follower`], this error means that the replica has no known
+    /// leader.
     #[error("not the leader{}", leader_hint(.leader))]
     NotLeader {
         /// The leader's node, if known.
@@ -148,7 +149,8 @@ pub enum ReadError {
     /// follower waits for a snapshot.
     #[error("the leader changed, or this replica is waiting for a snapshot; try again, or read on the leader")]
     LeaderChanged,
-    /// The read was not confirmed, or the state machine did not answer it, within `proposal_timeout`.
+    /// The read did not complete within `proposal_timeout`. Either the leader did not confirm the read in time, or the
+    /// state machine did not answer it in time.
     #[error("the read was not confirmed or served within proposal_timeout")]
     TimedOut,
     /// The group cannot process requests on this node.
@@ -188,7 +190,7 @@ pub enum NotChanged {
         index: LogIndex,
     },
     /// The leader is not ready for this change yet. It must first commit an entry in its term. It also needs a response
-    /// from at least one voter of the new configuration. Witnesses do not count.
+    /// from at least one non-witness voter of the new configuration.
     #[error(
         "the leader has not committed an entry in its term yet, or is still waiting for a response from a \
          non-witness voter of the new configuration; try again soon"
@@ -200,8 +202,8 @@ pub enum NotChanged {
     /// A new member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and
     /// restart this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
     #[error(
-        "node {0} is not among this node's peers; add it to `peers` and restart this node, or make the resolver \
-         return its address"
+        "node {0} is not among this node's peers; add the missing node to the setting `peers` and restart this node, \
+         or make the resolver return the missing node's address"
     )]
     UnknownNode(NodeId),
 }
@@ -217,8 +219,8 @@ pub enum ChangeIfError {
         expected: LogIndex,
         /// The index of the leader's configuration, or zero for the initial configuration.
         ///
-        /// It can be lower than `expected` for two reasons. Either the expected configuration was never committed, or
-        /// this replica is a former leader that has not heard of its successor yet.
+        /// This index can be lower than `expected` for two reasons. Either the expected configuration was never
+        /// committed, or this replica is a former leader that has not heard of its successor yet.
         index: LogIndex,
     },
     /// The change failed for a reason that is unrelated to the expected configuration index.
@@ -320,22 +322,22 @@ pub enum CompactError {
         base: LogIndex,
     },
     /// This replica does not know the membership at the requested index. The group's initial membership is not stored
-    /// in a log entry. This replica joined later and received only log entries, so it knows the membership only from
-    /// the first configuration entry onwards.
+    /// in a log entry. This replica joined the group later and has received only log entries. It therefore knows the
+    /// membership only for indexes at or above the index of the first configuration entry.
     #[error(
-        "the membership at index {index} is not known on this node; compact at or after the first membership \
-         change"
+        "the membership at index {index} is not known on this node; pass an index that is at least the index of the \
+         first membership change"
     )]
     MembersUnknown {
         /// The requested index.
         index: LogIndex,
     },
-    /// An in-memory state machine returned no snapshot, or made no progress on its snapshot for `snapshot_timeout`. Its
-    /// log cannot be compacted without a snapshot.
+    /// An in-memory state machine returned no snapshot, or made no progress on its snapshot for `snapshot_timeout`. The
+    /// log of an in-memory state machine cannot be compacted without a snapshot.
     #[error("the state machine returned no snapshot, and the log can't be compacted without one")]
     NoSnapshot,
     /// This replica is receiving a snapshot from the leader, and the snapshot will replace the whole log.
-    #[error("the leader is sending a snapshot that replaces the log")]
+    #[error("this replica is receiving a snapshot from the leader, and the snapshot will replace the whole log")]
     Overtaken,
     /// The group cannot process requests on this node.
     #[error(transparent)]
@@ -345,7 +347,8 @@ pub enum CompactError {
 /// The reason why a snapshot could not be exported from a group or imported into a new group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// The state machine returned no snapshot. It is not ready to produce one, or does not support snapshots.
+    /// The state machine returned no snapshot. Either the state machine is not ready to produce a snapshot, or it does
+    /// not support snapshots.
     #[error("the state machine returned no snapshot")]
     None,
     /// The core has reached its limit of concurrent snapshots (`snapshots_max`). Try again later.
@@ -358,7 +361,7 @@ pub enum SnapshotError {
     #[error("the group already has state; a file can only be imported into a new group")]
     HasState,
     /// The state machine did not accept the snapshot.
-    #[error("the state machine did not accept the snapshot; see this node's log")]
+    #[error("the state machine did not accept the snapshot; see this node's log messages")]
     Refused,
     /// The group cannot process requests on this node.
     #[error(transparent)]
@@ -399,10 +402,10 @@ pub enum NotProposed {
     #[error("the disk of this core's write-ahead log is full; free some space, and writes resume automatically")]
     DiskFull,
     /// The core's write-ahead log has failed, so the core no longer accepts commands.
-    #[error("this core's write-ahead log failed; see the node's log")]
+    #[error("this core's write-ahead log failed; see the node's log messages")]
     WalFailed,
     /// This node's replica has failed. The group's status contains the reason.
-    #[error("the group failed on this node; see its status")]
+    #[error("the group failed on this node; see the group's status")]
     GroupFailed,
     /// The node is shutting down.
     #[error("the node is shutting down")]
@@ -415,20 +418,20 @@ pub enum Unknown {
     /// The command was not applied within `proposal_timeout`, or within the caller's own timeout. The command may be
     /// uncommitted, or it may be committed and waiting for a busy state machine. The group's status shows the commit
     /// index and the applied index.
-    #[error("not applied in time (proposal_timeout); it may be committed and waiting for the state machine")]
+    #[error("not applied in time (proposal_timeout); the command may be committed and waiting for the state machine")]
     TimedOut,
     /// The node shut down, or the group's core stopped, before the proposal completed.
     #[error("the node stopped before the outcome was known")]
     Stopped,
     /// The core's write-ahead log failed before the proposal completed.
-    #[error("this core's write-ahead log failed; see the node's log")]
+    #[error("this core's write-ahead log failed; see the node's log messages")]
     WalFailed,
-    /// The leader that accepted the command lost its leadership. It does not know whether the new leader will commit
-    /// the command.
+    /// The leader that accepted the command lost its leadership. The former leader does not know whether the new leader
+    /// will commit the command.
     #[error("the leader lost its leadership before it knew whether the command was committed")]
     LeaderChanged,
     /// The group failed before the proposal was complete.
-    #[error("the group failed on this node; see its status")]
+    #[error("the group failed on this node; see the group's status")]
     GroupFailed,
     /// The group was removed from this node before the proposal was complete.
     #[error("the group was removed from this node")]
@@ -483,8 +486,8 @@ pub enum Limit {
 pub enum EntriesError {
     /// The first requested entry has been compacted from this node's log.
     ///
-    /// `GroupHandle::follow` also returns this error after the group is restored from a backup, if the reader's
-    /// position dates from before the restore.
+    /// `GroupHandle::follow` also returns this error if the group was restored from a backup after the reader obtained
+    /// its position.
     #[error("the log was compacted; it now starts at entry {first}")]
     Compacted {
         /// The index at which the log now starts.
@@ -502,7 +505,8 @@ pub enum EntriesError {
 /// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CreateGroupError {
-    /// The group already exists on this node. A group that is being removed exists until the removal is durable.
+    /// The group already exists on this node. If the group is being removed, it still counts as existing until the
+    /// removal is durable.
     #[error("group {0} exists on this node")]
     Exists(GroupId),
     /// The initial configuration is a joint configuration. A group must start with a single set of voters.
@@ -522,8 +526,8 @@ pub enum CreateGroupError {
     /// A member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and restart
     /// this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
     #[error(
-        "group {group} has a member on node {node}, which is not among this node's peers; add it to `peers` and \
-         restart this node, or make the resolver return its address"
+        "group {group} has a member on node {node}, which is not among this node's peers; add the missing node to the \
+         setting `peers` and restart this node, or make the resolver return the missing node's address"
     )]
     UnknownNode {
         /// The group.
@@ -534,7 +538,7 @@ pub enum CreateGroupError {
     /// The group id is 0. Group ids start at 1.
     #[error("group ids start at 1")]
     ZeroId,
-    /// The group's state machine does not match its log.
+    /// The stored state of the group's state machine is inconsistent with the group's log.
     #[error("group {group} can't be opened: {error}")]
     Machine {
         /// The group.
@@ -546,7 +550,7 @@ pub enum CreateGroupError {
     /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(
         "the state machine of group {group} cannot be opened: the state machine or its factory returned an error or \
-         panicked; the node's log has the reason"
+         panicked; the node's log messages have the reason"
     )]
     MachinePanicked {
         /// The group.
@@ -571,17 +575,17 @@ pub enum CreateGroupError {
         /// The replica.
         replica: ReplicaId,
     },
-    /// This node has lost data, and may previously have had a voting replica of this group. Creating the replica again
-    /// could let it vote twice.
+    /// This node has lost data, and may previously have had a voting replica of this group. If the replica were created
+    /// again, it could vote twice in the same term.
     ///
     /// There are two possible causes. One is that a write-ahead log lost records, and the node cannot tell which groups
     /// they belonged to. The other is that a peer remembers this node with a different data directory. Instead of
     /// creating the group, ask the group's leader to add this node, as a learner or with
-    /// [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). The node then joins automatically
-    /// with a new replica id.
+    /// [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). This node then joins the group
+    /// automatically, with a new replica id.
     #[error(
-        "this node lost records that may belong to group {group}, so it cannot create the group. Ask the group's \
-         leader to add this node as a member instead. This node then joins automatically"
+        "this node lost records that may belong to group {group}, so it cannot create the group. Instead, add this \
+         node as a member by calling change_membership on the group's leader. This node then joins automatically"
     )]
     Forgetful {
         /// The group.
@@ -607,10 +611,13 @@ pub struct NotCreated {
 /// The reason why a group was not removed from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RemoveError {
-    /// As far as this node knows, its replica is still a member of the group. Change the membership first.
-    /// `Node::remove_group_anyway` skips this check. If you skip the check, the other members see the removal as a loss
-    /// of this node's disk.
-    #[error("replica {replica} is a member of group {group}; change the membership first, or use remove_group_anyway")]
+    /// As far as this node knows, its replica is still a member of the group. First remove the replica from the
+    /// membership with `GroupHandle::change_membership`. `Node::remove_group_anyway` skips this check. If you skip the
+    /// check, the other members behave as if this node's disk had lost the replica.
+    #[error(
+        "replica {replica} is a member of group {group}; first remove the replica from the group by calling \
+         change_membership, or use remove_group_anyway"
+    )]
     Member {
         /// The group.
         group: GroupId,
@@ -633,7 +640,7 @@ pub enum RestartError {
     InProgress,
     /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
     /// the reason. If the engine is merely slow to open, the restart continues in the background.
-    #[error("the group can't be opened again on this node; see its status")]
+    #[error("the group can't be opened again on this node; see the group's status")]
     NotOpened,
     /// The group cannot process requests on this node.
     #[error(transparent)]
@@ -654,11 +661,11 @@ pub enum MoveError {
     /// The group is already being moved.
     #[error("the group is already being moved")]
     InProgress,
-    /// The group was too busy to move. Either its log was compacted or replaced too many times during the copy, or its
-    /// engine did not finish its current work within `engine_stall_timeout`.
+    /// The group was too busy to move. Either its log was compacted or replaced too many times while the log was being
+    /// copied to the target core, or its engine did not finish its current work within `engine_stall_timeout`.
     #[error(
-        "the group was not moved: its log was compacted or replaced too often while it was being copied, or the \
-         group's engine is stalled; try again"
+        "the group was not moved: its log was compacted or replaced too often while the log was being copied to the \
+         target core, or the group's engine is stalled; try again"
     )]
     Restless,
     /// The group or the target core cannot process requests.

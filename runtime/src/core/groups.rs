@@ -211,7 +211,7 @@ impl Core {
                 let machines = Arc::clone(&self.host.cx.machines);
                 let fresh = (failed && !self.host.groups[slot].is_witness).then_some(|| machines.open(group));
                 if let Err(MachineFailed { reason, .. }) = self.host.groups[slot].destroy_machine(fresh) {
-                    tracing::warn!(%group, %reason, "the removed group's state machine may have left data behind");
+                    tracing::warn!(%group, %reason, "the removed group's state machine may not have deleted all of its data");
                 }
                 self.lifecycle.enqueue_removal(slot, reply);
             }
@@ -242,7 +242,7 @@ impl Core {
             return self.lifecycle.note_loss(slot, loss);
         }
         let group = held.raft.group();
-        tracing::error!(%group, ?loss, "this replica may have lost entries that it acknowledged; it will be repaired from its peers");
+        tracing::error!(%group, ?loss, "this replica may have lost entries that it acknowledged; the replica will be repaired from its peers");
         self.stop_to_reopen(slot, loss);
     }
 
@@ -457,7 +457,7 @@ impl Core {
                 %group,
                 "the state machine has existing data, but the log has no record of this group. The node therefore \
                  cannot check that the data belongs to the group. If the group was re-created while this node was \
-                 down, verify the group's consistency"
+                 down, check the group's consistency with GroupHandle::verify"
             );
         }
         self.lifecycle.forget_request(group);

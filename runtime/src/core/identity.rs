@@ -88,9 +88,9 @@ impl Conflicts {
         let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {
             tracing::error!(
                 group = %raft.group(), %node,
-                "another node has a different group under this id, so this node rejects its messages for the group. \
-                 The local and the remote replica were created with different members or imported from different \
-                 files"
+                "another node has a different group under this id, so this node rejects that node's messages for the \
+                 group. The local and the remote replica were created with different members or imported from \
+                 different files"
             );
             Conflict::default()
         });
@@ -113,7 +113,7 @@ impl Conflicts {
                 }
                 conflict.foreign.push(message.from);
                 let can_elect = members.has_quorum(|replica| !conflict.foreign.contains(&replica));
-                (!can_elect).then(|| format!("the members that it needs for a majority, such as node {node}"))
+                (!can_elect).then(|| format!("the members needed for a majority (one is on node {node})"))
             }
             _ => None,
         }

@@ -163,7 +163,7 @@ impl Core {
             Outcome::Destroyed { id, slot, result } => {
                 if let Err(MachineFailed { reason, .. }) = result {
                     let group = self.host.groups[slot].raft.group();
-                    tracing::warn!(%group, %reason, "the removed group's engine may have left data behind");
+                    tracing::warn!(%group, %reason, "the removed group's engine may not have deleted all of its data");
                 }
                 self.lifecycle.engine_destroyed(id, slot);
             }

@@ -97,7 +97,7 @@ pub enum OpenError {
         error: MachineError,
     },
     /// The state machine's snapshot in the log cannot be read.
-    #[error("the log's snapshot of group {group} can't be read: {error}")]
+    #[error("the snapshot of group {group} can't be read from the log: {error}")]
     Snapshot {
         /// The group.
         group: GroupId,

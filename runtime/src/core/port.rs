@@ -11,7 +11,8 @@ use raftyard_storage::starts::LogMark;
 use std::collections::VecDeque;
 use std::fmt;
 
-/// The number of a core within its node, starting at 0. The core listens on the node's `listen` port plus this number.
+/// The number of a core within its node, starting at 0. The core's port is the port in the node's `listen` setting plus
+/// this number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u16);
 

@@ -44,8 +44,8 @@ struct Running {
 
 /// Waits for a future from inside a method of an [`Engine`](crate::engine::Engine).
 ///
-/// If the engine runs on a core ([`ApplyThreads::on_cores`](crate::engine::ApplyThreads::on_cores)), this suspends only the
-/// engine, and the core keeps running. Anywhere else, the call blocks the thread.
+/// If the engine runs on a core ([`ApplyThreads::on_cores`](crate::engine::ApplyThreads::on_cores)), this function
+/// suspends only the engine, and the core keeps running. In all other cases, the function blocks the calling thread.
 #[expect(unsafe_code)]
 pub fn block_on<F: Future>(future: F) -> F::Output {
     let Some(Running { way_out, mut waker }) = RUNNING.with_borrow(Clone::clone) else {

@@ -1,7 +1,7 @@
 //! Measures this host's hardware baseline: the latency of one durable write and of one network round trip.
 //!
 //! No replicated write can be faster than this baseline. Each measurement can use either Raftyard's own I/O code or
-//! plain system calls. The first option runs the code that a core uses for disk writes, sockets and wake-ups.
+//! plain system calls. Raftyard's own I/O code is the code that a core uses for disk writes, sockets and wake-ups.
 
 mod probe;
 mod raw;

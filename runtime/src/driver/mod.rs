@@ -173,13 +173,13 @@ struct Ready {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process uses the port.
-    #[error("{address} is in use by another process (listen)")]
+    #[error("{address} is in use by another process (check the setting `listen`)")]
     PortInUse {
         /// The address.
         address: SocketAddr,
     },
     /// The core can't bind to the address.
-    #[error("can't listen at {address} (listen): {error}")]
+    #[error("can't listen at {address} (check the setting `listen`): {error}")]
     Bind {
         /// The address.
         address: SocketAddr,
@@ -234,14 +234,14 @@ pub enum CoreLost {
         /// The core.
         core: CoreId,
     },
-    /// The core's thread panicked outside any task. The cause is either a bug in Raftyard or a kernel that rejected
+    /// The core's thread panicked outside any task. Either Raftyard has a bug, or the kernel did not allow the use of
     /// io_uring.
     #[error("a core's thread panicked")]
     ThreadPanicked,
     /// The data directory is an older copy, for example from a restored VM snapshot. A peer remembers a startup of this
-    /// node, but the directory has no record of that startup. Open this node again. The other nodes then re-replicate
-    /// its groups.
-    #[error("core {}: data_dir is an older copy of this node's data; restart the node, and the other nodes \
+    /// node, but the directory has no record of that startup. Restart this node by calling `Node::open` again. The
+    /// other nodes then re-replicate this node's groups.
+    #[error("core {}: data_dir is an older copy of this node's data; restart this node so that the other nodes \
          re-replicate its groups", core.0)]
     Outdated {
         /// The core that received the peer's report.
@@ -249,7 +249,7 @@ pub enum CoreLost {
     },
     /// The kernel no longer accepts io_uring operations for the core's log or connections.
     ///
-    /// This variant has a second use: a shutdown returns it after waiting too long for an engine. In that case, the
+    /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the
     /// kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
     #[error("core {} {}: {error}", core.0, match error.kind() {
         io::ErrorKind::TimedOut => "has not stopped",

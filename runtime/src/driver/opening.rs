@@ -36,7 +36,8 @@ impl Opening {
             return Ok(timeout);
         };
         timeout.checked_sub(since.elapsed()).ok_or_else(|| {
-            let reason = format!("the engine did not open within {timeout:?}; repair it, or raise engine_open_timeout");
+            let reason =
+                format!("the engine did not open within {timeout:?}; repair the engine, or raise engine_open_timeout");
             StartError::Core(OpenError::Machine { group, error: MachineError::Machine(reason) })
         })
     }

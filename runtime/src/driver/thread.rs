@@ -173,7 +173,8 @@ impl Read {
             tracing::error!(
                 core = id.0,
                 groups = lost.len(),
-                "some groups were moved to this core, but its write-ahead log has lost their records"
+                "some groups were moved to this core, but the core's write-ahead log has lost the records of those \
+                 groups"
             );
             core.forget();
         }

@@ -66,7 +66,7 @@ impl Life {
             Life::Running | Life::Moving(_) | Life::Vacant => None,
             Life::Failed(reason) => Some(reason.into()),
             Life::Reopening => {
-                Some("the disk lost part of the replica's log; reopening it with the remaining entries".into())
+                Some("the disk lost part of the replica's log; reopening the replica with the remaining entries".into())
             }
             Life::Stranded(to) => {
                 Some(format!("core {} failed while the group was moving to it; restart the node", to.0).into())

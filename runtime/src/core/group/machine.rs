@@ -82,7 +82,7 @@ pub(in crate::core) enum Machine {
 /// The options of a group, if it has any.
 pub(in crate::core) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
     let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
-        tracing::error!(%group, reason = failed.reason, "the factory failed to return the group's options; using the node's defaults");
+        tracing::error!(%group, reason = failed.reason, "the state machine factory failed to return the group's options; using the node's defaults");
         GroupOptions::default()
     });
     (options != GroupOptions::default()).then(|| Box::new(options))

@@ -85,8 +85,8 @@ impl Lifecycle {
             let (group, base) = (raft.group(), raft.base().position.index);
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
             let reason = format!(
-                "its state machine holds entries up to {applied}, but the log starts after {base}. The restart kept \
-                 the log, because the other members have no leader, and discarding the log could leave the group \
+                "its state machine holds entries up to {applied}, but the log starts after {base}. The restart \
+                 kept the log because the other members have no leader. Discarding the log now could leave the group \
                  without a majority. Restore a copy of the state machine's files that includes all entries up to \
                  {base}. If no such copy exists, {remedy}start a member that has all the data, and restart the group \
                  again"

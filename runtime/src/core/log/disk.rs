@@ -71,7 +71,7 @@ impl Host {
                 self.update(slot, |held, _| held.raft.handle_fetch_failed(fetch));
             }
             Err(FetchError::Io(error)) => {
-                tracing::warn!(%group, %error, "entries can't be read from the log now");
+                tracing::warn!(%group, %error, "reading entries from the log failed; the read will be retried");
                 self.log.refused.push((group, Fetching { slot, replica, fetch }));
                 self.retry_later();
                 return Entries::Taken;

@@ -42,8 +42,8 @@ pub enum MachineError {
     /// The log holds a snapshot of an in-memory state machine, but the state machine does not implement `restore`.
     #[error("the log holds a snapshot, but the state machine does not restore snapshots")]
     TakesNone,
-    /// This version cannot decode the snapshot.
-    #[error("the log's snapshot of the state machine can't be read by this version")]
+    /// This version of Raftyard cannot decode the snapshot.
+    #[error("the log holds a snapshot of the state machine that this version of Raftyard can't read")]
     Unreadable,
     /// The state machine returned an error or panicked.
     #[error("its state machine can't be restored: {0}")]

@@ -193,7 +193,7 @@ impl Snapshots {
             }
         };
         let Some(sink) = sink else {
-            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, but its state machine does not restore snapshots");
+            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
             return Err(Said::Failed);
         };
         Ok((in_memory, sink))

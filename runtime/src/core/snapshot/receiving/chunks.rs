@@ -107,7 +107,7 @@ impl Snapshots {
         let mut place = 0;
         while let Some(incoming) = self.receiving.incoming.get_mut(place) {
             if incoming.sink.is_refused() {
-                tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine does not restore snapshots");
+                tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine's `restore` method returned None");
                 self.fail_receiving(host, place);
                 continue;
             }

@@ -65,7 +65,8 @@ impl Snapshots {
         tracing::warn!(
             %group, %replica,
             "a peer needs another snapshot, because this node compacted its log past the previous snapshot before the \
-             peer caught up; if this repeats, raise the snapshot rate limit or retain_bytes"
+             peer caught up; if this repeats, raise the snapshot rate limit (Node::limit_snapshots) or the setting \
+             `retain_bytes`"
         );
         let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
         let at = host.cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));

@@ -18,8 +18,8 @@ pub(in crate::core) enum LinkError {
     #[error("this core's log has failed, so it accepts no messages from node {node}")]
     LogFailed { node: NodeId },
     #[error(
-        "node {node} runs on an older copy of its data directory; when node {node} next connects, this node will \
-         tell node {node} about the rollback"
+        "node {node} runs on an older copy of its data directory; this node will report the rollback to node {node} \
+         when node {node} next connects"
     )]
     Outdated { node: NodeId },
     #[error("node {node} has opened too many connections to this core")]
