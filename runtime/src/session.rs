@@ -26,12 +26,12 @@ const EXPIRED: u8 = 1;
 ///
 /// This type only encodes commands and decodes responses. Most programs should use `SessionClient` in the `raftyard` crate,
 /// which also opens the session, proposes and retries. If you write the retry loop yourself, remember that
-/// [`NotProposed`](crate::mail::ProposeError::NotProposed) describes one attempt only. If an earlier attempt returned
-/// [`Unknown`](crate::mail::ProposeError::Unknown), the command may have been applied.
+/// [`NotProposed`](crate::mail::ProposeError::NotProposed) means only that the latest attempt was not proposed. If an
+/// earlier attempt returned [`Unknown`](crate::mail::ProposeError::Unknown), the command may have been applied.
 ///
 /// Open a new session after the group is recreated from a file (`Node::import_group`) or its membership is forced
 /// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost the log entry that
-/// opened the session, so it could give the same session id to another client.
+/// opened the old session. The group could then give the same session id to another client.
 ///
 /// # Examples
 ///
@@ -71,8 +71,8 @@ pub enum SessionError {
     /// session.
     #[error("the session has expired, so the state machine no longer has its last response; open a new session")]
     Expired,
-    /// The response did not come from [`Sessions::apply`]. The state machine keeps no session table, or did not pass the
-    /// command to it.
+    /// The response did not come from [`Sessions::apply`]. Either the state machine has no session table, or it did not
+    /// pass the command to that table.
     #[error("the response does not belong to a session; the state machine must pass commands to Sessions::apply")]
     NoSession,
 }
@@ -80,8 +80,8 @@ pub enum SessionError {
 impl Session {
     /// Returns the command that opens a session. Propose it, and pass the response to [`opened`](Session::opened).
     ///
-    /// If the outcome is unknown, propose the command again. A retry may open a second session. The unused session only
-    /// occupies a slot in the table until it is evicted.
+    /// If the outcome is unknown, propose the command again. A retry may open a second session. The unused session is
+    /// harmless: it occupies one slot in the table until it is evicted.
     #[must_use]
     pub fn open() -> Bytes {
         head(0, 0).into()
@@ -99,8 +99,8 @@ impl Session {
 
     /// Creates the session's next command by adding a 32-byte session header to `data`.
     ///
-    /// Propose the returned bytes on the leader. To retry, propose the same bytes again. Calling this method again creates a
-    /// different command.
+    /// Propose the returned bytes on the leader. To retry, propose the same bytes again. Do not call this method again
+    /// for a retry, because each call creates a different command.
     #[must_use]
     pub fn command(&mut self, data: impl AsRef<[u8]>) -> Bytes {
         self.number += 1;
@@ -131,7 +131,8 @@ fn head(id: u64, number: u64) -> Vec<u8> {
 ///
 /// Pass every command through [`apply`](Sessions::apply), including commands that belong to no session.
 ///
-/// The table is part of the replicated state, so the state machine must store it with its data:
+/// The table is part of the replicated state, so the state machine must store the table together with the rest of its
+/// state:
 ///
 /// - An in-memory state machine includes the output of [`encode`](Sessions::encode) in its snapshots, and restores the
 ///   table with [`decode`](Sessions::decode).
@@ -198,8 +199,8 @@ impl Sessions {
         Sessions { max: max.max(1), all: BTreeMap::new(), by_use: BTreeMap::new(), changed: BTreeMap::new() }
     }
 
-    /// Passes a command to the `apply` closure, unless it repeats an earlier command of its session. Returns the
-    /// response to pass to [`Responses::push`](crate::group::Responses::push).
+    /// Passes a command to the `apply` closure, unless the command is a duplicate of an earlier command in the same
+    /// session. Returns the response to pass to [`Responses::push`](crate::group::Responses::push).
     ///
     /// `apply` receives the client's data without the session header. A command that belongs to no session is always passed
     /// to `apply`, and its response is returned unchanged.

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// Maximum number of events queued per subscriber. A subscriber that falls further behind loses the oldest events.
+/// Maximum number of events queued per subscriber. If the queue overflows, the subscriber loses the oldest events.
 const BACKLOG_MAX: usize = 1 << 16;
 
 /// The subscribers of a node.
@@ -21,7 +21,7 @@ pub struct Publisher {
 
 /// A subscription to a node's events. Events from the same core arrive in order.
 ///
-/// Up to 65,536 events are queued. A subscriber that falls further behind loses the oldest events and receives
+/// Up to 65,536 events are queued. If the queue overflows, the subscriber loses the oldest events and receives
 /// [`Event::Missed`].
 pub struct Events {
     queue: Arc<Queue>,

@@ -46,17 +46,18 @@ pub enum TracePoint {
     /// The leader has decoded this follower's acknowledgement of the entry. This stage is reported only if the entry
     /// was not committed yet.
     Acknowledged(NodeId),
-    /// The leader's state machine has applied the entry. This stage is not reported for engines.
+    /// The leader's state machine has applied the entry. This stage is not reported if the state machine is an
+    /// `Engine`.
     Applied,
 }
 
 impl Trace {
-    /// Maximum number of events that wait for [`poll_event`](Trace::poll_event). Further events are dropped, so that a
-    /// core never waits.
+    /// Maximum number of events in the queue that [`poll_event`](Trace::poll_event) reads. While the queue is full, new
+    /// events are dropped, so that a core never waits.
     pub const EVENTS_MAX: usize = 1 << 18;
 
-    /// Creates a trace that samples one in every `one_in` entries. Each event costs its core one clock read and one
-    /// queue push.
+    /// Creates a trace that samples one in every `one_in` entries. To record an event, a core reads the clock once and
+    /// pushes to the queue once.
     #[must_use]
     pub fn new(one_in: NonZeroU32) -> Trace {
         Trace { events: Arc::new(ArrayQueue::new(Self::EVENTS_MAX)), one_in }
@@ -71,8 +72,8 @@ impl Trace {
         (hash * u64::from(self.one_in.get())) >> 32 == 0
     }
 
-    /// Removes and returns the oldest event. By the time a caller receives a proposal's result, all events that led to
-    /// the result are already in the queue.
+    /// Removes and returns the oldest event. By the time a caller receives a proposal's result, all trace events for
+    /// the stages that led to the result are already in the queue.
     #[must_use]
     pub fn poll_event(&self) -> Option<TraceEvent> {
         self.events.pop()

@@ -14,7 +14,7 @@ pub type BackupGroups = Pending<Result<(), BackupGroupsError>>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupGroupsError {
-    /// No group was attempted, for example because the directory is not accessible.
+    /// The operation failed before it reached the first group, for example because the directory is not accessible.
     #[error(transparent)]
     NotBegun(#[from] BackupError),
     /// These groups failed. The operation succeeded for all other groups.
@@ -29,13 +29,14 @@ fn first(failed: &[(GroupId, BackupError)]) -> String {
 impl Node {
     /// [Exports](crate::GroupHandle::export) groups to a directory, which is created if it does not exist.
     ///
-    /// Group 7 is written to `group-7.state`. The groups are exported one after another, so each file is consistent,
-    /// but the files are not from the same point in time. If the directory already contains files for other groups,
-    /// those files are left in place. Several nodes can therefore export to the same directory, each writing the groups
-    /// that it leads.
+    /// Each group gets its own file. For example, group 7 is written to `group-7.state`. Each file is consistent.
+    /// However, the groups are exported one after another, so the files are not from the same point in time. If the
+    /// directory already contains files for other groups, those files are left in place. Several nodes can therefore
+    /// export to the same directory, each writing the groups that it leads.
     ///
     /// # Errors
-    /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.
+    /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
+    /// the groups that failed.
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
@@ -52,7 +53,8 @@ impl Node {
     /// exported groups had.
     ///
     /// # Errors
-    /// A group that fails does not stop the others. [`BackupGroupsError::Failed`] lists the groups that failed.
+    /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
+    /// the groups that failed.
     pub fn import_groups(&self, configs: Vec<GroupConfig>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (node, cores, directory) = (self.id(), Arc::clone(self.all()), directory.into());
         on_a_thread(move || {

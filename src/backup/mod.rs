@@ -68,12 +68,13 @@ impl Unheard for SnapshotError {
 }
 
 impl GroupHandle {
-    /// Writes a snapshot of this node's replica to a file, and returns the position of the last entry that it includes.
+    /// Writes a snapshot of this node's replica to a file, and returns the position of the last entry that the snapshot
+    /// includes.
     ///
     /// During the export, the group keeps serving requests and may move between cores. Any replica except a witness can
     /// be exported. A follower's export includes the entries that the follower has applied. A leader's export includes
-    /// every write that was acknowledged before the call, even if the leader was only just elected. This guarantee
-    /// requires that the replica remains the leader throughout the call.
+    /// every write that was acknowledged before the call, even if the leader was only just elected. The guarantee for a
+    /// leader's export holds only if the replica remains the leader throughout the call.
     ///
     /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
     /// during the export, it leaves behind a temporary file whose name ends in `.part`. [`Node::limit_snapshots`] does
@@ -82,8 +83,8 @@ impl GroupHandle {
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
     /// - [`SnapshotError::None`] if the state machine returns no snapshot, or the replica is a witness.
-    /// - [`SnapshotError::Busy`] if the group's core already runs [`snapshots_max`](crate::NodeConfig::snapshots_max)
-    ///   exports.
+    /// - [`SnapshotError::Busy`] if the number of exports in progress on the group's core has reached
+    ///   [`snapshots_max`](crate::NodeConfig::snapshots_max).
     /// - [`SnapshotError::Interrupted`] if the state machine makes no progress for
     ///   [`snapshot_timeout`](crate::NodeConfig::snapshot_timeout).
     /// - [`SnapshotError::Unavailable`] if the replica does not exist, has failed, or is shutting down.
@@ -116,20 +117,20 @@ impl GroupHandle {
 impl Node {
     /// Creates this node's replica of a new group whose initial state is an [exported](GroupHandle::export) file.
     ///
-    /// Use this to copy a group, or to restore a group after all of its nodes were lost. Call it on the node of every
-    /// member, with the same configuration and the same file. The group elects a leader once a majority has imported
-    /// the file. The preferred leader in `config` has no advantage in that first election.
+    /// Use this to copy a group, or to restore a group after all of its nodes were lost. Call this method on the node
+    /// of every member, with the same configuration and the same file. The group elects a leader once a majority has
+    /// imported the file. The preferred leader in `config` has no advantage in that first election.
     ///
-    /// If the import is interrupted, call it again. [`SnapshotError::HasState`] from the repeated call means that the
-    /// group has already advanced past the imported state. If a member loses its disk after the import, do not import
-    /// the file on it again. The other members send it the group's current state instead.
+    /// If the import is interrupted, call this method again. If the repeated call returns [`SnapshotError::HasState`],
+    /// the group has already advanced past the imported state. If a member loses its disk after the import, do not
+    /// import the file on that member again. The other members send that member the group's current state instead.
     ///
     /// The new group gets an identity, which is derived from its members and the file's checksum. A replica has a
-    /// different identity if it was imported from another file, or is left over from an earlier group with this id.
-    /// Such a replica never exchanges data with the other members. Raftyard stops that replica and reports the cause in
-    /// its status. [`import_group_checked`](Node::import_group_checked) avoids importing the wrong file, because it
-    /// checks the file before it creates the replica. If this node already has a replica with a different identity, the
-    /// import fails with [`SnapshotError::HasState`].
+    /// different identity from the group if the replica was imported from another file, or is left over from an earlier
+    /// group with this id. Such a replica never exchanges data with the other members. Raftyard stops that replica and
+    /// reports the cause in the replica's status. [`import_group_checked`](Node::import_group_checked) avoids importing
+    /// the wrong file, because it checks the file before it creates the replica. If this node already has a replica
+    /// with this group id but a different identity, the import fails with [`SnapshotError::HasState`].
     ///
     /// See [`GroupHandle::export`] for an example.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
@@ -138,11 +139,12 @@ impl Node {
 
     /// Like [`import_group`](Node::import_group), but accepts only the file with this [checksum](export_checksum).
     ///
-    /// Compute the checksum once, on the host that wrote the file, and send it to all members together with `config`.
+    /// Compute the checksum once, on the host that wrote the file, and send the checksum to all members together with
+    /// `config`.
     ///
     /// # Errors
-    /// Any other file is rejected before the replica is created, with a [`BackupError::File`] of the kind
-    /// [`InvalidData`](io::ErrorKind::InvalidData).
+    /// If the file has a different checksum, the import fails with a [`BackupError::File`] of the kind
+    /// [`InvalidData`](io::ErrorKind::InvalidData). No replica is created in that case.
     pub fn import_group_checked(&self, config: GroupConfig, path: impl Into<PathBuf>, checksum: u32) -> Import {
         self.begin_import(config, path.into(), Some(checksum))
     }

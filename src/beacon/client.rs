@@ -172,12 +172,12 @@ impl Client {
         report(status.map_err(|failure| self.error(&failure))?).ok_or_else(|| self.refused(IMPOSSIBLE))
     }
 
-    /// Publishes a configuration. If the client's member is not the leader, the client forwards the request to the
-    /// leader.
+    /// Publishes a configuration. If the member that this client is connected to is not the leader, the client sends
+    /// the request to the leader.
     ///
     /// # Errors
-    /// After [`ClientError::Unknown`], the configuration may or may not have been published. After any other error, it
-    /// was not published.
+    /// After [`ClientError::Unknown`], the configuration may or may not have been published. After any other error, the
+    /// configuration was not published.
     pub fn publish(&mut self, configuration: impl Into<Bytes>) -> Result<Stamp, ClientError> {
         self.submit(configuration.into(), None).map_err(|error| match error {
             ReplaceError::Publish(error) => error,
@@ -273,9 +273,9 @@ impl Client {
         self.wait_for_newer(seen, false)
     }
 
-    /// Waits for the next configuration after `seen`. The member keeps only its recent configurations. If it does not
-    /// have the next one, this method skips ahead to the first one that the member does have. If `seen` is the default
-    /// stamp, returns the current configuration.
+    /// Waits for the next configuration after `seen`. The member keeps only its recent configurations. If the member
+    /// does not have the next configuration, this method returns the oldest configuration after `seen` that the member
+    /// has. If `seen` is `Stamp::default()`, this method returns the current configuration.
     ///
     /// Returns `None` if no newer configuration arrived before the request expired. Call the method again to keep
     /// waiting.

@@ -16,12 +16,12 @@ pub struct BeaconConfig {
     /// The address at which the other members reach this member. [`leader_url`](super::Beacon::leader_url) returns this
     /// address while this member is the leader.
     pub address: Address,
-    /// The id and address of every member. The list must be the same on all members. This member is added automatically
-    /// if it is missing. Messages from unlisted members are rejected.
+    /// The id and address of every member. The list must be the same on all members. If the list does not include this
+    /// member, the beacon adds it automatically. Messages from unlisted members are rejected.
     pub members: BTreeMap<MemberId, Address>,
     /// The address to listen on. Default: the result of [`Address::listen`] for `address`.
     ///
-    /// If this is `None`, the beacon does not listen on a port. You must then add its
+    /// If this is `None`, the beacon does not listen on a port. You must then add the beacon's
     /// [services](super::Beacon::services) to your own gRPC server at `address`.
     pub listen: Option<SocketAddr>,
     /// The directory that stores the member's votes and the current configuration. It must be on persistent storage and
@@ -40,8 +40,8 @@ pub struct BeaconConfig {
     /// The maximum time without contact from a leader before a member starts an election. Must be greater than
     /// `election_timeout_min`. Default: 3 s.
     pub election_timeout_max: Duration,
-    /// How long a request to publish a configuration waits for a majority before it fails with
-    /// [`PublishError::Unknown`](super::PublishError::Unknown). Default: 5 s.
+    /// How long the leader waits for a majority to store a new configuration. After this time, the publication fails
+    /// with [`PublishError::Unknown`](super::PublishError::Unknown). Default: 5 s.
     pub publish_timeout: Duration,
     /// The maximum size, in bytes, of a configuration that this member publishes. The limit does not apply to
     /// configurations that this member receives as a follower. Keep configurations small, because every heartbeat
@@ -77,13 +77,13 @@ pub struct TlsFiles {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BeaconConfigError {
     /// There are more than [`BeaconConfig::MEMBERS_MAX`] members.
-    #[error("members: {members} members are listed, but the maximum is {}", BeaconConfig::MEMBERS_MAX)]
+    #[error("the setting `members` lists {members} members, but the maximum is {}", BeaconConfig::MEMBERS_MAX)]
     Members {
         /// The number of members.
         members: usize,
     },
     /// Two members have the same address.
-    #[error("members: {first} and {second} both have the address {address}")]
+    #[error("members {first} and {second} both have the address {address}")]
     SameAddress {
         /// The first member.
         first: MemberId,
@@ -150,7 +150,8 @@ impl BeaconConfig {
     /// The default port.
     pub const PORT: u16 = 19877;
 
-    /// Returns the default settings for a cluster with one member. Add the other members to `members`.
+    /// Returns the default settings for a cluster with one member. For a larger cluster, add the other members to the
+    /// `members` field.
     #[must_use]
     pub fn new(id: MemberId, address: Address) -> BeaconConfig {
         BeaconConfig {
@@ -173,7 +174,7 @@ impl BeaconConfig {
     /// Checks that every setting is valid.
     ///
     /// # Errors
-    /// Returns the first invalid setting. The error names the field and the allowed values.
+    /// Returns an error for the first invalid setting. The error names the field and the allowed values.
     pub fn validate(&self) -> Result<(), BeaconConfigError> {
         if self.data_dir.as_os_str().is_empty() {
             return Err(BeaconConfigError::DataDirEmpty);

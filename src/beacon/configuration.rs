@@ -13,8 +13,8 @@ const NUMBER_MAX: i32 = i32::MAX - (1 << 20);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(i32);
 
-/// A counter that increases with each publication. A new leader continues counting from the version of its current
-/// configuration.
+/// A counter that increases with each publication. The counter does not restart when the leader changes: the new leader
+/// continues from the version of the configuration that it holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(i32);
 
@@ -98,7 +98,7 @@ impl fmt::Display for Stamp {
     }
 }
 
-/// A published configuration. Before the first publication, its content is `{}` followed by a newline.
+/// A published configuration. Until something is published, the content is `{}` followed by a newline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
     /// The configuration's term and version. A new leader sends its current configuration again under its own term. You

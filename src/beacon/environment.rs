@@ -104,8 +104,8 @@ type Result<T> = std::result::Result<T, EnvironmentError>;
 /// Normalizes the value of the environment variable `name`. Returns `None` if the variable should be treated as unset.
 ///
 /// An empty variable is treated as unset. The `*_PORT` variables that Kubernetes generates for a Service are also
-/// treated as unset. They have values such as `tcp://10.96.0.12:19877`. Quotes around the value are removed, because
-/// tools such as `docker run --env-file` do not remove them.
+/// treated as unset. Those variables have values such as `tcp://10.96.0.12:19877`. Quotes around the value are removed,
+/// because tools such as `docker run --env-file` do not remove them.
 ///
 /// # Errors
 /// Fails if the value is not valid UTF-8. The error contains the original value.
@@ -259,7 +259,7 @@ impl<F: Fn(Setting) -> Result<Option<String>>> Settings<F> {
 
     /// Returns this member's id and address as a pod of a StatefulSet. `my-app-0` is member 0, with or without a domain suffix.
     fn pod(&self, members: &BTreeMap<MemberId, Address>) -> Result<(MemberId, Address)> {
-        let host = self.needed(HOSTNAME, "Kubernetes sets it to the pod's name")?;
+        let host = self.needed(HOSTNAME, "it must contain the pod's name, and Kubernetes normally sets it")?;
         let expected = "expected the name of a StatefulSet pod, which ends in a dash and a number, such as my-app-0";
         let pod = host.split('.').next().unwrap_or_default();
         let (_, ordinal) = pod.rsplit_once('-').ok_or_else(|| value(HOSTNAME, &host, expected))?;

@@ -66,7 +66,10 @@ pub enum StartBeaconError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The TLS library rejected the contents of the TLS files.
-    #[error("TLS: the certificate, private key and CA certificate are invalid or do not match: {}", causes(error))]
+    #[error(
+        "TLS: the certificate, private key and CA certificate are invalid or do not match each other: {}",
+        causes(error)
+    )]
     TlsRefused {
         /// The error from the TLS library.
         error: io::Error,
@@ -188,7 +191,8 @@ impl Beacon {
 
     /// Publishes a configuration. Only the leader can publish.
     ///
-    /// The result resolves to the new stamp (term and version) once a majority has stored the configuration on disk.
+    /// The returned future completes once a majority has stored the configuration on disk. It yields the new stamp
+    /// (term and version).
     pub fn publish(&self, configuration: impl Into<Bytes>) -> Publish {
         self.mailbox.publish(configuration.into())
     }

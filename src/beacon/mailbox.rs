@@ -53,10 +53,9 @@ pub enum PublishError {
         /// The leader's address, if known.
         leader_url: Option<String>,
     },
-    /// The configuration is empty, which is not allowed. In the protocol, empty bytes mean "no configuration". If
-    /// members that run the Go package `aberic/raft` received empty bytes, they would discard their current
-    /// configuration.
-    #[error("the configuration is empty: publish {{}} to clear the configuration")]
+    /// The configuration is empty, which is not allowed. In the protocol, empty bytes mean "no configuration". A member
+    /// that runs the Go package `aberic/raft` would discard its current configuration if it received empty bytes.
+    #[error("the configuration is empty, which is not allowed: to clear the configuration, publish the text `{{}}`")]
     Empty,
     /// The configuration is larger than `configuration_bytes_max`.
     #[error("the configuration has {bytes} bytes, but the maximum is {max} (configuration_bytes_max)")]
@@ -72,11 +71,12 @@ pub enum PublishError {
     /// The version number has reached its maximum.
     #[error("the version number has reached its maximum, so no more configurations can be published")]
     Exhausted,
-    /// A majority did not confirm the configuration in time. It may have been published, or may still be published.
-    /// Check the current configuration with [`status`](super::Beacon::status) before you publish again.
+    /// The leader timed out while it waited for a majority to confirm the configuration. The configuration may have
+    /// been published, or may still be published. Check the current configuration with
+    /// [`status`](super::Beacon::status) before you publish again.
     #[error(
-        "{stamp} was not confirmed by a majority in time; it may still take effect, so check the current \
-         configuration before you retry"
+        "the configuration with {stamp} was not confirmed by a majority in time; it may still take effect, so check \
+         the current configuration before you retry"
     )]
     Unknown {
         /// The stamp (term and version) that the configuration will have if it takes effect.
@@ -97,14 +97,15 @@ pub enum ReplaceError<E = PublishError> {
     /// Nothing was published, because the current configuration does not have the expected stamp (term and version).
     /// Read the current configuration and try again.
     #[error(
-        "the current configuration is {current}, not the one you asked to replace; read the current configuration and \
-         publish again"
+        "the current configuration is {current}, which differs from the term and version that you asked to replace; \
+         read the current configuration and publish again"
     )]
     Outdated {
         /// The stamp of the leader's current configuration.
         current: Stamp,
     },
-    /// Nothing was published, because the leader runs an older Raftyard version without conditional publication.
+    /// Nothing was published, because the leader runs an older Raftyard version that does not support conditional
+    /// publication (compare-and-swap).
     #[error(
         "the leader runs an earlier version that does not support conditional publication; upgrade the leader, or \
          publish unconditionally"

@@ -110,7 +110,7 @@ impl Address {
         self.port
     }
 
-    /// Returns the socket address that a server must bind so that others can reach it at this address.
+    /// Returns the socket address that a server must bind so that clients can reach the server at this address.
     ///
     /// For a loopback host, the result is a loopback address. For any other host, the result is the wildcard address.
     /// Binding directly to the host could fail, because the host may be a DNS name or may not belong to a local

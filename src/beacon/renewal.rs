@@ -29,7 +29,7 @@ pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<
                 }
                 // The files may be in the middle of an update, with only some of them replaced.
                 Err(error) => tracing::warn!(
-                    "the new TLS files are invalid or do not match, so the previous ones stay in use: {}",
+                    "the new TLS files are invalid or do not match each other, so the previous files stay in use: {}",
                     causes(&error)
                 ),
             },

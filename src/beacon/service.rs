@@ -172,7 +172,8 @@ named!(
 pub struct Services {
     /// The `raft.Raft` service that members use to call each other.
     pub raft: RaftService,
-    /// The same service under the name `rafts.Raft`. It is required if any member uses that name.
+    /// The same service under the name `rafts.Raft`. You must add this service if any member calls the others under
+    /// that name.
     pub rafts: RaftsService,
     /// The service for [`Client`](super::Client) and the command-line tools.
     pub operator: OperatorService,

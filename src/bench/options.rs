@@ -35,8 +35,8 @@ pub(crate) struct BenchCommand {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
-    /// Show earlier runs side by side. Each run is compared with the first run. The comparison is skipped if their
-    /// hardware baselines (disk and network latency) differ too much.
+    /// Show earlier runs side by side. Each run is compared with the first run. A run is not compared if its hardware
+    /// baseline (disk and network latency) differs from the first run's by more than --floor-tolerance.
     Report(ReportArgs),
 }
 
@@ -103,13 +103,14 @@ pub(crate) struct BenchArgs {
           default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
 
-    /// Run an open loop at this many operations per second. Latency is measured from each operation's scheduled start
+    /// Start this many operations per second, without waiting for earlier operations to finish (an open loop). Latency
+    /// is measured from each operation's scheduled start
     #[arg(long, value_name = "N", group = "open_loop",
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
     /// Find the highest sustainable open-loop rate (the knee), then measure at half that rate. If you list rates, only
-    /// those are tried. Otherwise the search is automatic
+    /// those are tried. Otherwise, the benchmark chooses the rates to try
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
           value_parser = whole::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
@@ -134,20 +135,21 @@ pub(crate) struct BenchArgs {
     #[serde(rename = "warmup_s", with = "seconds")]
     pub(super) warmup: Duration,
 
-    /// Do not pause halfway through the run to measure the hardware baseline (raw disk and network latency)
+    /// Skip the pause halfway through the run. The benchmark normally uses that pause to measure the hardware baseline
+    /// (raw disk and network latency)
     #[arg(long)]
     pub(super) no_pause: bool,
 
-    /// Break down write latency by stage. Traces one in every N writes, or every write if N is omitted. 0 disables
-    /// tracing. With --html, the default is 16
+    /// Break down write latency by stage. Traces one in every N writes, or every write if N is omitted. A value of 0
+    /// disables tracing. With --html, N defaults to 16 if this flag is absent
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
           value_parser = whole(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
 
-    /// Let each core poll for this many microseconds after its last input before it sleeps. Use this only if every core
-    /// has a dedicated CPU
+    /// How many microseconds an idle core keeps polling for input before it sleeps. Use this only if every core has a
+    /// dedicated CPU
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = whole(0..=1_000_000_u32), conflicts_with = "target")]
     #[serde(default)]
     pub(super) busy_poll_us: u32,
@@ -212,8 +214,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole(0..=u64::MAX))]
     pub(super) seed: u64,
 
-    /// Run without a pause while the logs are compacted, verify in bounded memory, and compare the last minute with the
-    /// first
+    /// Run long enough for the logs to be compacted, and compare the last minute with the first. The load never pauses,
+    /// and verification uses bounded memory
     #[arg(long, conflicts_with = "target")]
     pub(super) long: bool,
 

@@ -87,7 +87,9 @@ pub enum Refusal {
     #[error("the nodes use different message formats: run the same release, built the same way, on both nodes")]
     Format,
     /// The accepting node belongs to another cluster, which has this id.
-    #[error("the accepting node belongs to cluster {0}: check `cluster` and the peer addresses on both nodes")]
+    #[error(
+        "the accepting node belongs to cluster {0}: check the setting `cluster` and the peer addresses on both nodes"
+    )]
     Cluster(u64),
     /// The dialling core intended to reach a different node. The value is the accepting node's id.
     #[error("the connection reached node {0} instead of the intended node: a peer address is wrong")]
@@ -96,41 +98,44 @@ pub enum Refusal {
     #[error("the connection reached core {0} instead of the intended core: a peer address is wrong")]
     Core(u16),
     /// The dialling node is not among the peers of the accepting node.
-    #[error("the connecting node is not among the peers of the accepting node: add it to that node's peers")]
+    #[error(
+        "the connecting node is not among the peers of the accepting node: add the connecting node to the accepting \
+         node's peers"
+    )]
     Stranger,
     /// The dialling node was permanently removed from the cluster.
     #[error(
-        "the connecting node was permanently removed from the cluster: stop it, or add it under a new id with an \
-         empty data directory"
+        "the connecting node was permanently removed from the cluster: stop that node, or add it again under a new id \
+         with an empty data directory"
     )]
     Retired,
     /// The data directory differs from the directory that was first seen with this node id.
     #[error(
-        "the peer has recorded another data directory for this node id, so the directory was emptied or replaced. \
-         Restore the old directory, or remove this node from its groups and add it under a new node id. Starting with \
-         an empty directory under the old id could lose acknowledged writes"
+        "the peer has recorded a different data directory for this node id, so the original directory was emptied or \
+         replaced. Restore the old directory, or remove this node from its groups and add it under a new node id. \
+         Starting with an empty directory under the old id could lose acknowledged writes"
     )]
     Store,
     /// The dialling node runs on an older copy of its data directory. The value is a startup number. All of the node's
     /// startups up to this number count as older copies.
     #[error(
-        "the peer has seen a later state of this node (startup number {0}), so the data directory is an older copy. \
-         Acknowledged writes are missing from that copy. The replicas in that directory will be discarded and \
+        "the peer has seen a later state of this node (startup number {0}), so this node's data directory is an older \
+         copy. Acknowledged writes are missing from that copy. The replicas in that directory will be discarded and \
          re-replicated from the other nodes"
     )]
     Outdated(u64),
     /// The dialling node may send larger commands than the accepting node allows. The value is the limit in bytes. Only
     /// older releases send this reason.
     #[error(
-        "the accepting node limits commands to {0} bytes, but the connecting node may send larger commands: keep \
-         `entry_bytes_max` within that limit until all nodes are upgraded"
+        "the accepting node limits commands to {0} bytes, but the connecting node may send larger commands: on the \
+         connecting node, keep `entry_bytes_max` at or below that limit until all nodes are upgraded"
     )]
     EntryLimit(u32),
     /// The dialling node may send larger frames than the accepting node allows. The value is the limit in bytes. Only
     /// older releases send this reason.
     #[error(
-        "the accepting node limits frames to {0} bytes, but the connecting node may send larger frames: keep \
-         `entry_bytes_max` within half of that limit until all nodes are upgraded"
+        "the accepting node limits frames to {0} bytes, but the connecting node may send larger frames: on the \
+         connecting node, keep `entry_bytes_max` at or below half of that limit until all nodes are upgraded"
     )]
     FrameLimit(u32),
 }

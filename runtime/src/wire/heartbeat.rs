@@ -179,7 +179,7 @@ impl HeartbeatPart {
     /// # Errors
     /// Fails if a heartbeat is truncated or malformed.
     pub fn read_all(node: NodeId, mut bytes: &[u8]) -> Result<Vec<HeartbeatPart>, FrameError> {
-        let wrong = FrameError::Body("the heartbeats of a node are truncated");
+        let wrong = FrameError::Body("a heartbeat frame ends in the middle of a heartbeat");
         let mut parts = Vec::new();
         while !bytes.is_empty() {
             let (&[a, b, c, d, l0, l1, l2, l3], rest) = bytes.split_first_chunk().ok_or(wrong)?;

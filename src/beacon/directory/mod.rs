@@ -21,8 +21,8 @@ use std::time::Duration;
 /// Interval at which the directory checks for changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An address resolver for [`Node::open_with`](crate::Node::open_with). It takes node addresses from a fixed list or
-/// discovers them through a beacon. Host names are resolved in the background while the node runs.
+/// An address resolver for [`Node::open_with`](crate::Node::open_with). It either takes node addresses from a fixed
+/// list, or discovers them through a beacon. Host names are resolved in the background while the node runs.
 #[derive(Debug)]
 pub struct Directory {
     known: Arc<Known>,
@@ -52,7 +52,7 @@ impl Entry {
 }
 
 impl Directory {
-    /// Creates a directory from a fixed list of node addresses.
+    /// Creates a `Directory` from a fixed list of node addresses.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
@@ -60,15 +60,16 @@ impl Directory {
         Directory::start(places, None)
     }
 
-    /// Creates a directory that announces this node's [`Place`] through a beacon and discovers the other nodes in the same way.
+    /// Creates a `Directory` that announces this node's [`Place`] through a beacon and discovers the other nodes in the
+    /// same way.
     ///
     /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was started with.
     ///
     /// Each node adds one line to the beacon's configuration and leaves the rest unchanged. The configuration can therefore
     /// also hold your own content. If your content is a YAML block mapping, the node's line is a top-level key such as
-    /// `raftyard-1`. Otherwise, the line starts with `#`. Your content must therefore be text in a format that
-    /// tolerates these extra lines, as YAML does. If the beacon stops, this `Directory` keeps the addresses that it has
-    /// already discovered.
+    /// `raftyard-1`. For any other content, the node's line starts with `#`. Your content must therefore be text, and
+    /// its format must allow these extra lines, as YAML does. If the beacon stops, this `Directory` keeps the addresses
+    /// that it has already discovered.
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
@@ -95,7 +96,7 @@ impl Directory {
 
     /// Sets the addresses of additional nodes, such as nodes that were added to a running cluster. Each call replaces
     /// the addresses from the previous call. If the fixed list or the beacon also has an address for a node, that
-    /// address takes precedence.
+    /// address takes precedence over the address in `places`.
     pub fn set_others(&self, places: BTreeMap<NodeId, Place>) {
         let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, entry| !entry.is_other || places.get(node) == Some(&entry.place));
@@ -104,7 +105,7 @@ impl Directory {
         }
     }
 
-    /// Returns a node's [`Place`], if known. Host names in it are not resolved.
+    /// Returns a node's [`Place`], if known. Host names are returned as they were given, not as IP addresses.
     #[must_use]
     pub fn place(&self, node: NodeId) -> Option<Place> {
         self.known.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|entry| entry.place.clone())

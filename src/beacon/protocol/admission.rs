@@ -43,8 +43,8 @@ impl fmt::Display for Trouble {
             Trouble::Forgetful { by } => write!(
                 f,
                 "member {by} has recorded a different data directory for this member. Use the original directory, or \
-                 remove this member and add one with a new id. Until you do so, this member follows the leader but \
-                 cannot vote or lead"
+                 remove this member and add one with a new id. Until then, this member follows the leader but cannot \
+                 vote or lead"
             ),
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(crate) enum HeartbeatError {
     #[error("leaderId is empty: a heartbeat must name its leader")]
     NoLeader,
-    #[error("{0:?} is not a member: add it to CLUSTER on every member, or correct the sender's id")]
+    #[error("{0:?} is not a member: add this id to the setting CLUSTER on every member, or correct the sender's id")]
     Stranger(String),
     #[error("two members have the id {0:?}: give one of them a different id")]
     OwnId(String),

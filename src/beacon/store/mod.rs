@@ -66,8 +66,8 @@ pub enum StoreError {
         found: u32,
     },
     /// The directory belongs to a different member.
-    #[error("data_dir = {}: the directory belongs to member {found}, but this is member {expected}; correct the id or \
-         the directory", path.display())]
+    #[error("data_dir = {}: the directory belongs to member {found}, but this is member {expected}; correct this \
+        member's id or the setting `data_dir`", path.display())]
     OtherMember {
         /// The path of the directory.
         path: PathBuf,

@@ -244,7 +244,7 @@ mod tests {
         });
         let report =
             Report::new(sample().config, Measured { load, ..Measured::default() }, &history, Verified::default());
-        assert!(report.warnings().concat().contains("finished late after 2,007 ms"), "{:?}", report.warnings());
+        assert!(report.warnings().concat().contains("an operation took 2,007 ms"), "{:?}", report.warnings());
     }
 
     /// `scripts/median.sh` selects these medians by position.

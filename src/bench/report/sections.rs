@@ -164,7 +164,8 @@ impl Report {
             (broken || verified.stale_reads > Some(0), "NOT VERIFIED: the cluster violated a consistency guarantee"),
             (
                 args.durability == DurabilityArg::None,
-                "the benchmark's writes were not fsynced, but the baseline's writes were",
+                "the benchmark's writes were not fsynced, but the writes that measured the hardware baseline were \
+                 fsynced",
             ),
             (
                 self.environment.get("build").is_some_and(|it| it == "debug"),
@@ -182,8 +183,8 @@ impl Report {
             (
                 omitted > self.latency_us.max,
                 &format!(
-                    "an operation failed or finished late after {} ms; it is excluded from the percentiles, so the \
-                     reported maximum is too low",
+                    "an operation took {} ms, and either failed or finished after the measurement ended; the \
+                     percentiles exclude that operation, so the reported maximum is too low",
                     figure(omitted / 1e3)
                 ),
             ),
@@ -205,11 +206,12 @@ impl Report {
             ),
             (
                 sweep.is_some_and(|it| !it.saturated),
-                "no knee (saturation point) was found: even the highest rate was sustained; sweep higher rates",
+                "no knee (saturation point) was found: even the highest rate was sustained; pass higher rates to \
+                 --sweep",
             ),
             (
                 sweep.is_some_and(|it| it.knee_ops_per_s.is_none()),
-                "no knee (saturation point) was found: no rate was sustained; sweep lower rates",
+                "no knee (saturation point) was found: no rate was sustained; pass lower rates to --sweep",
             ),
             (
                 self.long_run.as_ref().is_some_and(|it| it.snapshots == 0),

@@ -31,8 +31,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TargetError {
     #[error(
-        "--target {seed}: {source}; specify the client port of a `raftyard serve` node, and --password-file or \
-         --tls-ca if the node requires them"
+        "--target {seed}: {source}; specify the client port of a `raftyard serve` node, and add --password-file if \
+         the node requires a password and --tls-ca if it uses TLS"
     )]
     Ask { seed: String, source: std::io::Error },
     #[error("--target: no group has a leader; start a majority of the nodes and wait a few seconds")]
@@ -43,8 +43,8 @@ pub(crate) enum TargetError {
     #[error("--tls-ca: {0}")]
     Tls(#[from] crate::serve::tls::TlsError),
     #[error(
-        "--target: {groups} groups stopped responding, so keys matching {prefix}* may be left behind; check the \
-         nodes and run again"
+        "--target: {groups} groups stopped responding, so the benchmark's keys ({prefix}*) may be left behind; check \
+         the nodes and run again"
     )]
     Unavailable { groups: usize, prefix: String },
 }

@@ -25,7 +25,8 @@ pub(crate) enum Wal {
     Verify(verify::VerifyArgs),
     /// Print batches and records in order, one per line.
     Dump(dump::DumpArgs),
-    /// Measure how long durable writes take on a directory's disk in each write mode, and recommend settings.
+    /// Measure the latency of durable writes in each write mode on the disk that holds a directory, and recommend
+    /// settings.
     Probe(probe::ProbeArgs),
 }
 
@@ -56,7 +57,8 @@ pub(crate) enum WalCommandError {
         source: WalError,
     },
     /// A single segment was requested, but the directory has several logs.
-    #[error("{} has {logs} logs, but --segment needs a single log: specify that log's directory with --wal", root.display())]
+    #[error("{} has {logs} logs, but --segment needs a single log: pass that log's directory (wal-<id>) as DIRECTORY, \
+        and add --wal", root.display())]
     WhichLog {
         /// The data directory.
         root: PathBuf,

@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct Target {
     /// A node's data directory.
     directory: PathBuf,
-    /// Treat DIRECTORY as the directory of a single log (wal-<id>). No manifest is needed.
+    /// Treat DIRECTORY as the directory of a single log (wal-<id>). The data directory's manifest file is then not
+    /// needed.
     #[arg(long)]
     wal: bool,
 }

@@ -123,7 +123,7 @@ impl fmt::Display for Advice {
         write!(f, "  A command that arrives during a 64 KiB write waits about")?;
         for (place, (depth, wait)) in self.waits_us.iter().enumerate() {
             let between = if place == 0 { "" } else { "," };
-            write!(f, "{between} {wait:.0} us at depth {depth}")?;
+            write!(f, "{between} {wait:.0} us with wal_depth = {depth}")?;
         }
         writeln!(f, ".")?;
         if let [Some(quiet), Some(busy)] = self.polled_by_asleep {
@@ -138,7 +138,7 @@ impl fmt::Display for Advice {
             [Some(quiet), Some(busy)] => writeln!(
                 f,
                 "  With registered files and buffers, a write takes {quiet:.2} x as long ({busy:.2} x with busy \
-                 CPUs); this is not configurable."
+                 CPUs). A node has no setting for registration."
             ),
             _ => {
                 writeln!(
