@@ -18,8 +18,8 @@ use std::time::Duration;
 /// You must set [`node`](NodeConfig::node) and [`data_dir`](NodeConfig::data_dir). In a cluster, also set
 /// [`listen`](NodeConfig::listen) and [`peers`](NodeConfig::peers). Every other field has a usable default.
 ///
-/// A node reads its configuration once, when it opens. `docs/configuration.md` lists the range of each setting. It also
-/// states which settings can change at a restart, and which must match between nodes.
+/// A node reads its configuration once, when it opens. `docs/configuration.md` lists the range of each setting. That
+/// page also states which settings can change at a restart, and which must match between nodes.
 ///
 /// # Examples
 ///
@@ -55,23 +55,23 @@ pub struct NodeConfig {
     /// Default: empty.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// Number of cores, from 1 to [`NodeConfig::CORES_MAX`]. A core is a thread with its own write-ahead log. If you
-    /// change this number, the next startup redistributes the groups among the cores. It copies the log of each group
-    /// that moves to another core. Default: 1.
+    /// change this number, the next startup redistributes the groups among the cores. During that startup, the node
+    /// copies the log of each group that moves to another core. Default: 1.
     pub cores: u16,
     /// Whether to pin each core's thread to a separate CPU. Turn this off if several nodes share a host. Default: true.
     pub pin: bool,
     /// Whether commands are fsynced before they are acknowledged. Default: Sync.
     pub durability: Durability,
-    /// The system calls that make a batch of log records durable. Which mode is fastest depends on the hardware and the
-    /// load. `Adaptive` selects the fastest mode automatically. `Volatile` skips the fsync, like [`Durability::None`].
-    /// Default: Adaptive.
+    /// Selects the system calls that make a batch of log records durable. Which mode is fastest depends on the hardware
+    /// and the load. `Adaptive` selects the fastest mode automatically. `Volatile` skips the fsync, like
+    /// [`Durability::None`]. Default: Adaptive.
     pub write_mode: WriteMode,
     /// Maximum number of batches that one write-ahead log writes concurrently, from 1 to 4. Default: 1.
     pub wal_depth: usize,
     /// Size of each segment file of the write-ahead log. It must be a multiple of 4096, from 256 KiB to 1 GiB. Nodes
     /// may use different sizes. A segment must have space for a full batch (`batch_bytes_max`) plus the largest command
-    /// (`entry_bytes_max`). [`with_segment_bytes`](NodeConfig::with_segment_bytes) adjusts both limits for you.
-    /// Default: 64 MiB.
+    /// (`entry_bytes_max`). [`with_segment_bytes`](NodeConfig::with_segment_bytes) sets the segment size and lowers
+    /// those two settings to fit. Default: 64 MiB.
     pub segment_bytes: u64,
     /// The size at which the write-ahead log stops adding records to a batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
@@ -109,9 +109,9 @@ pub struct NodeConfig {
     /// Timeout for establishing a connection to another node. Default: 1 s.
     pub connect_timeout: Duration,
     /// Whether to enable leader leases, which [`ReadMode::Lease`](crate::ReadMode::Lease) requires. With leases, a
-    /// leader on this node may serve reads without a round of heartbeats. A follower on this node promises its leader
-    /// not to vote for another candidate for one election timeout. To keep such promises across a restart, the node
-    /// does not vote during the first election timeout after it starts. Default: false.
+    /// leader on this node may serve reads without a round of heartbeats. A follower on this node makes a promise to
+    /// its leader: for one election timeout, it will not vote for another candidate. To keep such promises across a
+    /// restart, the node does not vote during the first election timeout after it starts. Default: false.
     pub leases: bool,
     /// Maximum rate at which any node's clock may run fast or slow, in parts per million. Lease reads are safe only if
     /// every clock stays within this bound.
@@ -130,22 +130,22 @@ pub struct NodeConfig {
     /// 65,536.
     pub reads_max: usize,
     /// Approximate total size of the applied entries that a group's log retains for lagging followers. The log is
-    /// compacted when it holds twice this amount. However, a compaction that has to write a snapshot is delayed until
-    /// it can discard more bytes than the snapshot contains.
-    /// [`NodeOptions::retain_bytes_per_core`](crate::NodeOptions::retain_bytes_per_core) limits the sum over a core's
-    /// groups. Default: 16 MiB.
+    /// compacted when it holds twice this amount. However, some compactions must write a snapshot. Raftyard delays
+    /// those until the entries to discard take more space than the previous snapshot.
+    /// [`NodeOptions::retain_bytes_per_core`](crate::NodeOptions::retain_bytes_per_core) limits the total size that all
+    /// groups of a core retain. Default: 16 MiB.
     pub retain_bytes: u64,
     /// Maximum number of applied entries that a group's log retains for lagging followers. Default: 100,000.
     pub retain_entries: u64,
     /// Maximum number of concurrent snapshots per core. The limit applies separately to sending snapshots, receiving
     /// snapshots, and writing snapshots to the local log. Further snapshots wait. Default: 2.
     pub snapshots_max: usize,
-    /// How long a snapshot transfer may make no progress before it is aborted and restarted. An export, or a
-    /// compaction that needs a snapshot, fails after the same time without progress. Default: 10 s.
+    /// If a snapshot transfer makes no progress for this long, it is aborted and restarted. If a snapshot export makes
+    /// no progress for this long, it fails. So does a compaction that needs a snapshot. Default: 10 s.
     pub snapshot_timeout: Duration,
     /// Maximum number of automatic leadership transfers that each core starts per second. These transfers return groups
-    /// to their preferred leaders. Regardless of this setting, a core starts at most 32 transfers per heartbeat. Set
-    /// this to 0 to disable automatic leader balancing.
+    /// to their preferred leaders. Regardless of this setting, a core starts at most 32 transfers per heartbeat
+    /// interval. Set this to 0 to disable automatic leader balancing.
     ///
     /// Every group has a preferred leader. If you configure none, Raftyard picks a voter based on the group's id, which
     /// spreads leaders evenly. Another node may become the leader, for example after a failure. The new leader
@@ -293,7 +293,7 @@ impl Default for NodeConfig {
 impl NodeConfig {
     /// Maximum value of `cores`.
     pub const CORES_MAX: u16 = 1024;
-    /// Maximum value of `mailbox_max`. Each core allocates all slots of its mailbox at startup.
+    /// Maximum value of `mailbox_max`. Each core allocates space for `mailbox_max` requests at startup.
     pub const MAILBOX_MAX: usize = 1 << 20;
     /// Maximum value of `proposals_max`.
     pub const PROPOSALS_MAX: usize = 1 << 24;
@@ -306,7 +306,8 @@ impl NodeConfig {
     /// Maximum value of `log_bytes_max`, `uncommitted_bytes_max` and `mailbox_bytes_max`. The value is high enough for
     /// any practical use, and low enough that sums of these limits cannot overflow.
     pub const LOG_BYTES_MAX: usize = 1 << 40;
-    /// Maximum value of `send_buffer_bytes_max`. It is twice the size of the largest command that a log can accept.
+    /// Maximum value of `send_buffer_bytes_max`. This maximum is twice the size of the largest command that a log can
+    /// accept.
     pub const SEND_BUFFER_BYTES_MAX: usize = 2 << 30;
     /// The space that a send buffer needs for frame headers and small messages. `send_buffer_bytes_max` must exceed
     /// `entry_bytes_max` by at least this amount.

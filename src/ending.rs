@@ -41,7 +41,7 @@ impl Ending {
             }
             let reason = format!(
                 "the engines did not close within {timeout:?} (engine_close_timeout); data_dir stays locked until they \
-                 do, or until the process exits"
+                 close, or until the process exits"
             );
             let core = CoreId(current.load(Ordering::Relaxed));
             Err(CoreLost::Ring { core, error: io::Error::new(io::ErrorKind::TimedOut, reason) })

@@ -146,7 +146,7 @@ impl GroupHandle {
     }
 
     /// Blocks this thread until this node knows the group's leader, and returns the leader's node id. Returns `None` if
-    /// no leader is known after `within`.
+    /// the timeout `within` expires before a leader is known.
     ///
     /// A group has no leader until an election completes. An election is needed after the group is created, after a
     /// restart, and after the previous leader fails.
@@ -190,8 +190,8 @@ impl GroupHandle {
     /// | Mode | Served by | Cost |
     /// |---|---|---|
     /// | [`ReadMode::Index`] | The leader | One round of heartbeats, shared by concurrent reads |
-    /// | [`ReadMode::Lease`] | The leader | No messages, but it relies on bounded clock drift |
-    /// | [`ReadMode::Follower`] | Any replica with data | A request to the leader, plus the leader's round of heartbeats |
+    /// | [`ReadMode::Lease`] | The leader | No messages (this mode relies on bounded clock drift) |
+    /// | [`ReadMode::Follower`] | Any replica except a witness | A request to the leader, plus one round of heartbeats |
     ///
     /// # Examples
     ///
@@ -214,11 +214,11 @@ impl GroupHandle {
     /// The response reflects every command that was acknowledged more than `staleness_max` before this call. It may
     /// also reflect later commands.
     ///
-    /// If the replica knows that its state is fresh enough, it responds immediately. To stay fresh, it asks the leader
-    /// for a confirmation on the first stale read. It asks again once half of `staleness_max` has passed. All readers
-    /// of the group share one confirmation. Under continuous reads, the confirmation is therefore always recent. If the
-    /// replica then loses contact with its leader, it can keep serving reads for about half of `staleness_max`
-    /// or longer.
+    /// If the replica knows that its state is fresh enough, it responds immediately. On the first call to `read_stale`,
+    /// the replica asks the leader to confirm that the replica's state is up to date. The replica asks again once that
+    /// confirmation is half of `staleness_max` old. All readers of the group share one confirmation. Under continuous
+    /// reads, the confirmation is therefore always recent. If the replica then loses contact with its leader, it can
+    /// keep serving reads for about half of `staleness_max` or longer.
     ///
     /// **Staleness is measured on this node's clock** (`CLOCK_BOOTTIME`). The measurement starts when the replica
     /// requests a confirmation, and ends at this call. Network delays and the clocks of other nodes do not affect the
@@ -227,7 +227,7 @@ impl GroupHandle {
     ///
     /// # Errors
     /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
-    /// [`ReadError::NotLeader`] if no leader is known. If the leader does not reply, it fails with
+    /// [`ReadError::NotLeader`] if no leader is known. If the leader does not reply, the read fails with
     /// [`ReadError::LeaderChanged`], or with [`ReadError::TimedOut`] after `proposal_timeout`.
     ///
     /// # Examples
@@ -295,14 +295,14 @@ impl GroupHandle {
     /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
     ///
     /// You can call this on any member, because all members have the same entries at the same indexes. A reader does
-    /// not delay log compaction. If it falls behind the retained log, it gets [`EntriesError::Compacted`]. It must then
-    /// resynchronise from a snapshot or from a query of the state machine.
+    /// not delay log compaction. If the reader's next entry has already been compacted, the reader gets
+    /// [`EntriesError::Compacted`]. It must then resynchronise from a snapshot or from a query of the state machine.
     ///
     /// Restoring a group from a backup starts a new log, so positions from before the restore become invalid. A reader
     /// that was already returning entries before the restore fails with [`EntriesError::Compacted`]. A new reader gets
-    /// the same error if `first` is beyond the next entry to be committed. However, once the new log has grown past an
-    /// old position, Raftyard cannot detect that the position is invalid. You must therefore **discard stored positions
-    /// when you restore a group**.
+    /// the same error if `first` is beyond the next entry to be committed. However, once the new log has grown past a
+    /// position that you stored before the restore, Raftyard cannot detect that the position is invalid. You must
+    /// therefore **discard stored positions when you restore a group**.
     ///
     /// # Examples
     ///
@@ -330,7 +330,7 @@ impl GroupHandle {
     /// Transfers leadership to the voter on node `to`. The result resolves when the transfer has completed or failed.
     ///
     /// During the transfer, new proposals wait while the target catches up and takes over. If the transfer succeeds,
-    /// those proposals fail with an error that names the new leader. If the target does not take over within an
+    /// the waiting proposals fail with an error that names the new leader. If the target does not take over within an
     /// election timeout, the transfer fails and the current leader keeps leading. The transfer also fails if the target
     /// is waiting for a snapshot, or if the target's state machine does not catch up within `election_timeout_max`.
     ///
@@ -370,9 +370,9 @@ impl GroupHandle {
     /// leader.
     ///
     /// If the change affects more than one voter, the group passes through a joint configuration (Raft paper,
-    /// section 6). The result resolves when the whole change is complete. Each new member's node must create its
-    /// replica with [`Node::join_group`](crate::Node::join_group), before or after this call. Every state machine
-    /// receives `context` in [`StateMachine::apply_membership`](crate::StateMachine::apply_membership).
+    /// section 6). The result resolves when the whole change is complete. On the node of each new member, you must
+    /// create the replica with [`Node::join_group`](crate::Node::join_group), before or after this call. Every state
+    /// machine receives `context` in [`StateMachine::apply_membership`](crate::StateMachine::apply_membership).
     ///
     /// A new voter with an empty log can delay commits. Prefer [`MemberChange::AddVoterWhenCaughtUp`], or add a learner
     /// and promote it after it has caught up.
@@ -398,8 +398,8 @@ impl GroupHandle {
     /// Changes the membership like [`change_membership`](GroupHandle::change_membership), but only if the group's
     /// configuration index is still `expected`.
     ///
-    /// This is a compare-and-swap. Use it when the change is only correct if the membership has not changed since you
-    /// read it. The leader checks the index and proposes the change in one atomic step.
+    /// This is a compare-and-swap. Use it when your change is correct only for the membership that you last read. The
+    /// leader checks the index and proposes the change in one atomic step.
     ///
     /// Take `expected` from [`GroupStatus::configuration_index`], [`Changed::index`] or
     /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership). The initial configuration has index
@@ -465,7 +465,7 @@ impl GroupHandle {
 
     /// Compacts this node's log by durably discarding the entries up to and including `index`.
     ///
-    /// This also discards entries that would be retained for lagging followers
+    /// The call also discards entries that automatic compaction would retain for lagging followers
     /// ([`NodeConfig::retain_bytes`](crate::NodeConfig::retain_bytes)). A follower that needs those entries receives a
     /// snapshot instead. For an in-memory state machine, the node first writes a snapshot of the whole state to the
     /// log.
@@ -491,26 +491,27 @@ impl GroupHandle {
     /// Restarts this node's replica after its state machine has panicked or returned an error
     /// ([`GroupStatus::failure`]).
     ///
-    /// The old state machine is dropped and a new state machine is opened. The replica replays the commands that the
-    /// new state machine lacks from the local log, and then receives newer commands from the leader. The result
+    /// The old state machine is dropped and a new state machine is opened. The replica reads its local log and replays
+    /// the commands that the new state machine lacks. It then receives newer commands from the leader. The result
     /// resolves when the replica is open. Requests that were pending at the failure have already failed, and are not
     /// retried.
     ///
-    /// If the state machine's storage has lost commands that were already compacted from the local log, **the restart
-    /// discards the local log**. The other members then re-replicate the whole state. If you still have the state
-    /// machine's correct files, restore them before you call this.
+    /// The state machine's storage may have lost commands that the local log no longer contains, because they were
+    /// compacted. In that case, **the restart discards the local log**, and the replica receives the whole state again
+    /// from the other members. If you still have the state machine's correct files, restore them before you call this.
     ///
-    /// Before a voter discards its log, it waits for evidence that the other members can elect or keep a leader without
-    /// its vote. The voter waits for up to six times `election_timeout_max`. Without such evidence, the voter keeps its
-    /// log and the call fails with [`RestartError::NotOpened`]. `GroupStatus::failure` then explains how to recover.
+    /// A voter discards its log only if the other members can elect or keep a leader without its vote. It therefore
+    /// first waits for evidence that they can. The voter waits for up to six times `election_timeout_max`. Without such
+    /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`]. `GroupStatus::failure`
+    /// then explains how to recover.
     pub fn restart(&self) -> Restart {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
     }
 
-    /// Reports which core hosts the group on this node. If this node's replica was removed, reports the other nodes
-    /// that hosted the group at the time of the removal.
+    /// Reports which core hosts the group on this node. If this node's replica was removed, the result lists
+    /// the other nodes that hosted the group at the time of the removal.
     ///
-    /// After [`Unavailable::NoSuchGroup`], use this to find the next node to try.
+    /// If a request fails with [`Unavailable::NoSuchGroup`], use this method to find the next node to try.
     pub fn locate(&self) -> Locate {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
     }
@@ -521,8 +522,8 @@ impl GroupHandle {
     /// `election_timeout_min` for their replies. The call does not wait for any state machine.
     ///
     /// # Errors
-    /// Returns an error if the group does not run on this node, or if too many of these requests are in progress on its
-    /// core.
+    /// Returns an error if the group does not run on this node, or if too many calls to this method are in progress on
+    /// the group's core.
     pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
     }

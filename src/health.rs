@@ -12,7 +12,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A summary of a node's health. Its size depends on the number of cores and peers, and not on the number of groups.
+/// A summary of a node's health. The size of the summary depends on the number of cores and peers, and not on the
+/// number of groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Health {
@@ -37,8 +38,8 @@ impl Node {
     /// Returns the health of this node's groups, peers and disks.
     ///
     /// Each core counts its groups in batches of about a thousand, and keeps serving between batches. The query wakes
-    /// no idle groups and sends no network messages. It completes even if a disk hangs or a write-ahead log has failed.
-    /// A group that moves between cores during the query may be counted twice or not at all.
+    /// no idle groups and sends no network messages. The query completes even if a disk hangs or a write-ahead log has
+    /// failed. A group that moves between cores during the query may be counted twice or not at all.
     ///
     /// # Examples
     ///

@@ -38,7 +38,7 @@ impl CommittedEntries {
 
     /// Returns the next entry once it has been committed and applied on this node.
     ///
-    /// The future works on any executor. It is cancel safe: dropping it does not lose an entry.
+    /// The future works on any executor. It is cancel safe: if you drop the future, no entry is lost.
     ///
     /// # Errors
     /// Returns an error if the entry cannot be read on this node. The next call tries the same entry again.

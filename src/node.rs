@@ -29,9 +29,9 @@ use std::time::Duration;
 ///
 /// Dropping a node also shuts it down, and normally blocks until the shutdown is complete. On an async executor's
 /// thread, the shutdown runs in the background instead, and the next [`Node::open`] in this process waits for it.
-/// Raftyard treats two kinds of threads as executor threads: threads that tokio started, and threads whose most recent
-/// wait for a Raftyard result used `.await`. If the process exits before the shutdown completes, the effect is the same
-/// as a crash: no acknowledged command is lost.
+/// A thread counts as an executor's thread if tokio started it. It also counts if it used `.await` the last time that
+/// it waited for a Raftyard result. If the process exits before the shutdown completes, the effect is the same as a
+/// crash: no acknowledged command is lost.
 ///
 /// # Examples
 ///
@@ -69,14 +69,15 @@ impl Node {
     /// The node first checks the configuration, the host and the data directory. It then recovers its groups from the
     /// directory, and calls `machines` to open the state machine of each group.
     ///
-    /// The node starts even if an individual group fails. A group fails if its state machine cannot be opened, or if
-    /// the state machine has lost commands that the log can no longer replay. The other groups keep running. See
+    /// The node starts even if an individual group fails. A group fails if its state machine cannot be opened. It also
+    /// fails if the state machine has lost commands that the log no longer contains. The other groups keep running. See
     /// [`GroupStatus::failure`](crate::GroupStatus::failure) and [`GroupHandle::restart`].
     ///
     /// # Errors
     /// Returns an error if the node could not start. A failed attempt does not damage the node's data, and it normally
-    /// leaves nothing running. However, if an engine takes longer than [`NodeOptions::engine_open_timeout`] to open, it
-    /// continues to open in the background. The data directory stays locked until that call returns.
+    /// leaves nothing running. However, if an engine takes longer than [`NodeOptions::engine_open_timeout`] to open,
+    /// the call that opens the engine keeps running in the background. The data directory stays locked until that call
+    /// returns.
     ///
     /// # Examples
     ///
@@ -100,12 +101,12 @@ impl Node {
     /// This lets you add nodes to a running cluster.
     ///
     /// At startup, this node connects to the nodes in [`NodeConfig::peers`]. It uses only the ids from that map, and
-    /// gets the addresses from the resolver. It also accepts connections from any other node that the resolver knows,
-    /// and connects to such a node as soon as the two share a group.
+    /// gets the addresses from the resolver. This node also accepts connections from any other node that the resolver
+    /// knows. It connects to such a node as soon as both nodes host a replica of the same group.
     ///
-    /// This node forgets a peer that is unreachable and no longer shares a group with it. That happens after 5 to 10
-    /// times `election_timeout_max`. As an exception, a node in `peers` is not forgotten until it has responded at
-    /// least once since startup.
+    /// If a peer is unreachable and no longer shares a group with this node, this node forgets the peer after 5 to 10
+    /// times `election_timeout_max`. However, this node never forgets a node in `peers` that has yet to respond for the
+    /// first time since startup.
     ///
     /// # Errors
     /// Returns the same errors as [`open`](Node::open).
@@ -220,8 +221,8 @@ impl Node {
     /// is durable.
     ///
     /// The replica stays idle until you add it to the membership with [`GroupHandle::change_membership`] on the group's
-    /// leader. The leader then brings it up to date. `replica` must be higher than every replica id that the group has
-    /// ever used ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
+    /// leader. The leader then brings the replica up to date. `replica` must be higher than every replica id that the
+    /// group has ever used ([`Configuration::highest_replica`](crate::Configuration::highest_replica)).
     ///
     /// # Examples
     ///
@@ -245,14 +246,14 @@ impl Node {
     /// replica's disk space and calls [`StateMachine::destroy`](crate::StateMachine::destroy). The replica id can never
     /// be used on this node again.
     ///
-    /// Remove the replica from the group's membership first. The call fails until this node knows that the membership
-    /// change has committed. A replica that missed the change learns of it from the other members. That happens a few
-    /// election timeouts after the replica's last contact with the leader.
+    /// Remove the replica from the group's membership first. This method fails if this node does not yet know that the
+    /// membership change has committed. If the replica missed the change, the other members inform it a few election
+    /// timeouts after its last contact with the leader.
     ///
     /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
     /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
-    /// the removal completes when the engine responds. If the node stops before that, repeat the removal after the
-    /// restart.
+    /// the removal completes when the engine responds. If the node stops before the engine responds, repeat the removal
+    /// after the restart.
     ///
     /// # Examples
     ///
@@ -277,13 +278,14 @@ impl Node {
     /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
     ///
     /// To the other members, this looks like the loss of this node's disk. Use this method when you delete a group on
-    /// all its nodes, or after [`force_membership`](GroupHandle::force_membership) on another node.
+    /// all its nodes. Also use it after you have called [`force_membership`](GroupHandle::force_membership) on another
+    /// node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
         group::remove(self.all.mailbox_of(group), group, true)
     }
 
-    /// Returns the core that hosts a group on this node. For a group that does not exist, returns the core that would
-    /// host it.
+    /// Returns the core that hosts a group on this node. If this node has no replica of the group, returns the core
+    /// that would host a new replica.
     #[must_use]
     pub fn core_of(&self, group: GroupId) -> CoreId {
         self.all.core_of(group)
@@ -292,9 +294,9 @@ impl Node {
     /// Moves this node's replica of a group to another core of this node. The result resolves when the replica runs on
     /// the new core.
     ///
-    /// The replica keeps serving while its log is copied. It then pauses for a few fsyncs, and resumes on the new core
-    /// in the same role. Every pending request receives a result. Commands that are proposed during the move may be
-    /// applied in a different order than they were proposed.
+    /// The replica keeps serving while its log is copied. The replica then pauses for the duration of a few fsyncs, and
+    /// resumes on the new core in the same role. Every pending request receives a result. Commands that are proposed
+    /// during the move may be applied in a different order than they were proposed.
     ///
     /// If the replica has an engine, the pause begins only after the engine has finished its current calls. If those
     /// calls take longer than [`NodeOptions::engine_stall_timeout`], the move fails with
@@ -407,12 +409,12 @@ impl Node {
     /// stop or remove it.
     ///
     /// This method returns immediately. To follow the progress, watch [`CoreStatus::leads`] in [`load`](Node::load).
-    /// While a group's leadership is being transferred, its proposals wait. They then fail with an error that names the
-    /// new leader. Draining stops when you pass `false` or restart the node.
+    /// While a group's leadership is being transferred, its proposals wait. After the transfer, those proposals fail
+    /// with an error that names the new leader. Draining stops when you pass `false` or restart the node.
     ///
     /// A draining node still votes and replicates, and it keeps leading a group that no other member can lead. It
-    /// normally starts no elections. There are two exceptions: no other member has won an election within twice
-    /// `election_timeout_max`, or a candidate is missing entries that this node has.
+    /// starts an election in only two cases. The first is that no other member has won an election within twice
+    /// `election_timeout_max`. The second is that a candidate is missing entries that this node has.
     ///
     /// Even without this call, a core transfers its leaderships when its disk is full.
     pub fn set_draining(&self, draining: bool) {
@@ -421,9 +423,9 @@ impl Node {
 
     /// Permanently bans a node that was removed from the cluster. **This cannot be undone.**
     ///
-    /// This node closes its connections to `node`, never connects to it again, and rejects its connections. It also
-    /// discards its record of which data directory belongs to `node`. Groups that still have a member on `node` treat
-    /// that member as down.
+    /// This node closes its connections to `node`, never connects to it again, and rejects its connections. This node
+    /// also discards its record of which data directory belongs to `node`. Groups that still have a member on `node`
+    /// treat that member as down.
     ///
     /// The method returns immediately, and the ban becomes durable with each core's next write. A crash before that
     /// write loses the ban, so repeat the call after every startup. Repeating the call is harmless. Passing this node's
@@ -481,8 +483,8 @@ impl Node {
     /// fails with `Unknown`.
     ///
     /// An engine that runs on the thread pool finishes its current call. An engine that runs on a core gets ten seconds
-    /// to finish. If it is still waiting for a future after that, Raftyard cancels the call by unwinding the engine's
-    /// stack.
+    /// to finish. If the engine is still waiting for a future after those ten seconds, Raftyard cancels the call by
+    /// unwinding the engine's stack.
     ///
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.

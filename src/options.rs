@@ -21,9 +21,9 @@ pub struct NodeOptions {
     /// Looks up the addresses of other nodes, replacing the addresses in [`NodeConfig::peers`]. See
     /// [`Node::open_with`](crate::Node::open_with). Default: None.
     pub resolver: Option<Arc<dyn Resolver>>,
-    /// Maximum total size of the entries in one append message to a follower. A larger entry is sent in a message by
-    /// itself. The value must not exceed [`NodeOptions::APPEND_BYTES_MAX`]. It is lowered automatically to fit
-    /// [`NodeConfig::send_buffer_bytes_max`]. Default: 1 MiB.
+    /// Maximum total size of the entries in one append message to a follower. An entry that exceeds this limit is sent
+    /// in a message by itself. The value must not exceed [`NodeOptions::APPEND_BYTES_MAX`]. The node lowers the value
+    /// automatically to fit [`NodeConfig::send_buffer_bytes_max`]. Default: 1 MiB.
     pub append_bytes_max: usize,
     /// Maximum number of unacknowledged append messages per group and follower. The value must not exceed 65,536.
     /// Default: 256.
@@ -32,19 +32,20 @@ pub struct NodeOptions {
     /// messages to that follower. The value is lowered automatically to fit [`NodeConfig::send_buffer_bytes_max`].
     /// Default: 8 MiB.
     pub inflight_bytes_max: usize,
-    /// Maximum total size of the entries that an [`Engine`](crate::Engine) receives in one call. A larger entry is
-    /// passed by itself. A second batch of the same size may be queued for the engine. Default: 1 MiB.
+    /// Maximum total size of the entries that an [`Engine`](crate::Engine) receives in one call. An entry that exceeds
+    /// this limit is passed by itself. A second batch of the same size may be queued for the engine. Default: 1 MiB.
     pub apply_bytes_max: usize,
     /// Maximum number of concurrent snapshot transfers across all cores. The limit applies separately to sending and to
     /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
     /// unlimited.
     pub snapshot_transfers_max: usize,
-    /// Approximate total size of the applied entries that all groups of one core retain for lagging followers. Beyond it,
-    /// the oldest entries are compacted, even if their groups are below [`NodeConfig::retain_bytes`]. Entries that a member
-    /// still needs are kept until the log's index takes this much memory. Groups whose
-    /// [`GroupOptions`](crate::GroupOptions) set their retention are exempt.
+    /// Approximate total size of the applied entries that all groups of one core retain for lagging followers. Above
+    /// this limit, the core compacts the oldest entries, even in groups that retain less than
+    /// [`NodeConfig::retain_bytes`]. However, the core keeps entries that a lagging member still needs, until the
+    /// in-memory index of the write-ahead log alone reaches this size. The limit does not apply to a group whose
+    /// retention is set in [`GroupOptions`](crate::GroupOptions).
     ///
-    /// Set it if a core hosts many busy groups. `None` means no limit. Default: None.
+    /// Set this limit if a core hosts many busy groups. `None` means no limit. Default: None.
     pub retain_bytes_per_core: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
     /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
@@ -53,7 +54,8 @@ pub struct NodeOptions {
     /// `None` means 3 seconds, or [`NodeConfig::election_timeout_max`] if that is longer. Default: None.
     ///
     /// A leader gets extra time for `snapshot` and `on_leader_change` calls, because a new leader would have to repeat
-    /// the same work. After one of these calls has been slow, the next one is allowed up to five times this timeout.
+    /// the same work. After one of these calls has been slow, the next such call may take up to five times
+    /// `engine_stall_timeout`.
     ///
     /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. It waits for
     /// `engine_stall_timeout` or for twice [`NodeConfig::proposal_timeout`], whichever is longer.
@@ -66,15 +68,15 @@ pub struct NodeOptions {
     /// background. Default: 1 min.
     pub engine_close_timeout: Duration,
     /// How long a core keeps polling for input after its last input, before it sleeps. Polling removes the wake-up
-    /// latency from each step of a request, but a core uses its whole CPU while it polls. Enable it only if every core
-    /// has a dedicated CPU (see [`NodeConfig::pin`]). Heartbeats count as input, so with a value above
-    /// [`NodeConfig::heartbeat_interval`], a core that has peers may never sleep. Zero disables polling.
+    /// latency from each step of a request, but a core uses its whole CPU while it polls. Enable polling only if every
+    /// core has a dedicated CPU (see [`NodeConfig::pin`]). Heartbeats count as input. If this value exceeds
+    /// [`NodeConfig::heartbeat_interval`], a core that has peers may therefore never sleep. Zero disables polling.
     /// Default: 0 ns.
     pub busy_poll: Duration,
     /// Directories for the write-ahead logs, usually one per drive. The log of core `n` is created in the directory at
     /// index `n % wal_dirs.len()`. Each directory must exist, and must not contain the logs of another node. The data
-    /// directory keeps a link to each log, so existing logs stay where they are when this list changes. Without any
-    /// directory, new logs are created in [`NodeConfig::data_dir`]. Default: empty.
+    /// directory keeps a link to each log, so existing logs stay where they are when this list changes. If the list is
+    /// empty, new logs are created in [`NodeConfig::data_dir`]. Default: empty.
     pub wal_dirs: Vec<PathBuf>,
     /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
@@ -108,8 +110,8 @@ impl Default for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Maximum value of `append_bytes_max`. It is half of the largest network frame that all nodes are guaranteed to
-    /// accept.
+    /// Maximum value of `append_bytes_max`. This maximum is half the size of the largest network frame that all nodes
+    /// are guaranteed to accept.
     pub const APPEND_BYTES_MAX: usize = 8 << 20;
 
     /// Checks that every setting is within its range.
@@ -137,11 +139,13 @@ impl NodeOptions {
         ])
     }
 
-    /// Checks [`wal_dirs`](NodeOptions::wal_dirs) for the node whose data is in `data_dir`, which must exist. Opening a
-    /// node checks its directories too. Call this method to find a mistake before the node is added to a cluster.
+    /// Checks [`wal_dirs`](NodeOptions::wal_dirs) for the node whose data directory is `data_dir`. That directory must
+    /// exist. A node also checks `wal_dirs` when it opens. Call this method to find a mistake before the node is added
+    /// to a cluster.
     ///
     /// # Errors
-    /// Fails if a directory does not exist, contains a log of another data directory, or cannot hold a new node's logs.
+    /// Fails if a directory in `wal_dirs` does not exist, or contains a log that belongs to another data directory. For
+    /// a node that has no logs yet, it also fails if a directory is unsuitable for a write-ahead log.
     pub fn check_wal_dirs(&self, data_dir: &Path) -> Result<(), PreflightError> {
         WalDirs::check(data_dir, &self.wal_dirs)?.check_for_new_node()
     }

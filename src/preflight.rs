@@ -19,7 +19,7 @@ pub enum PreflightError {
     Uring(#[from] ProbeError),
     /// The limit for locked memory is too low.
     #[error(
-        "at most {limit} bytes may be locked (ulimit -l) by all processes of this user, and this node needs \
+        "all processes of this user together may lock at most {limit} bytes of memory (ulimit -l), and this node needs \
          {needed}; raise the limit (LimitMEMLOCK in a systemd unit)"
     )]
     Memlock {
@@ -39,11 +39,11 @@ pub enum PreflightError {
         /// The required number of files.
         needed: u64,
     },
-    /// The process may use fewer CPUs than the node has cores (threads), so the cores cannot be pinned to separate
-    /// CPUs.
+    /// The node has more cores (threads) than there are CPUs available to the process. The cores therefore cannot be
+    /// pinned to separate CPUs.
     #[error(
-        "cores = {cores}: this process may use {cpus} CPUs, which is too few to pin each core; lower cores, or set \
-         pin = false"
+        "cores = {cores}: this process may use {cpus} CPUs, which is too few to pin each core; lower the setting \
+         `cores`, or set pin = false"
     )]
     Cores {
         /// The configured number of cores.

@@ -46,8 +46,8 @@ pub(crate) enum ServeError {
     #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
     #[error(
-        "cannot listen on {address} (address, listen): {error}; choose another address, or stop the process that is \
-         using it"
+        "cannot listen on {address} (settings `address` and `listen`): {error}; choose another address, or stop the \
+         process that is using it"
     )]
     Listen { address: SocketAddr, error: io::Error },
     #[error("cannot listen on {address} (core_port): {error}")]
@@ -68,8 +68,8 @@ pub(crate) enum ServeError {
     #[error("groups = {wanted}: data_dir was created with {found} groups, and the number cannot be changed")]
     Groups { wanted: u16, found: u16 },
     #[error(
-        "peers: the setting lists nodes {listed}, but the cluster consists of nodes {found}; use `raftyard cluster` \
-         to add or remove nodes"
+        "peers: the setting lists nodes {listed}, but the cluster consists of nodes {found}; to change the nodes, use \
+         `raftyard cluster add` or `raftyard cluster remove`"
     )]
     Nodes { listed: String, found: String },
     #[error(
@@ -88,11 +88,13 @@ pub(crate) enum ServeError {
     Unavailable(#[from] Unavailable),
     #[error(transparent)]
     Admin(#[from] admin::AdminError),
-    #[error("node {0} was removed from its cluster; to add this host again, empty data_dir first")]
+    #[error("node {0} was removed from its cluster; to add this host again, first delete the contents of data_dir")]
     Removed(NodeId),
-    #[error("join: data_dir is not empty; a new node must join with an empty data directory")]
+    #[error(
+        "the setting `join` is given, but data_dir is not empty; a new node must join with an empty data directory"
+    )]
     NotEmpty,
-    #[error("data_dir contains an incomplete restore ({0}): empty the directory and restore again")]
+    #[error("data_dir contains an incomplete restore ({0}): empty the directory and run `raftyard restore` again")]
     Staged(io::Error),
     #[error("cannot import the backup: {0}")]
     Import(BackupError),

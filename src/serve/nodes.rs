@@ -150,8 +150,8 @@ impl Nodes {
     /// Describes the problem of this node's beacon member, if the node runs a member that has a problem.
     pub(super) fn beacon_trouble(&self) -> Option<String> {
         let status = self.beacon().as_ref()?.0.status();
-        let no_leader = "the beacon has no leader, so nodes cannot publish new addresses; check that a majority of \
-                         its members is running";
+        let no_leader = "the beacon has no leader, so nodes cannot publish new addresses; check that a majority of the \
+                         beacon's members is running";
         status.trouble.map(|trouble| trouble.to_string()).or(status.leader.is_none().then(|| no_leader.to_owned()))
     }
 

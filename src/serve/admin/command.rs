@@ -59,7 +59,7 @@ pub(crate) enum StatusError {
     Unreachable(Address, io::Error),
     #[error(
         "{0} did not return a status; specify the admin port (by default, the client port + {PORT_OFFSET}), and add \
-         --tls-ca if it uses TLS"
+         --tls-ca if that port uses TLS"
     )]
     NoStatus(Address),
     #[error("the TLS handshake with {0} failed: {1}; check --tls-ca, and check that tls_admin is enabled on the node")]

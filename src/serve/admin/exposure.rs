@@ -54,13 +54,14 @@ pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAdd
         let reader = if is_remote(admin) { "anyone who can reach it" } else { "any user of this host" };
         warnings.push(format!(
             "the admin port {admin} has no authentication: {reader} can read the metrics and the nodes' addresses, but \
-             no keys or values; to close the port, set admin to off"
+             no keys or values; to close the port, set `admin` to off"
         ));
     }
     let data_dir = &options.node.data_dir;
     if has_public_log(data_dir) {
-        warnings
-            .push(format!("every user of this host can read the logs in {data_dir:?}; run: chmod 700 {data_dir:?}"));
+        warnings.push(format!(
+            "every user of this host can read the write-ahead logs in {data_dir:?}; run: chmod 700 {data_dir:?}"
+        ));
     }
     warnings
 }

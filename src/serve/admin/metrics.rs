@@ -132,9 +132,11 @@ impl Metrics {
             out.family(name, help, peers.map(|row| (vec![label("peer", row.node)], Gauge(value(row)))))
         };
         each("peer_up", "1 if the peer is reachable and serving, otherwise 0.", |peer| peer.up.into())?;
-        each("replicas_down", "The peer's replicas that do not respond, in groups that this node leads.", |peer| {
-            peer.replicas_down
-        })?;
+        each(
+            "replicas_down",
+            "Number of unresponsive replicas on the peer, in groups that this node leads.",
+            |peer| peer.replicas_down,
+        )?;
         each(
             "replicas_stalled",
             "The peer's replicas with a stalled state machine, in groups that this node leads.",

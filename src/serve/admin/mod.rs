@@ -41,7 +41,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Why a node cannot start, or must shut down.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    #[error("admin = {address}: {error}; choose another address, or set admin to off")]
+    #[error("admin = {address}: {error}; choose another address, or set `admin` to off")]
     Listen { address: SocketAddr, error: io::Error },
     #[error("cannot start the admin thread: {0}")]
     System(#[from] io::Error),

@@ -69,8 +69,8 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     if knowledge.is_outdated {
         return Some(format!(
             "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
-             directory. Alternatively, start with an empty directory and --join, then run `raftyard cluster replace \
-             {}`",
+             directory. Alternatively, start this node with --join and an empty data directory, then run `raftyard \
+             cluster replace {}`",
             knowledge.own.node
         ));
     }
@@ -84,9 +84,9 @@ pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
     let (member, id) = claims.min()?;
     Some(format!(
         "the cluster at {member} lists this node's address as its node {id}, but this node's data_dir or cluster.json \
-         is not the one that node {id} used. Restore the original data directory. Alternatively, start with an empty \
-         directory and --join {member}, then run `raftyard cluster replace {id}`. If this node should not belong to \
-         that cluster, remove node {id} from that cluster"
+         is not the one that node {id} used. Restore the original data directory. Alternatively, start this node with \
+         --join {member} and an empty data directory, then run `raftyard cluster replace {id}`. If this node should \
+         not belong to that cluster, run `raftyard cluster remove {id}` against that cluster"
     ))
 }
 
@@ -115,7 +115,7 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         answer.as_ref().map(drop).map_err(|failure| format!("join = {seed}: {failure}"))
     });
     let Some(&first) = own.founding.nodes.first() else {
-        return seeds_answer.and(Err("the nodes listed in join have not formed a cluster yet".to_owned()));
+        return seeds_answer.and(Err("the nodes in the setting `join` have not formed a cluster yet".to_owned()));
     };
     let mut nodes = BTreeMap::new();
     for id in own.founding.nodes.iter().copied() {
@@ -127,7 +127,7 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         };
         let answer = knowledge.answer(id).ok_or_else(|| {
             absent(&if seeds.is_empty() {
-                "not found yet (to join a running cluster, set join)"
+                "not found yet (to join a running cluster, use --join)"
             } else {
                 "not found yet"
             })

@@ -147,9 +147,9 @@ async fn log_in(connection: &mut Connection, address: &Address, access: &Access)
     Ok(match command(connection, &["AUTH", PROOF_USER, &proofs.join(" ")]).await? {
         Ok(proof) if credentials.iter().any(|(_, password)| challenge.verify(Side::Node, password, &proof)) => Ok(()),
         Ok(_) => Err(Failure::refused(UNPROVEN)),
-        Err(_) if credentials.admin.is_set() => {
-            Err(Failure::refused("the admin password is wrong, or the node has none (--admin-password-file)"))
-        }
+        Err(_) if credentials.admin.is_set() => Err(Failure::refused(
+            "the admin password is wrong, or the node has no admin password (--admin-password-file)",
+        )),
         Err(_) => Err(Failure::parse("NOAUTH")),
     })
 }

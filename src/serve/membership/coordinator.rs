@@ -101,8 +101,8 @@ impl Membership {
             let there = self.report_of(&mut Client::new(named.clone(), access), None).await;
             if !there.is_ok_and(|there| there.identity.disk == report.identity.disk) {
                 return Err(Failure::Refused(format!(
-                    "the node at {address} advertises the address {named} but is not reachable there: correct its \
-                     --address"
+                    "the node at {address} advertises the address {named} but is not reachable at the advertised \
+                     address: correct the node's --address"
                 )));
             }
         }

@@ -120,7 +120,10 @@ fn log_files(path: &Path) -> Vec<PathBuf> {
 
 fn decode(bytes: &[u8]) -> io::Result<Record> {
     let damaged = || {
-        io::Error::other("the file is corrupt: restore a copy of it, or empty the data directory and replace the node")
+        io::Error::other(
+            "the file is corrupt: restore a copy of it, or empty the data directory and replace the node with \
+             `raftyard cluster replace`",
+        )
     };
     let (json, sum) = str::from_utf8(bytes).ok().and_then(|text| text.split_once('\n')).ok_or_else(damaged)?;
     if sum.trim().parse() != Ok(crc32c::crc32c(json.as_bytes())) {

@@ -295,8 +295,8 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
         tracing::warn!(
-            "replicas = {replicas} is ignored: the cluster has {} replicas per group; use `raftyard cluster \
-             rebalance` to change the number",
+            "replicas = {replicas} is ignored: the cluster has {} replicas per group; use `raftyard cluster rebalance \
+             --replicas N` to change the number",
             topology.replicas
         );
     }

@@ -22,9 +22,9 @@ pub(crate) struct BackupArgs {
     /// A new or empty directory for the backup. Use `-` to write a tar archive to standard output.
     #[arg(value_name = "DIR")]
     to: PathBuf,
-    /// Read the data directory of a stopped node instead of a running cluster. Use this if the groups have lost their
-    /// majority. Repeat the flag for each surviving node. The destination DIR needs enough free space for a temporary
-    /// copy of the data directory.
+    /// Take the backup from a stopped node's data directory, instead of from a running cluster. Use this if the groups
+    /// have lost their majority. Repeat the flag for each surviving node. The destination DIR needs enough free space
+    /// for a temporary copy of the data directory.
     #[arg(long, value_name = "DATA_DIR", conflicts_with = "target")]
     data_dir: Vec<PathBuf>,
     #[command(flatten)]
@@ -38,7 +38,11 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
         return Err(OperatorError::file(used)(error));
     }
     if !args.data_dir.is_empty() {
-        let usage = || OperatorError::Usage("--data-dir cannot write to standard output: specify a directory".into());
+        let usage = || {
+            OperatorError::Usage(
+                "with --data-dir, the backup cannot be written to standard output: specify a directory".into(),
+            )
+        };
         return from_survivors(&args.data_dir, directory.ok_or_else(usage)?);
     }
     let target = &mut Target::new(&args.target)?;

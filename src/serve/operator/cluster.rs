@@ -25,7 +25,7 @@ pub(crate) struct ClusterArgs {
     action: Action,
     #[command(flatten)]
     target: TargetArgs,
-    /// Stop waiting for a change after this many seconds without progress. The change continues in the cluster.
+    /// Stop waiting when a change has made no progress for this many seconds. The change continues in the cluster.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 300)]
     timeout: u64,
     /// Check a change and show what it would do, without changing the cluster.
@@ -71,7 +71,8 @@ enum Action {
         #[arg(long, value_name = "HOST:PORT", value_parser = client_address)]
         with: Option<Address>,
     },
-    /// Transfer all of a node's leaderships to other nodes, and also move its replicas where possible.
+    /// Transfer all of a node's leaderships to other nodes. Where possible, also move the node's replicas to other
+    /// nodes.
     Drain {
         /// The id of the node to drain.
         node: Id,

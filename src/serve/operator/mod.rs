@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub(crate) enum OperatorCommand {
     /// Show the nodes of a running cluster, or add, remove and replace nodes.
     Cluster(cluster::ClusterArgs),
-    /// Back up a running cluster. If groups have lost their majority, back up the data directories of stopped nodes.
+    /// Back up a running cluster. If groups have lost their majority, use --data-dir to back up stopped nodes instead.
     Backup(backup::BackupArgs),
     /// Restore a backup into empty data directories, from which a new cluster can be started.
     Restore(restore::RestoreArgs),

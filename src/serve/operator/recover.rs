@@ -44,8 +44,8 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
     let planned = survey(target, &alive, groups)?;
     if planned.is_empty() {
         return Err(OperatorError::Refused(
-            "every group still has a majority, so there is nothing to recover: use `cluster replace` or `cluster \
-             remove`"
+            "every group still has a majority, so there is nothing to recover: for a lost node, use `raftyard cluster \
+             replace` or `raftyard cluster remove`"
                 .into(),
         ));
     }
@@ -133,8 +133,8 @@ fn revive(
         }
     }
     Err(OperatorError::Refused(
-        "cannot recreate a group: every surviving node has lost log records in the past, and such a node may not \
-         create groups; restore a backup"
+        "cannot recreate a group: every surviving node has lost log records in the past, and such a node is not \
+         allowed to create groups; restore a backup with `raftyard restore`"
             .into(),
     ))
 }
