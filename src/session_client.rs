@@ -19,15 +19,16 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Proposes commands and retries them until a deadline. Each command takes effect at most once.
 ///
-/// The client opens a [`Session`] on first use, and opens another when that session expires. It retries after leader changes,
-/// overload and unknown outcomes. The group's state machine must pass its commands through [`Sessions`](crate::Sessions).
+/// The client opens a [`Session`] on first use, and opens another when that session expires. The client retries after
+/// leader changes, overload and unknown outcomes. The group's state machine must pass its commands through
+/// [`Sessions`](crate::Sessions).
 ///
 /// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse the clients,
 /// because each new client costs one log entry and one slot in the session table. Create new clients after you recreate
 /// the group from a file or call `force_membership` on it.
 ///
-/// Raftyard does not forward proposals. If the client has no handle for the leader's node, it returns an error that
-/// names that node. See [`resume`](SessionClient::resume) for how to continue on that node.
+/// Raftyard does not forward proposals. If the client has no `GroupHandle` from the leader's node, it returns an error
+/// that names that node. See [`resume`](SessionClient::resume) for how to continue on that node.
 ///
 /// # Examples
 ///
@@ -76,7 +77,7 @@ pub struct SessionClient {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionProposeError {
-    /// Every attempt was rejected, so the command will never be applied. The value is the reason for the last
+    /// Every attempt was rejected, so the command will never be applied. This variant holds the reason for the last
     /// rejection.
     #[error("not proposed: {0}")]
     NotProposed(NotProposed),
@@ -97,7 +98,7 @@ pub enum SessionProposeError {
     },
     /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied
     /// in the future. To find out whether it was applied, read the application's state.
-    #[error("outcome unknown: the session expired, and the command may have been applied before the session expired")]
+    #[error("outcome unknown: the session expired, and the command may have been applied before that")]
     Expired,
     /// The response did not come from [`Sessions::apply`](crate::Sessions::apply), so the state machine does not
     /// support sessions. Note that the state machine has already received at least one command with a session header
@@ -110,8 +111,8 @@ pub enum SessionProposeError {
 /// [`wait`](SessionPropose::wait) on a thread that may block.
 ///
 /// Nothing is sent until you await the result or call `wait`. If you drop the future after polling it, retries stop and
-/// the outcome is unknown. The client remains usable. The abandoned command may still take effect, but only until the
-/// client's next command in the same session has been applied.
+/// the outcome is unknown. The client remains usable. The abandoned command may still take effect later. It can no
+/// longer do so once the client's next command in the same session has been applied.
 #[must_use = "the command is not proposed until you await this or call `wait`"]
 pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, SessionProposeError>> + Send + 'a>>);
 
@@ -126,7 +127,7 @@ impl SessionClient {
     /// Creates a client that proposes through `replicas`, which must all be handles of the same group.
     ///
     /// If your process runs one node, pass one handle. If it runs several nodes, as a test does, you can pass a handle
-    /// from each node. The client then finds the leader among them.
+    /// from each node. The client then finds the leader among those nodes.
     ///
     /// # Panics
     /// Panics if `replicas` is empty, or if the handles belong to different groups.
@@ -138,7 +139,8 @@ impl SessionClient {
         SessionClient { replicas, next: 0, session: None }
     }
 
-    /// Proposes `data` as a new command, and retries until the command is applied or `timeout` has passed since this call.
+    /// Proposes `data` as a new command, and retries until the command is applied or `timeout` expires. The timeout
+    /// starts when you call this method.
     ///
     /// The result holds the response that the state machine returned when it applied the command. After a retry, the
     /// result has the index and term of the last attempt. However, the command may have taken effect in an earlier
@@ -156,10 +158,10 @@ impl SessionClient {
     /// Resumes a command whose outcome is unknown, and retries it in the same way as
     /// [`propose`](SessionClient::propose).
     ///
-    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. Its header identifies its
-    /// session, so any client of the group can resume it. To continue on another node, send the bytes there with your
-    /// own RPC and call this method on that node. Resume the command before its original client proposes another
-    /// command. Otherwise the result is [`Expired`](SessionProposeError::Expired).
+    /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. The command's header
+    /// identifies its session, so any client of the group can resume the command. To continue on another node, send
+    /// `command` there with your own RPC and call this method on that node. Resume the command before its original
+    /// client proposes another command. Otherwise the result is [`Expired`](SessionProposeError::Expired).
     ///
     /// This method assumes that an earlier attempt may have succeeded, so it never returns
     /// [`NotProposed`](SessionProposeError::NotProposed).

@@ -30,7 +30,7 @@ pub enum OpenError {
     /// The host or the data directory does not meet the requirements.
     #[error(transparent)]
     Preflight(#[from] PreflightError),
-    /// The write-ahead log cannot open the data directory.
+    /// The storage layer cannot open the data directory.
     #[error("data_dir = {}: {error}", path.display())]
     Disk {
         /// The directory.
@@ -209,8 +209,8 @@ fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64
 fn forget_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
     tracing::warn!(
         data_dir = %config.data_dir.display(),
-        "the data directory is an older copy of this node's data; its replicas are discarded and re-replicated \
-         from the other nodes"
+        "the data directory is an older copy of this node's data; the node discards its replicas and receives their \
+         data again from the other nodes"
     );
     with_logs(config, |disk, plan| forget(disk, manifest, plan))
 }

@@ -15,10 +15,10 @@ impl Node {
     /// thread-per-core themselves.
     ///
     /// The task runs on [glommio](crate::glommio). It can use glommio's files, sockets and timers, and can spawn
-    /// further tasks. A [`GroupHandle`](crate::GroupHandle) works there as on any other thread. Requests to groups on
-    /// the same core use a thread-local queue instead of the core's mailbox, which is the queue for requests from other
-    /// threads. Both queues have the same limits. You can await the task's result on any executor. Dropping the result
-    /// does not cancel the task.
+    /// further tasks. A [`GroupHandle`](crate::GroupHandle) works inside the task as it does on any other thread. The
+    /// task's requests to groups on the same core use a thread-local queue instead of the core's mailbox, which is the
+    /// queue for requests from other threads. Both queues have the same limits. You can await the task's result on any
+    /// executor. Dropping the returned future does not cancel the task.
     ///
     /// The core's groups make no progress while the task runs, so the task must never block, and must not compute for
     /// long without yielding.
@@ -27,8 +27,8 @@ impl Node {
     /// When the node shuts down, its groups reject new requests. Tasks then have one second to finish before they are
     /// dropped. A panic in a task stops only that task.
     ///
-    /// The grace period and the panic isolation do not apply to tasks that you spawn directly with glommio. A panic
-    /// in such a task stops the core. If such a task is detached and outlives the node, it is leaked.
+    /// A task that you spawn directly with glommio does not get that one-second grace period, and a panic in such a
+    /// task stops the core. If such a task is detached and outlives the node, it is leaked.
     ///
     /// # Cost
     /// The first task creates the core's executor, which uses about 15 MiB. From then on, the core's thread uses the

@@ -62,8 +62,7 @@ impl TestCluster {
     /// The returned node works like any other, except that [`Node::address`] is not a real address.
     ///
     /// # Panics
-    /// Panics if the node is already running, is not part of the cluster, or cannot be opened with these state
-    /// machines.
+    /// Panics if the node is already running, if it is not part of the cluster, or if opening it fails.
     ///
     /// # Examples
     ///
@@ -117,7 +116,8 @@ impl TestCluster {
     /// Stops a node as a power failure would. Its disk keeps the data that was fsynced, and pending requests do not
     /// complete. You can then [open](TestCluster::open) the node again.
     ///
-    /// Unlike in a real power failure, an engine finishes the call that it is executing. It receives no further calls.
+    /// Unlike in a real power failure, an engine finishes the call that it is executing. The engine then receives no
+    /// further calls.
     ///
     /// # Examples
     ///

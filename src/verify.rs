@@ -11,8 +11,8 @@ pub type Verify = Pending<Result<ConsistencyReport, VerifyError>>;
 impl GroupHandle {
     /// Compares the state machines of all replicas at one log index, and reports the replicas that differ.
     ///
-    /// Call it on the leader's node. The group keeps serving, and the check writes nothing to the group's log. Each
-    /// state machine provides its checksum through [`StateMachine::checksum`](crate::StateMachine::checksum) or
+    /// Call this method on the leader's node. The group keeps serving, and the check writes nothing to the group's log.
+    /// Each state machine provides its checksum through [`StateMachine::checksum`](crate::StateMachine::checksum) or
     /// [`Engine::checksum`](crate::Engine::checksum). A replica that does not reply within `timeout` (at most one day)
     /// is reported as not verified.
     ///

@@ -42,8 +42,9 @@ impl<'a> WalDirs<'a> {
             }
             if let Some(log) = foreign_log(dir, &own).map_err(|error| this.error(dir, error.kind(), error))? {
                 let cause = format!(
-                    "it contains the log {}, which does not belong to this data directory; use the data directory and \
-                     the drives of one node, or delete that log if its node is permanently gone",
+                    "it contains the log {}, which does not belong to this data directory; make sure that `data_dir` \
+                     and `wal_dirs` belong to the same node, or delete that log if the node that wrote it is \
+                     permanently gone",
                     log.display()
                 );
                 return Err(this.error(dir, ErrorKind::AlreadyExists, cause));
@@ -75,7 +76,8 @@ impl<'a> WalDirs<'a> {
                 make_link(&link, &target).map_err(|error| self.error(dir, error.kind(), error))?;
             } else if fs::canonicalize(link.join("..")).ok() != fs::canonicalize(dir).ok() {
                 tracing::warn!(
-                    "{} is not in {}, because wal_dirs applies only to new logs; to move it, see docs/operations.md",
+                    "{} is not in {}, because wal_dirs applies only to new logs; to move this log, see \
+                     docs/operations.md",
                     link.display(),
                     dir.display()
                 );
@@ -91,7 +93,8 @@ impl<'a> WalDirs<'a> {
     pub(crate) fn lock(&self, lock: &mut DataDirLock) -> Result<(), PreflightError> {
         for (_, link, target) in self.links()? {
             if !lock.extend_to(&link).map_err(|error| self.error(&target, error.kind(), error))? {
-                let cause = "this log is in use by a node whose data directory is a copy of this one; stop that node";
+                let cause = "this log is in use by a node whose data directory is a copy of this node's data \
+                             directory; stop that node";
                 return Err(self.error(&target, ErrorKind::ResourceBusy, cause));
             }
         }
@@ -129,7 +132,8 @@ impl<'a> WalDirs<'a> {
                 // The data directory keeps its old stamp, so no log appears to be older.
                 Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                     tracing::warn!(
-                        "{}: {error}; until the next restart, the node cannot detect the rollback of a log",
+                        "{}: {error}; until the next restart, the node cannot detect that a log has been replaced \
+                         with an older copy",
                         dir.display()
                     );
                     break;

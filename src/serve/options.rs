@@ -118,13 +118,15 @@ pub(crate) enum OptionError {
     Kind { at: Source },
     #[error("{at}: expected a string in quotes")]
     NotString { at: Source },
-    #[error("tls_clients and tls_admin require certificates: set tls_dir")]
+    #[error("the settings `tls_clients` and `tls_admin` require certificates: set `tls_dir`")]
     NoCertificates,
-    #[error("tls_beacon requires certificates: set tls_dir")]
+    #[error("the setting `tls_beacon` requires certificates: set `tls_dir`")]
     NoBeaconCertificates,
-    #[error("alternate_{0}_file contains a password, but {0} is not set: set {0}_file")]
+    #[error("`alternate_{0}_file` contains a password, but the main {0} is not set: set `{0}_file`")]
     OnlyAlternate(&'static str),
-    #[error("admin_password must differ from password; otherwise, every client could run admin operations")]
+    #[error(
+        "the setting `admin_password` must differ from `password`; otherwise, every client could run admin operations"
+    )]
     SharedPassword,
     #[error("the new settings have no {0}; to turn authentication off, restart the node")]
     PasswordRemoved(&'static str),
@@ -134,16 +136,22 @@ pub(crate) enum OptionError {
     NotText(String),
     #[error("{at} = {value:?}: expected {allowed}")]
     Value { at: Source, value: String, allowed: String },
-    #[error("node = {0}: this id is not listed in peers; peers must include this node and be the same on all nodes")]
+    #[error(
+        "node = {0}: this id is not listed in the setting `peers`; that list must include this node and be the same \
+         on all nodes"
+    )]
     NotAmongPeers(NodeId),
-    #[error("node is missing: set it to this node's id in peers")]
+    #[error("the setting `node` is missing: set it to the id that this node has in `peers`")]
     NoNode,
     #[error(
         "{setting}: this value conflicts with the beacon's settings (this node: {own}; all nodes: {all}); make the \
          settings agree, or remove one of them"
     )]
     Contradiction { setting: &'static str, own: NodeId, all: String },
-    #[error("address = {address}: peers lists this node at {listed}; make the settings agree, or remove address")]
+    #[error(
+        "address = {address}: the setting `peers` lists this node at {listed}; use the same address in both \
+         settings, or remove `address`"
+    )]
     Address { address: Ports, listed: Ports },
     #[error(
         "client_port = {0}: the default replication port (client port + 10000) is out of range; specify both ports, \
@@ -252,8 +260,9 @@ impl Options {
         self.parse(key, value, at.clone())?;
         let is_kept = |(_, old): (_, &Password)| self.credentials.iter().any(|(_, new)| new == old);
         if !before.iter().all(is_kept) {
-            self.warnings
-                .push(format!("{at} overrides another setting that has a different password; remove one of them"));
+            self.warnings.push(format!(
+                "{at} overrides another setting that has a different password; remove one of the two settings"
+            ));
         }
         Ok(())
     }

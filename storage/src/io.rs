@@ -120,7 +120,8 @@ pub enum WriteMode {
     Volatile,
     /// A single write with `RWF_DSYNC`, which is durable when it completes.
     Dsync,
-    /// A write followed by a linked `fdatasync`. A single completion is reported after both have finished.
+    /// A write followed by a linked `fdatasync`. A single completion is reported after the write and the `fdatasync`
+    /// have both finished.
     LinkedSync,
     /// Chooses `Dsync` or `LinkedSync` automatically, whichever has recently been faster on this device.
     Adaptive,

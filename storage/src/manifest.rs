@@ -82,7 +82,7 @@ pub enum ManifestError {
         writer: Writer,
     },
     /// The number of write-ahead logs is out of range.
-    #[error("{count} logs: the number must be between 1 and {max}", max = Manifest::WALS_MAX)]
+    #[error("{count} logs: the number of write-ahead logs must be between 1 and {max}", max = Manifest::WALS_MAX)]
     WalCount {
         /// The rejected number.
         count: usize,

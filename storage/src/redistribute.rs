@@ -40,7 +40,7 @@ pub enum RedistributeError {
     /// A write-ahead log contains groups, but the manifest does not list that log. The manifest may be outdated.
     #[error(
         "{}: the log contains {groups} groups but is not listed in the manifest; restore the newest copy of the \
-         manifest, or move this log's directory away", Directory::Wal(*.wal)
+         manifest, or move this log's directory out of the data directory", Directory::Wal(*.wal)
     )]
     Unnamed {
         /// The log.
@@ -51,8 +51,8 @@ pub enum RedistributeError {
     /// Some groups must be copied to another write-ahead log, and the disk lacks the space for the copies. Nothing was
     /// changed.
     #[error(
-        "copying the groups that must move requires {} MiB of disk space, but only {} MiB are free; free some space, \
-         or start with the previous number of cores", needed.div_ceil(1 << 20), free >> 20
+        "some groups must be copied to another log, which requires {} MiB of disk space, but only {} MiB are free; \
+         free some space, or start with the previous number of cores", needed.div_ceil(1 << 20), free >> 20
     )]
     NoRoom {
         /// The space required, in bytes.

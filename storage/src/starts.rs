@@ -229,8 +229,8 @@ impl Starts {
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
             tracing::warn!(
-                "this node has lost count of its startups because the starts file is corrupt; the node ignores the \
-                 file and continues, and any peers still have their own record of the count"
+                "this node has lost count of its startups because the file `starts` is corrupt; the node ignores the \
+                 file and continues; its peers, if it has any, still have their own record of the count"
             );
         }
         Ok(starts.unwrap_or_default())
@@ -287,8 +287,8 @@ impl Starts {
             // the new replicas, which peers rely on by then.
             Err(StartsError { error, .. }) if is_no_room(error) && !self.outdated => {
                 tracing::warn!(
-                    "no disk space to record this startup, so peers cannot detect a rollback to an older copy of the \
-                     data directory"
+                    "no disk space to record this startup, so peers cannot detect it if the data directory is \
+                     replaced with an older copy"
                 );
                 Ok(Starts { last: 0, ..next })
             }

@@ -55,7 +55,7 @@ fn a_wrong_setting_is_refused_in_one_line_that_names_it() {
         (&["--config", "serve.toml"], "", 2, "serve.toml: unknown setting group;"),
         (&["--config", "nowhere.toml"], "", 2, "nowhere.toml"),
         (&["--peers", "1=a:1,2=b:1", "--node", "3"], "", 2, "node = 3"),
-        (&["--peers", "1=a:1,2=b:1,"], "", 2, "node is missing"),
+        (&["--peers", "1=a:1,2=b:1,"], "", 2, "`node` is missing"),
         (&["--peers", "1=a:1,2:b:1"], "", 2, "but \"2:b:1\" is not"),
         (&["--address", &taken], "", 1, "Address already in use"),
     ] {

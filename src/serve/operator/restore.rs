@@ -72,7 +72,7 @@ impl<R: BufRead> Read for Gunzip<R> {
 /// The cause is left out, because the `tar` crate quotes arbitrary bytes of the file in it.
 fn damaged_archive(_: io::Error) -> OperatorError {
     OperatorError::Damaged(
-        "the tar archive (only gzip is supported; unpack other compression formats first)".to_owned(),
+        "the tar archive (if it is compressed with anything but gzip, decompress it first)".to_owned(),
     )
 }
 

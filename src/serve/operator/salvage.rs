@@ -90,7 +90,7 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
 pub(super) fn describe_gaps(manifest: &Manifest) -> Option<String> {
     let origin = manifest.origin.as_ref()?;
     let gaps = [
-        (&origin.missing_groups, "have no replica in the data directories that were read, and are empty"),
+        (&origin.missing_groups, "have no replica in the given data directories, so they are empty in the backup"),
         (&origin.truncated_groups, "may lack acknowledged writes because a log was corrupt"),
     ];
     let describe = |(listed, gap): (&Vec<usize>, &str)| {

@@ -39,7 +39,8 @@ pub(super) fn table(status: &ClusterStatus) -> String {
     if !status.not_upgraded.is_empty() {
         let older = list(&status.not_upgraded);
         text += &format!(
-            "membership changes, backups and newer commands are unavailable until these nodes are upgraded: {older}\n"
+            "membership changes, backups and the Redis commands that newer versions added are unavailable until these \
+             nodes are upgraded: {older}\n"
         );
     } else if !status.without_script_meter.is_empty() {
         let older = list(&status.without_script_meter);

@@ -65,8 +65,9 @@ impl Findings {
         say(&table.to_string())?;
         if differing_groups > 0 {
             return Err(OperatorError::Diverged(format!(
-                "the replicas of {differing_groups} of {groups} groups differ; drain each listed node so that it serves no \
-                 clients, take a backup, and then replace the node with `raftyard cluster replace`"
+                "the replicas of {differing_groups} of {groups} groups differ; run `raftyard cluster drain` for each \
+                 node that differs so that it serves no clients, take a backup with `raftyard backup`, and then \
+                 replace each of those nodes with `raftyard cluster replace`"
             )));
         }
         let down = if down.is_empty() { String::new() } else { format!(" (node {} is down)", list(down)) };

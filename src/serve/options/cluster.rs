@@ -79,7 +79,7 @@ impl Options {
             }
             Cluster::Listed { own, .. } if self.peers.is_none() && own.0 != 1 => {
                 tracing::warn!(
-                    "node = {own}: neither peers nor join is set, so this node bootstraps a new single-node cluster"
+                    "node = {own}: neither `peers` nor `join` is set, so this node bootstraps a new single-node cluster"
                 );
                 Ok(())
             }

@@ -57,8 +57,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "peers",
         "LIST",
-        "The initial members of the cluster, such as 1=10.0.0.1:6379,2=10.0.0.2:6379. Must match on all initial \
-         members",
+        "The initial members of the cluster, such as 1=10.0.0.1:6379,2=10.0.0.2:6379. Every initial member must be \
+         given the same list",
         |o, v| {
             o.peers = Some(peers(v)?);
             Ok(())
@@ -67,7 +67,7 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "join",
         "LIST",
-        "Client addresses of one or more nodes of the running cluster to join, such as 10.0.0.1:6379",
+        "Join a running cluster through the client addresses of one or more of its nodes, such as 10.0.0.1:6379",
         |o, v| {
             let address = |entry: &str| {
                 client_address(entry)
@@ -80,7 +80,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "replicas",
         "N",
-        "Number of replicas per group in a new cluster [default: the number of initial members, at least 3]",
+        "Number of replicas per group in a new cluster [default: the number of initial members, but at least 3 and \
+         at most 32]",
         |o, v| {
             o.replicas = Some(number(v, 1, Configuration::MEMBERS_MAX)?);
             Ok(())
@@ -101,7 +102,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "address",
         "HOST:PORT",
-        "The address at which clients reach this node, if it is not listed in --peers [default: 127.0.0.1:6379]",
+        "The address at which clients reach this node. Needed only if --peers does not list this node \
+         [default: 127.0.0.1:6379]",
         |o, v| {
             o.address = Some(v.parse().map_err(|_| PLACE.to_owned())?);
             Ok(())
@@ -138,7 +140,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "admin",
         "IP:PORT",
-        "Address for metrics, health probes and the status page, or off [default: loopback, client port + 20000]",
+        "Address for metrics, health probes and the status page. The value `off` disables them [default: loopback, \
+         client port + 20000]",
         |o, v| {
             o.admin = match (v, v.parse::<u16>()) {
                 ("off" | "false", _) => AdminPort::Off,
@@ -246,13 +249,14 @@ pub(super) const KEYS: [Key; 49] = [
         "wal-dirs",
         "LIST",
         "Existing directories for new write-ahead logs, usually one per drive, such as /mnt/a/raftyard,/mnt/b/raftyard. \
-         The cores are assigned to them in turn [default: the data directory]",
+         Each core has one log, and the logs are spread round-robin over these directories \
+         [default: the data directory]",
         |o, v| {
             o.wal_dirs = entries(v).map(Into::into).collect();
             Ok(())
         },
     ),
-    key("cluster-id", "N", "The cluster's id. Nodes with a different id are rejected [default: 1]", |o, v| {
+    key("cluster-id", "N", "The cluster's id. Nodes with a different cluster id are rejected [default: 1]", |o, v| {
         o.node.cluster = number(v, 0, u64::MAX)?;
         Ok(())
     }),
@@ -287,8 +291,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "busy-poll-us",
         "US",
-        "Let each core poll for this many microseconds after its last input before it sleeps. Use this only if every \
-         core has a dedicated CPU [default: 0]",
+        "After its last input, each core keeps polling for this many microseconds and only then sleeps. Use this only \
+         if every core has a dedicated CPU [default: 0]",
         |o, v| {
             o.busy_poll = Duration::from_micros(number(v, 0, 1_000_000)?);
             Ok(())
@@ -312,7 +316,7 @@ pub(super) const KEYS: [Key; 49] = [
         "leases",
         "BOOL",
         "Serve reads under a leader lease, without contacting the followers. Reads can be stale if a host is \
-         suspended, so do not use this on such hosts [default: false]",
+         suspended, so do not enable this on hosts that may be suspended [default: false]",
         |o, v| {
             o.node.leases = boolean(v)?;
             Ok(())
@@ -321,7 +325,7 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "maxmemory",
         "SIZE",
-        "Reject writes that add data when the memory used by keys reaches this limit, such as 4gb. A percentage \
+        "Limit on the memory that keys use, such as 4gb. At the limit, writes that add data are rejected. A percentage \
          refers to the memory of the host or container, and 0 disables the limit [default: 50%]",
         |o, v| {
             o.maxmemory = v.parse()?;
@@ -367,8 +371,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "leader-handovers-per-second",
         "N",
-        "Maximum number of leaderships that each core transfers to preferred leaders per second. The value 0 disables \
-         these transfers [default: 100]",
+        "Maximum number of groups per second for which each core transfers leadership to the group's preferred \
+         leader. The value 0 disables these transfers [default: 100]",
         |o, v| {
             o.node.leader_handovers_per_second = number(v, 0, u32::MAX)?;
             Ok(())
@@ -431,8 +435,8 @@ pub(super) const KEYS: [Key; 49] = [
     key(
         "segment-bytes",
         "N",
-        "Size of each log segment file, in bytes. A small size also lowers the maximum request size \
-         [default: 67108864]",
+        "Size of each log segment file, in bytes. A request must fit in a segment, so small segments also lower the \
+         maximum request size [default: 67108864]",
         |o, v| {
             o.node = o.node.clone().with_segment_bytes(number(v, 1, u64::MAX)?);
             Ok(())

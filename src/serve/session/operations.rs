@@ -10,7 +10,7 @@ use std::sync::Arc;
 /// The maximum number of characters of a request that are logged.
 const LOGGED_CHARS_MAX: usize = 256;
 const ADMIN_REQUIRED: &str =
-    "REFUSED this operation requires the admin password (--admin-password-file, RAFTYARD_ADMIN_PASSWORD)";
+    "REFUSED this operation requires the admin password (pass --admin-password-file or set RAFTYARD_ADMIN_PASSWORD)";
 
 impl Session {
     /// Answers `RAFTYARD` for an authenticated connection, given the arguments after the command's name.

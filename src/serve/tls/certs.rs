@@ -49,11 +49,14 @@ pub(crate) enum CertsError {
     #[error("{path:?}: {error}")]
     File { path: PathBuf, error: io::Error },
     #[error(
-        "{0:?} already exists: to renew the certificate, move the existing path elsewhere first, or select other nodes \
-         with --nodes"
+        "{0:?} already exists: to renew the certificate, move that path elsewhere first; to create certificates for \
+         other nodes, list them with --nodes"
     )]
     Exists(PathBuf),
-    #[error("the CA in {0:?} was not created by this command, or its key does not match: choose another --dir")]
+    #[error(
+        "the CA in {0:?} was not created by `raftyard certs`, or its key does not match its certificate: \
+         choose another --dir"
+    )]
     Foreign(PathBuf),
     #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),

@@ -24,7 +24,7 @@ pub enum DirectoryError {
     /// The directory is on an overlay filesystem that ignores fsync.
     #[error(
         "the directory is on an overlay that is mounted volatile, which means that fsync is ignored; mount a disk or \
-         a volume there"
+         a volume at this directory"
     )]
     Volatile,
     /// The filesystem does not support direct I/O.

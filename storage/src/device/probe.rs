@@ -8,12 +8,13 @@ use std::io;
 pub enum ProbeError {
     /// The kernel, a sysctl or a sandbox blocks io_uring.
     #[error(
-        "io_uring is blocked here ({0}); allow it (sysctl kernel.io_uring_disabled=0, or the container's seccomp profile)"
+        "io_uring is blocked here ({0}); run `sysctl kernel.io_uring_disabled=0`, or allow io_uring in the \
+         container's seccomp profile"
     )]
     Blocked(io::Error),
     /// The locked memory limit is too low.
-    #[error("io_uring cannot lock enough memory ({0}): the limit for all processes of this user together is {limit}; \
-         raise it with ulimit -l, or with LimitMEMLOCK in a systemd unit", limit = memlock_limit())]
+    #[error("io_uring cannot lock enough memory ({0}): all processes of this user share one locked memory limit, \
+         which is {limit}; raise it with ulimit -l, or with LimitMEMLOCK in a systemd unit", limit = memlock_limit())]
     Memlock(io::Error),
     /// The kernel lacks a required io_uring feature.
     #[error("this kernel's io_uring does not support {operation}; Linux 6.1 or later is required")]

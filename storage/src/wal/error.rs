@@ -6,7 +6,7 @@ use crate::format::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
 use crate::io::{Directory, FilePath, IoError, WalId};
 use std::fmt;
 
-/// The reason why a log could not be opened. The failed attempt does not lose any data in the log.
+/// The reason why a log could not be opened. A failed attempt to open a log never causes data loss.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
     /// A setting is out of range.
@@ -25,7 +25,7 @@ pub enum WalError {
     Failed(WalFailure),
     /// The manifest lists this log, but the log is missing.
     #[error(
-        "{}: the manifest lists this log, but it has no segment files; restore its directory, or start this node \
+        "{}: the manifest lists this log, but it has no segment files; restore the log's directory, or start this node \
          with an empty data directory and a new node id", Directory::Wal(*.wal)
     )]
     Missing {
@@ -147,7 +147,7 @@ impl fmt::Display for Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {error}")]
 pub struct WalFailure {
-    /// The file of the first failed operation.
+    /// The file on which the first I/O operation failed.
     pub file: FilePath,
     /// The error from the operating system.
     pub error: IoError,

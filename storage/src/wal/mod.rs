@@ -134,8 +134,8 @@ impl Wal {
         for Damage { file, offset, first, last, .. } in &recovered.damage {
             tracing::warn!(
                 %file, offset, first = first.0, last = last.0,
-                "corrupt or missing batches were skipped; the other nodes re-replicate the data that those batches \
-                 contained"
+                "corrupt or missing batches were skipped; the other nodes will send the data of those batches to this \
+                 node again"
             );
         }
         // Suspend checkpoints even for an explained loss, because the resulting restrictions are not durable yet.

@@ -138,7 +138,7 @@ impl Wal {
     pub(super) fn handle_unwritten(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         if !self.writes.are_short_of_room() {
             let file = self.segment();
-            tracing::warn!(%file, "the disk has no space for a batch although its blocks are preallocated; free some space");
+            tracing::warn!(%file, "the disk has no space for a write to the log, although the segment file is preallocated; free some space");
         }
         self.writes.handle_no_room(sequence, buffer);
         if self.failure.is_some() {

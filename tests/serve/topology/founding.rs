@@ -79,7 +79,7 @@ fn a_single_node_may_have_any_id_and_warns_that_it_has_no_peers() {
     cluster.flags[3][1] = "--node=2".to_owned();
     cluster.spawn(3);
     eventually("it serves", || cluster.log(3).contains("node 2 serves clients"));
-    assert!(cluster.log(3).contains("node = 2: neither peers nor join is set"));
+    assert!(cluster.log(3).contains("node = 2: neither `peers` nor `join` is set"));
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub enum FetchError {
     #[error("the log no longer contains the requested data")]
     Gone,
     /// The requested data is corrupt on disk.
-    #[error("the entries from index {first} on are corrupt or unreadable on disk")]
+    #[error("the entries from index {first} onwards are corrupt or unreadable on disk")]
     Lost {
         /// The first entry that is lost.
         first: LogIndex,

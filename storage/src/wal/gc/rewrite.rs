@@ -249,7 +249,7 @@ impl Wal {
         }
         // The live records of this batch are lost. Their replicas will be restricted, and will get the entries back
         // from their leaders.
-        tracing::error!(segment = rewrite.segment, offset = rewrite.at, %error, "cannot read part of an old segment; this node has lost any records in that part that were still needed");
+        tracing::error!(segment = rewrite.segment, offset = rewrite.at, %error, "cannot read part of an old segment; if that part held records that were still needed, this node has lost them");
         (rewrite.at, rewrite.refusals) = (rewrite.at + BLOCK, 0);
     }
 
