@@ -496,8 +496,8 @@ impl GroupHandle {
     /// resolves when the replica is open. Requests that were pending at the failure have already failed, and are not
     /// retried.
     ///
-    /// The state machine's storage may have lost commands that the local log no longer contains, because they were
-    /// compacted. In that case, **the restart discards the local log**, and the replica receives the whole state again
+    /// If the state machine's storage has lost commands that were already compacted out of the local log, the replica
+    /// cannot replay them. In that case, **the restart discards the local log**, and the replica receives the whole state again
     /// from the other members. If you still have the state machine's correct files, restore them before you call this.
     ///
     /// A voter discards its log only if the other members can elect or keep a leader without its vote. It therefore

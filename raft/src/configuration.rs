@@ -328,8 +328,10 @@ impl Configuration {
     /// Returns the configuration that results from applying all `changes` in one step.
     ///
     /// If the changes add or remove more than one voter in total, the result is a joint configuration. Call
-    /// [`left`](Configuration::left) on that result to get the final configuration. A joint configuration cannot be
-    /// changed further.
+    /// [`left`](Configuration::left) on that result to get the final configuration.
+    ///
+    /// # Panics
+    /// Panics if this configuration is joint.
     ///
     /// # Errors
     /// Returns an error if a change is invalid or the result would violate an invariant.

@@ -242,7 +242,7 @@ pub(crate) enum Arrivals {
 pub(crate) enum Popularity {
     /// Every group is equally likely
     Uniform,
-    /// The k-th group is chosen with a probability proportional to 1 / k^S
+    /// The k-th group is chosen with a probability proportional to 1 / k^S, where S is --zipf-exponent
     Zipfian,
 }
 

@@ -287,8 +287,8 @@ impl Starts {
             // the new replicas, which peers rely on by then.
             Err(StartsError { error, .. }) if is_no_room(error) && !self.outdated => {
                 tracing::warn!(
-                    "no disk space to record this startup, so peers cannot detect it if the data directory is \
-                     replaced with an older copy"
+                    "no disk space to update the start counter; if the data directory is later replaced with an \
+                     older copy, peers may not detect the rollback"
                 );
                 Ok(Starts { last: 0, ..next })
             }
