@@ -495,7 +495,10 @@ impl World {
         match output {
             Output::Io { id, op } => {
                 let id = on_disk(core, id);
-                self.nodes[node].disk.submit(id, op);
+                // An earlier output of this turn may have stopped the process. The next process reuses its ids.
+                if self.nodes[node].core.is_some() {
+                    self.nodes[node].disk.submit(id, op);
+                }
                 let delay = if self.rng.chance(3) { self.rng.micros(1_000, 60_000) } else { self.rng.micros(50, 600) };
                 self.after(delay, Event::Io { node, life, id });
             }
