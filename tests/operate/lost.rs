@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, GROUP, eventually, member, read};
 use raftyard::{CreateGroupError, MemberChange, NodeId, ReadMode, ReplicaId, RoleName};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -14,7 +14,9 @@ fn spoil_all_but_the_last_batch(node: &Path) {
         fs::read_dir(node.join("wal-0")).expect("a log").map(|f| f.expect("a file").path()).collect();
     segments.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-")));
     segments.sort();
-    let last = segments.last().expect("a segment");
+    // The log may already have prepared its next segment, which has no batch.
+    let has_batch = |file: &&PathBuf| fs::read(file).expect("read")[2 * BLOCK_BYTES..].starts_with(b"RYBT");
+    let last = segments.iter().rfind(has_batch).expect("a segment");
     let mut bytes = fs::read(last).expect("read");
     let batches = bytes.chunks_exact(BLOCK_BYTES).skip(2).map(|block| block.starts_with(b"RYBT"));
     let end = 2 + batches.clone().rposition(|is_batch| is_batch).expect("a batch");
