@@ -120,11 +120,13 @@ impl World {
     pub(crate) fn judge_turnover(&mut self) -> Result<(), String> {
         let group = self.operator.any_group(&mut self.rng).expect("there is one from the beginning");
         let (node, _) = self.leader(group).expect("everything came right");
+        // Peers cannot detect the copy of a node that had no space to number its start.
+        let copy_is_detectable = self.nodes[node].options.cores == 1 && !self.nodes[node].uncounted;
         if self.nodes.iter().any(|node| node.rotten) {
             return Ok(());
         } else if self.turnover.retired.is_some() {
             self.judge_retirement(node)?;
-        } else if self.rng.chance(30) && self.nodes[node].options.cores == 1 && self.can_spare(node) {
+        } else if self.rng.chance(30) && copy_is_detectable && self.can_spare(node) {
             self.judge_live_copy(node)?;
         } else {
             self.judge_drain(node, group)?;
