@@ -18,7 +18,7 @@ use super::config::WalConfig;
 use super::error::{Place, WalError, is_no_room};
 use super::files::{Files, Handle, OPENING_RESERVE, Preparation, opening_reserve_bytes};
 use super::index::Index;
-use super::reader::execute;
+use super::reader::{execute, open_file};
 use super::recovery::{LogEnd, Reading, Recovered, list, read};
 use super::segments::ActiveSegment;
 use super::tail::Tail;
@@ -27,9 +27,7 @@ use crate::format::batch::{self, BATCH_HEADER_BYTES, BatchHeader};
 use crate::format::echo::{ECHO_BYTES, Echo};
 use crate::format::segment::{BATCHES_OFFSET, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
-use crate::io::{
-    BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, SegmentNumber, WriteMode,
-};
+use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, SegmentNumber, WriteMode};
 use crate::seed::salt;
 
 const ENOENT: i32 = 2;
@@ -134,13 +132,6 @@ fn sync_segment(disk: &mut dyn Disk, path: FilePath) -> Result<(), WalError> {
     let (file, _) = open_file(disk, path)?;
     execute(disk, place, IoOp::Sync(file))?;
     execute(disk, place, IoOp::Close(file)).map(drop)
-}
-
-fn open_file(disk: &mut dyn Disk, path: FilePath) -> Result<(FileId, u64), WalError> {
-    match execute(disk, Place::File(path), IoOp::Open(path))? {
-        IoOutput::File { file, len } => Ok((file, len)),
-        _ => panic!("an open must return a file"),
-    }
 }
 
 /// Creates a segment in a new file that continues the log from its end. The segment is short, so that startup does not

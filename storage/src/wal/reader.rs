@@ -8,7 +8,7 @@ use crate::aligned::AlignedBuf;
 use crate::io::{BLOCK_BYTES, Disk, FileId, FilePath, IoError, IoOp, IoOutput};
 use std::time::Duration;
 
-const EIO: i32 = 5;
+pub(super) const EIO: i32 = 5;
 /// The errors that indicate unreadable or lost data: ENOENT, EIO, ENXIO, ENODATA (medium error), EBADMSG and EILSEQ
 /// (checksum errors), EUCLEAN (corrupt filesystem structure) and EREMOTEIO (target error).
 const OF_MEDIUM: [i32; 8] = [2, EIO, 6, 61, 74, 84, 117, 121];
@@ -39,13 +39,9 @@ pub(crate) struct SegmentReader {
 
 impl SegmentReader {
     pub(crate) fn open(disk: &mut dyn Disk, path: FilePath, window_bytes: u64) -> Result<SegmentReader, WalError> {
-        match execute(disk, Place::File(path), IoOp::Open(path))? {
-            IoOutput::File { file, len } => {
-                let (window, pauses_left) = (AlignedBuf::new(), PAUSES_MAX);
-                Ok(SegmentReader { path, file, len, window_bytes, window_offset: 0, window, pauses_left })
-            }
-            _ => panic!("an open must return a file"),
-        }
+        let (file, len) = open_file(disk, path)?;
+        let (window, pauses_left) = (AlignedBuf::new(), PAUSES_MAX);
+        Ok(SegmentReader { path, file, len, window_bytes, window_offset: 0, window, pauses_left })
     }
 
     /// Returns the file's path.
@@ -156,6 +152,14 @@ impl SegmentReader {
 
     pub(crate) fn close(self, disk: &mut dyn Disk) -> Result<(), WalError> {
         execute(disk, Place::File(self.path), IoOp::Close(self.file)).map(drop)
+    }
+}
+
+/// Opens an existing file, and returns it with its length in bytes.
+pub(super) fn open_file(disk: &mut dyn Disk, path: FilePath) -> Result<(FileId, u64), WalError> {
+    match execute(disk, Place::File(path), IoOp::Open(path))? {
+        IoOutput::File { file, len } => Ok((file, len)),
+        _ => panic!("an open must return a file"),
     }
 }
 

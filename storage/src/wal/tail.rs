@@ -12,14 +12,12 @@
 
 use super::config::WalConfig;
 use super::error::{Place, WalError, is_no_room};
-use super::reader::{SegmentReader, execute};
+use super::reader::{EIO, SegmentReader, execute, open_file};
 use super::recovery::{Found, Link, Reading, look, read_header};
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::BATCHES_OFFSET;
-use crate::io::{BLOCK_BYTES, Disk, FileId, FileName, FilePath, IoError, IoOp, IoOutput, WriteMode};
-
-const EIO: i32 = 5;
+use crate::io::{BLOCK_BYTES, Disk, FileId, FileName, FilePath, IoError, IoOp, WriteMode};
 
 /// The batches at the end of a log that no later batch proves durable.
 #[derive(Default)]
@@ -67,9 +65,7 @@ impl Tail {
     pub(super) fn rewrite(&self, disk: &mut dyn Disk) -> Result<(), WalError> {
         for batch in &self.batches {
             let place = Place::File(batch.path);
-            let IoOutput::File { file, .. } = execute(disk, place, IoOp::Open(batch.path))? else {
-                panic!("an open must return a file");
-            };
+            let (file, _) = open_file(disk, batch.path)?;
             let written = match write(disk, file, batch.offset, &batch.bytes) {
                 // A copy-on-write filesystem needs free space for an overwrite. It needs less for one block at a time.
                 Err(error) if is_no_room(error) => (batch.offset..)
