@@ -147,14 +147,13 @@ fn is_transient(error: &io::Error) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use crate::aligned::AlignedBuf;
     use crate::device::UringDisk;
-    use crate::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, WriteMode};
+    use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoId, IoOp, IoOutput, WriteMode};
 
-    /// Returns the total number of SQEs that two writes with a linked fsync need, if the kernel consumes only `taken`
-    /// SQEs in the first submission.
-    fn entries_of_two_writes(taken: Option<u32>) -> u64 {
+    /// Opens a disk in a temporary directory, and creates an empty file on it.
+    pub(in crate::device) fn disk_with_file() -> (UringDisk, FileId, tempfile::TempDir) {
         let program = std::env::current_exe().unwrap();
         let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let mut disk = UringDisk::open(dir.path().to_owned(), 8).unwrap();
@@ -162,6 +161,13 @@ mod tests {
         let Ok(IoOutput::File { file, .. }) = disk.execute(IoOp::Create(path)) else {
             panic!("cannot create the file")
         };
+        (disk, file, dir)
+    }
+
+    /// Returns the total number of SQEs that two writes with a linked fsync need, if the kernel consumes only `taken`
+    /// SQEs in the first submission.
+    fn entries_of_two_writes(taken: Option<u32>) -> u64 {
+        let (mut disk, file, _dir) = disk_with_file();
         let before = disk.queue.next.0;
         for block in 0..2 {
             let buffer = AlignedBuf::zeroed(BLOCK_BYTES);

@@ -160,17 +160,12 @@ fn build_ring() -> io::Result<IoUring> {
 mod tests {
     use super::*;
     use crate::aligned::AlignedBuf;
-    use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoOutput, WriteMode};
+    use crate::device::queue::tests::disk_with_file;
+    use crate::io::{BLOCK_BYTES, FileId, WriteMode};
     use io_uring::opcode;
 
     fn ring_with_file() -> (SharedRing, FileId, tempfile::TempDir) {
-        let program = std::env::current_exe().unwrap();
-        let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
-        let mut disk = UringDisk::open(dir.path().to_owned(), 8).unwrap();
-        let path = FilePath { directory: Directory::Root, name: FileName::Manifest };
-        let Ok(IoOutput::File { file, .. }) = disk.execute(IoOp::Create(path)) else {
-            panic!("cannot create the file")
-        };
+        let (disk, file, dir) = disk_with_file();
         (SharedRing::new(disk).unwrap(), file, dir)
     }
 
