@@ -1,0 +1,26 @@
+//! Helpers that the tests of all Raftyard crates share.
+//!
+//! | Need | Helper |
+//! |---|---|
+//! | Reproducible random numbers | [`Rng`] |
+//! | Waiting for another thread or process | [`wait_until`], [`eventually`], [`holds_within`], [`poll_within`] |
+//! | Free loopback ports | [`free_address`], [`free_addresses`], [`free_port_ranges`] |
+//! | Checking a history of reads and writes | [`linearizability`] |
+//! | A test that cannot run on this host | [`skip`] |
+//!
+//! This crate is not published. A published crate may use it only as a dev-dependency without a version, which cargo
+//! removes when it packages the crate. Every test build compiles this crate, so heavy dependencies belong behind features.
+
+#![forbid(unsafe_code)]
+
+mod addresses;
+pub mod linearizability;
+mod ports;
+mod rng;
+mod skip;
+mod wait;
+
+pub use addresses::{free_address, free_addresses, free_port_ranges};
+pub use rng::Rng;
+pub use skip::skip;
+pub use wait::{TIMEOUT, eventually, holds_within, poll_within, wait_until};
