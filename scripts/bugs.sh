@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Enables one planted bug at a time (raft/src/planted.rs), and checks that it is found. Prints docs/internals/planted-bugs.md.
+# Enables one planted bug at a time (tests/sim/src/planted.rs), and checks that it is found. Prints docs/internals/planted-bugs.md.
 # The simulator must find most bugs. The results of the tests that must find the others go to stderr:
 #   29 to 31                                          the random schedules of one group
 #   2, 60, 64, 71, 120 to 126, 140 to 154, 157, 158   the tests of one leader or a few cores

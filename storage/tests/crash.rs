@@ -356,8 +356,16 @@ fn late_write_of_a_killed_process_does_not_corrupt_the_log() {
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {
-    use raftyard_raft::planted::{BUGS_OF_LOGS, Bug, plant};
-    for &bug in BUGS_OF_LOGS {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[
+        Bug::RelocatedAppended,
+        Bug::SourceFreedEarly,
+        Bug::CheckpointNotAwaited,
+        Bug::NoSync,
+        Bug::NoDirectorySync,
+        Bug::EarlierFileReused,
+    ];
+    for &bug in BUGS {
         plant(Some(bug));
         let found = (0..2000).find(|seed| {
             let mut life = Life::new(Plant::None, 2 * seed + 1);

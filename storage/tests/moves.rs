@@ -463,8 +463,9 @@ fn copy_does_not_become_the_owner_when_its_arrival_is_lost() {
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_of_moves_is_found() {
-    use raftyard_raft::planted::{BUGS_OF_MOVES, plant};
-    for &bug in BUGS_OF_MOVES {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::MovedOutEarly, Bug::BothReplicas, Bug::CopyCounts, Bug::RemovalForgotten];
+    for &bug in BUGS {
         plant(Some(bug));
         let earlier = wrong_epochs_from_release_0_1_0_are_harmless;
         let found = (0..500).find(|seed| std::panic::catch_unwind(|| live(*seed)).is_err());

@@ -155,8 +155,9 @@ fn leases_resume_in_a_new_term_after_a_failed_transfer() {
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_groups_are_found_by_hand() {
-    use raftyard_raft::planted::{BUGS_OF_LEADERS, Bug, plant};
-    for bug in BUGS_OF_LEADERS {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::ReadByOldRound, Bug::ReadJoinsEarlier, Bug::LeaseAfterTransfer];
+    for bug in BUGS {
         let schedule = if *bug == Bug::LeaseAfterTransfer {
             transfer_that_comes_to_nothing
         } else {

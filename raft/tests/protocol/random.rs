@@ -51,14 +51,15 @@ fn random_schedules_preserve_the_invariants() {
     }
 }
 
-/// Each bug in `BUGS_OF_GROUPS` must violate an invariant in some schedule. This test needs a build with `--cfg raftyard_planted`
+/// Each of these bugs must violate an invariant in some schedule. This test needs a build with `--cfg raftyard_planted`
 /// and must run alone in its process; see `scripts/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_groups_are_found() {
-    use raftyard_raft::planted::{BUGS_OF_GROUPS, plant};
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::BoundIgnored, Bug::AmnesiaVotes, Bug::RaisedTooEarly];
     const WITHIN: u64 = 20_000;
-    for bug in BUGS_OF_GROUPS {
+    for bug in BUGS {
         plant(Some(*bug));
         let found = (0..WITHIN).find(|seed| std::panic::catch_unwind(|| schedule(*seed, false)).is_err());
         plant(None);

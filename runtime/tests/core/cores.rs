@@ -602,8 +602,9 @@ fn the_loss_of_a_moved_group_is_detected_through_the_old_log() {
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_cores_are_found() {
-    use raftyard_raft::planted::{BUGS_OF_CORES, plant};
-    for bug in BUGS_OF_CORES {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::AnsweredBeforeOut];
+    for bug in BUGS {
         plant(Some(*bug));
         let found = (0..200).find(|end| std::panic::catch_unwind(|| forget_the_move(*end)).is_err());
         plant(None);
@@ -614,12 +615,13 @@ fn planted_bugs_of_cores_are_found() {
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_cores_are_found_in_copies() {
-    use raftyard_raft::planted::{BUGS_OF_COPIES, plant};
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::InstalledOvertaken, Bug::ReplacedCopied];
     let tests: [fn(); 2] = [
         a_snapshot_that_completes_during_a_move_is_in_the_new_log,
         entries_that_are_replaced_during_a_move_are_not_in_the_new_log,
     ];
-    for (bug, test) in BUGS_OF_COPIES.iter().zip(tests) {
+    for (bug, test) in BUGS.iter().zip(tests) {
         plant(Some(*bug));
         let found = std::panic::catch_unwind(test).is_err();
         plant(None);

@@ -244,8 +244,15 @@ fn a_paused_first_core_does_not_depose_the_leaders_on_other_cores() {
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_cores_are_found_when_words_are_late() {
-    use raftyard_raft::planted::{BUGS_OF_LATE_WORDS, Bug, plant};
-    for bug in BUGS_OF_LATE_WORDS {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[
+        Bug::AgreementFromBefore,
+        Bug::FirstCoreNotTold,
+        Bug::AgreedWithOtherCores,
+        Bug::HeardBeforeItCame,
+        Bug::ToAndFro,
+    ];
+    for bug in BUGS {
         let schedule = match bug {
             Bug::AgreementFromBefore => agreement_from_before_a_move,
             Bug::FirstCoreNotTold => question_of_the_core_that_the_leader_left,

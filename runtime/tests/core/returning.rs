@@ -73,8 +73,9 @@ fn only_heartbeats_sent_after_a_coalescing_agreement_count() {
 #[cfg(raftyard_planted)]
 #[test]
 fn planted_bugs_of_cores_are_found_at_a_return() {
-    use raftyard_raft::planted::{BUGS_OF_RETURNS, plant};
-    for bug in BUGS_OF_RETURNS {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[Bug::AnswerBeforeCover, Bug::DigestAcknowledges];
+    for bug in BUGS {
         plant(Some(*bug));
         let found = std::panic::catch_unwind(agree_again).is_err();
         plant(None);

@@ -568,9 +568,28 @@ macro_rules! tests {
         #[cfg(raftyard_planted)]
         #[test]
         fn planted_bugs_of_cores_are_found_where_groups_stand_still() {
-            use raftyard_raft::planted::{BUGS_OF_PROGRESS, Bug, plant};
+            use raftyard_raft::planted::{Bug, plant};
+            const BUGS: &[Bug] = &[
+                Bug::MembersOfOldLog,
+                Bug::PlaceNotFree,
+                Bug::HelpNotAwaited,
+                Bug::AnsweredOnce,
+                Bug::CutUnderSnapshot,
+                Bug::WaitForgotten,
+                Bug::NoneForEver,
+                Bug::LateSnapshotHeard,
+                Bug::OfferedAtOnce,
+                Bug::UncommittedStay,
+                Bug::EndNotContained,
+                Bug::MoveAwaited,
+                Bug::SameReplacement,
+                Bug::OpenedTwice,
+                Bug::HandedToFailed,
+                Bug::RemovedStays,
+                Bug::LearnerNotTold,
+            ];
             let checks: &[(Bug, fn())] = &[$((Bug::$bug, $check)),+];
-            for bug in BUGS_OF_PROGRESS {
+            for bug in BUGS {
                 let (_, check) = checks.iter().find(|(found, _)| found == bug).expect("each has a test");
                 plant(Some(*bug));
                 let found = std::panic::catch_unwind(check).is_err();

@@ -379,8 +379,18 @@ fn log_matches_the_model_after_random_crashes() {
 #[cfg(raftyard_planted)]
 #[test]
 fn each_planted_bug_is_found() {
-    use raftyard_raft::planted::{BUGS_OF_LIVES, plant};
-    for &bug in BUGS_OF_LIVES {
+    use raftyard_raft::planted::{Bug, plant};
+    const BUGS: &[Bug] = &[
+        Bug::AmidCutUndone,
+        Bug::SegmentTooShort,
+        Bug::RelocatedAppended,
+        Bug::SourceFreedEarly,
+        Bug::CheckpointNotAwaited,
+        Bug::TombstoneDropped,
+        Bug::NoSync,
+        Bug::NoDirectorySync,
+    ];
+    for &bug in BUGS {
         plant(Some(bug));
         let found = (0..2000).find(|seed| live(*seed).is_err());
         plant(None);

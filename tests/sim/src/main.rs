@@ -1,5 +1,8 @@
 //! The simulator's command line.
 
+#[cfg(any(test, raftyard_planted))]
+mod planted;
+
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{CLASSES, Hits, Report, Violation, run, run_drill};
@@ -93,8 +96,8 @@ fn main() -> ExitCode {
         Command::Trace { seed, lines, drills } => trace(drills, seed, lines),
         #[cfg(raftyard_planted)]
         Command::Trace { seed, lines, drills, plant } => {
-            use raftyard_raft::planted;
-            planted::plant(planted::BUGS.iter().copied().find(|bug| Some(*bug as u32) == plant));
+            let entry = planted::REGISTRY.iter().find(|entry| entry.is_simulated && Some(entry.bug as u32) == plant);
+            raftyard_raft::planted::plant(entry.map(|entry| entry.bug));
             trace(drills, seed, lines)
         }
     }
@@ -112,25 +115,22 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 /// Plants each bug in turn, and prints a documentation page that lists how it was found and after how many seeds.
 #[cfg(raftyard_planted)]
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
-    use raftyard_raft::planted::{BUGS, Bug, FOUND_BY_TESTS, plant};
+    use raftyard_raft::planted::plant;
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
-    let mut bugs = Bug::ALL.to_vec();
-    bugs.retain(|bug| only.is_empty() || only.contains(&(*bug as u32)));
-    bugs.sort_unstable_by_key(|bug| *bug as u32);
     let mut missed = 0;
     if only.is_empty() {
         println!("{}", include_str!("planted.md"));
     }
     println!("| no. | what is wrong | seeds | found by |\n|---:|---|---:|---|");
-    for bug in bugs {
-        let (number, text) = (bug as u32, bug.text().trim());
-        let test = FOUND_BY_TESTS.iter().find(|(_, bugs)| bugs.contains(&bug)).map(|(test, _)| format!("`{test}`"));
-        if !BUGS.contains(&bug) {
+    for entry in planted::REGISTRY.iter().filter(|entry| only.is_empty() || only.contains(&(entry.bug as u32))) {
+        let (number, text) = (entry.bug as u32, entry.description);
+        let test = entry.test().map(|test| format!("`{test}`"));
+        if !entry.is_simulated {
             println!("| {number} | {text} |  | {} |", test.unwrap_or_default());
             continue;
         }
-        plant(Some(bug));
+        plant(Some(entry.bug));
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
         let campaign = campaign(run, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
