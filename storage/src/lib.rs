@@ -5,6 +5,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod aligned;
+mod atomic_file;
 mod checksum;
 pub mod device;
 pub mod format;
@@ -16,4 +17,3 @@ mod seed;
 pub mod sim;
 pub mod starts;
 pub mod wal;
-mod whole;

@@ -8,10 +8,10 @@
 //! exist ([`crate::wal::WalConfig::initialised`]).
 
 use crate::aligned::AlignedBuf;
+use crate::atomic_file;
 use crate::format::field::{Fields, checksum_around, is_zero, put};
 use crate::format::{FORMAT_VERSION, FORMAT_VERSION_OLDEST, StoreId, Writer};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoError, IoOp, WalId};
-use crate::whole;
 use raftyard_raft::NodeId;
 use std::fmt;
 
@@ -92,8 +92,8 @@ pub enum ManifestError {
     Exists,
 }
 
-impl From<whole::Refused> for ManifestError {
-    fn from(whole::Refused { file, error }: whole::Refused) -> ManifestError {
+impl From<atomic_file::Refused> for ManifestError {
+    fn from(atomic_file::Refused { file, error }: atomic_file::Refused) -> ManifestError {
         ManifestError::Io { file, error }
     }
 }
@@ -113,7 +113,7 @@ impl Manifest {
             // The process that wrote the manifest may have been killed before it fsynced the directory. If the node
             // served with a directory entry that is not durable, a power failure could leave it with logs but no
             // manifest.
-            whole::execute(disk, whole::path(FileName::Manifest), IoOp::SyncDirectory(Directory::Root))?;
+            atomic_file::execute(disk, atomic_file::path(FileName::Manifest), IoOp::SyncDirectory(Directory::Root))?;
         }
         Ok(found)
     }
@@ -136,7 +136,7 @@ impl Manifest {
     }
 
     fn read_block(disk: &mut dyn Disk) -> Result<Option<AlignedBuf>, ManifestError> {
-        match whole::read(disk, FileName::Manifest)? {
+        match atomic_file::read(disk, FileName::Manifest)? {
             Some((_, len)) if len != BLOCK_BYTES as u64 => Err(ManifestError::Damaged),
             found => Ok(found.map(|(block, _)| block)),
         }
@@ -152,7 +152,7 @@ impl Manifest {
         if self.wals.is_empty() || self.wals.len() > Self::WALS_MAX {
             return Err(ManifestError::WalCount { count: self.wals.len() });
         }
-        let names = whole::list(disk, FileName::Manifest)?;
+        let names = atomic_file::list(disk, FileName::Manifest)?;
         if names.iter().any(|(name, _)| *name == FileName::Manifest) {
             return Err(ManifestError::Exists);
         }
@@ -174,14 +174,14 @@ impl Manifest {
     }
 
     fn replace_with(&self, disk: &mut dyn Disk, more: u32) -> Result<(), ManifestError> {
-        let names = whole::list(disk, FileName::Manifest)?;
+        let names = atomic_file::list(disk, FileName::Manifest)?;
         self.write(disk, &names, more)
     }
 
     fn write(&self, disk: &mut dyn Disk, names: &[(FileName, u64)], more: u32) -> Result<(), ManifestError> {
         let mut block = AlignedBuf::zeroed(BLOCK_BYTES);
         self.encode(&mut block, more);
-        Ok(whole::replace(disk, names, FileName::ManifestNew, FileName::Manifest, block)?)
+        Ok(atomic_file::replace(disk, names, FileName::ManifestNew, FileName::Manifest, block)?)
     }
 
     fn encode(&self, block: &mut [u8], more: u32) {
@@ -326,7 +326,7 @@ mod tests {
     fn every_flipped_bit_and_truncation_is_detected() {
         let mut disk = SimDisk::new();
         manifest().create(&mut disk).unwrap();
-        let path = whole::path(FileName::Manifest);
+        let path = atomic_file::path(FileName::Manifest);
         for bit in 0..BLOCK_BYTES * 8 {
             disk.damage(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             assert_eq!(Manifest::load(&mut disk), Err(ManifestError::Damaged));

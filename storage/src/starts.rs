@@ -12,10 +12,10 @@
 //! the file starts counting at 1.
 
 use crate::aligned::AlignedBuf;
+use crate::atomic_file;
 use crate::format::field::{checksum_around, is_zero, put};
 use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, IoError};
 use crate::wal::{BatchSeq, StoreId, is_no_room};
-use crate::whole;
 use raftyard_raft::NodeId;
 
 const MAGIC: [u8; 8] = *b"RYSTARTS";
@@ -205,8 +205,8 @@ pub struct StartsError {
     pub error: IoError,
 }
 
-impl From<whole::Refused> for StartsError {
-    fn from(whole::Refused { file, error }: whole::Refused) -> StartsError {
+impl From<atomic_file::Refused> for StartsError {
+    fn from(atomic_file::Refused { file, error }: atomic_file::Refused) -> StartsError {
         StartsError { file, error }
     }
 }
@@ -224,7 +224,7 @@ impl Starts {
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails.
     pub fn load(disk: &mut dyn Disk) -> Result<Starts, StartsError> {
-        let Some((block, len)) = whole::read(disk, FileName::Starts)? else { return Ok(Starts::default()) };
+        let Some((block, len)) = atomic_file::read(disk, FileName::Starts)? else { return Ok(Starts::default()) };
         let whole = (len == BLOCK_BYTES as u64).then_some(block);
         let starts = whole.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
@@ -245,10 +245,10 @@ impl Starts {
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails. The call can be retried.
     pub fn replace(&self, disk: &mut dyn Disk) -> Result<(), StartsError> {
-        let names = whole::list(disk, FileName::Starts)?;
-        match whole::replace(disk, &names, FileName::StartsNew, FileName::Starts, self.encode()) {
+        let names = atomic_file::list(disk, FileName::Starts)?;
+        match atomic_file::replace(disk, &names, FileName::StartsNew, FileName::Starts, self.encode()) {
             Err(refused) if is_no_room(refused.error) && names.iter().any(|(name, _)| *name == FileName::Starts) => {
-                Ok(whole::overwrite(disk, FileName::Starts, self.encode())?)
+                Ok(atomic_file::overwrite(disk, FileName::Starts, self.encode())?)
             }
             replaced => Ok(replaced?),
         }
@@ -390,7 +390,7 @@ mod tests {
     fn corrupt_starts_file_is_treated_as_missing() {
         let mut disk = SimDisk::new();
         Starts { last: 6, ..Starts::default() }.replace(&mut disk).unwrap();
-        let path = whole::path(FileName::Starts);
+        let path = atomic_file::path(FileName::Starts);
         for bit in 0..BLOCK_BYTES * 8 {
             disk.damage(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             assert_eq!(Starts::load(&mut disk), Ok(Starts::default()), "bit {bit}");

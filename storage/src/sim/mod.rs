@@ -17,15 +17,15 @@
 //! All other faults are disabled until a test enables them, and [`SimDisk::struck`] counts them: failed operations,
 //! writes that arrive after their process has exited, and a full disk.
 
+mod capacity;
 mod file;
 mod image;
-mod late;
+mod late_writes;
 mod names;
-mod room;
 
 use crate::io::{Directory, Disk, FileId, FilePath, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use file::SimFile;
-use late::LateWrite;
+use late_writes::LateWrite;
 use names::Names;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Blocking use of a log while no core is running on it: during startup, and while groups are moved before startup.
 
-use super::Wal;
-use super::error::{WalError, WalFailure};
 use crate::io::Disk;
+use crate::wal::Wal;
+use crate::wal::error::{WalError, WalFailure};
 
 impl Wal {
     /// Writes the active batch and waits until it is durable and no checkpoint part needs a batch to itself. The active

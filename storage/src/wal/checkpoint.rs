@@ -8,14 +8,14 @@
 //! 3. After batches were lost, no checkpoint is written until the loss is durably recorded elsewhere
 //!    ([`Wal::note_loss`]).
 
-use super::Wal;
-use super::index::{Away, Index, Slot};
 use crate::format::BatchSeq;
 use crate::format::StoreId;
 use crate::format::checkpoint::{Item, Part};
 use crate::format::record::{RECORD_OVERHEAD_BYTES_MAX, encode_checkpoint};
 use crate::format::segment::BatchPlace;
 use crate::starts::PeerStart;
+use crate::wal::Wal;
+use crate::wal::index::{Away, Index, Slot};
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 

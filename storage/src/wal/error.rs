@@ -1,9 +1,9 @@
 //! Errors from opening a log, and failures of a running log.
 
-use super::config::WalConfigError;
 use crate::format::record::RecordFault;
 use crate::format::{BatchSeq, FORMAT_VERSION, FORMAT_VERSION_OLDEST, Writer};
 use crate::io::{Directory, FilePath, IoError, WalId};
+use crate::wal::config::WalConfigError;
 use std::fmt;
 
 /// The reason why a log could not be opened. A failed attempt to open a log never causes data loss.

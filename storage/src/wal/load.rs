@@ -1,13 +1,13 @@
 //! Blocking reads of all entries of a log, for tools, for tests, and for a startup that loads the entries into memory.
 
-use super::Wal;
-use super::error::WalError;
-use super::files::path;
-use super::index::{Index, Location, Run};
-use super::reader::SegmentReader;
-use super::recovery::Reading;
 use crate::format::record::{Record, decode_any};
 use crate::io::{BLOCK_BYTES, Disk, WalId};
+use crate::wal::Wal;
+use crate::wal::error::WalError;
+use crate::wal::files::path;
+use crate::wal::index::{Index, Location, Run};
+use crate::wal::reader::SegmentReader;
+use crate::wal::recovery::Reading;
 use raftyard_raft::{Entry, GroupId, LogIndex, ReplicaId};
 use std::collections::BTreeMap;
 

@@ -22,37 +22,34 @@ mod batch;
 mod blocking;
 mod checkpoint;
 mod config;
+mod copy;
 mod error;
 mod fetch;
 mod files;
 mod gc;
 mod index;
 mod load;
-
 mod moves;
-mod open;
 mod operations;
 mod oversized;
 mod reader;
-mod recording;
 mod recovery;
-mod room;
 mod segments;
-mod tail;
+mod startup;
 pub mod tools;
 mod write;
 mod writes;
-mod zeroing;
 
 pub use crate::format::{BatchSeq, StoreId};
+pub use batch::StateChange;
 pub use config::{WalConfig, WalConfigError};
+pub use copy::carry;
+pub(crate) use copy::copy;
 pub use error::{Place, WalError, WalFailure};
 pub use fetch::{FetchError, FetchId, Fetched, FetchedData};
 pub use index::{MovedGroup, Whereabouts};
 pub use load::Loaded;
-pub(crate) use moves::copy;
-pub use moves::{Places, Settled, carry};
-pub use recording::StateChange;
+pub use moves::{Places, Settled};
 pub use recovery::{Damage, Reading, Recovered, RecoveredGroup, RecoveryStats, read};
 
 use crate::io::{Disk, FilePath, IoId, IoOp, IoOutput, IoResult};
@@ -66,10 +63,10 @@ use index::Index;
 use operations::{Operations, Purpose};
 use raftyard_raft::DiskLoss;
 use segments::ActiveSegment;
+use segments::Zeroing;
 use std::time::Duration;
 use write::Closing;
 use writes::Writes;
-use zeroing::Zeroing;
 
 /// A running log.
 #[derive(Debug)]
@@ -109,8 +106,8 @@ impl Wal {
     /// Returns a [`WalError`] if a setting is invalid, if the disk fails, or if the log is missing, invalid or of an
     /// unsupported version. The call can be retried after any failure or crash.
     pub fn open(disk: &mut dyn Disk, config: WalConfig, seed: u64) -> Result<(Wal, Recovered), WalError> {
-        let open::Opened { segment, batch, last, index, files, checkpoints, mut recovered, limited, short } =
-            open::open(disk, &config, seed)?;
+        let startup::Opened { segment, batch, last, index, files, checkpoints, mut recovered, limited, short } =
+            startup::open(disk, &config, seed)?;
         let mut wal = Wal {
             index,
             batch,

@@ -8,9 +8,9 @@
 //! The disk may have no space for such a segment, so a batch must never wait for it unless a core added the oversized
 //! record.
 
-use super::config::WalConfig;
-use super::{Wal, segments::padded};
 use crate::format::segment::BATCHES_OFFSET;
+use crate::wal::config::WalConfig;
+use crate::wal::{Wal, segments::padded};
 
 /// The maximum size of a batch. It keeps offsets in the batch's segment within 32 bits.
 pub(super) const BATCH_BYTES_MAX: usize = 2 * WalConfig::SEGMENT_BYTES_MAX as usize;

@@ -3,9 +3,9 @@
 //! Unreadable blocks are treated as zeroes, so their batches are lost just like batches with a wrong checksum. A
 //! briefly unavailable disk must not be treated as corrupt, so failed reads are first retried after a pause.
 
-use super::error::{Place, WalError};
 use crate::aligned::AlignedBuf;
 use crate::io::{BLOCK_BYTES, Disk, FileId, FilePath, IoError, IoOp, IoOutput};
+use crate::wal::error::{Place, WalError};
 use std::time::Duration;
 
 pub(super) const EIO: i32 = 5;

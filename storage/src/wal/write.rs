@@ -1,11 +1,11 @@
 //! Submits and releases batches, and shuts the log down cleanly.
 
-use super::Wal;
-use super::operations::Purpose;
-use super::segments::padded;
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::io::{IoOp, WriteMode};
+use crate::wal::Wal;
+use crate::wal::operations::Purpose;
+use crate::wal::segments::padded;
 use raftyard_raft::planted::{Bug, planted};
 
 /// The progress of a clean shutdown.
@@ -20,7 +20,7 @@ pub(super) enum Closing {
 
 impl Wal {
     /// Submits the active batch if possible. [`Wal::poll_io`] then returns the write. The batch must have a record, and a
-    /// segment must have space for it. In addition, fewer than [`depth`](super::WalConfig::depth) writes may be in flight.
+    /// segment must have space for it. In addition, fewer than [`depth`](crate::wal::WalConfig::depth) writes may be in flight.
     /// If a condition is not met, the batch stays open for more records, and the caller should try again after the next
     /// completion.
     pub fn submit(&mut self) {

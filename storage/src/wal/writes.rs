@@ -15,11 +15,11 @@
 //! succeeded, because only the first of two concurrent syncs gets the error. Released batches were synced successfully.
 //! The repeated writes use a separate fsync, so that its failure can be distinguished from a failed write.
 
-use super::config::WalConfig;
-use super::operations::{Operations, Purpose};
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::io::{BLOCK_BYTES, FileId, IoOp, SegmentNumber, WriteMode};
+use crate::wal::config::WalConfig;
+use crate::wal::operations::{Operations, Purpose};
 use std::collections::VecDeque;
 
 /// A batch that is not released yet.

@@ -4,20 +4,20 @@
 //! is verified against its checksum and compared with the index. It also must not report an entry as lost after a
 //! transient disk error, because the core would then truncate the group's log at that entry.
 
+mod read_errors;
 mod records;
-mod refusals;
 mod windows;
 
-use super::Wal;
-use super::files::{Files, ReadFor, Span};
-use super::index::{IN_ACTIVE_BATCH, Index, Location};
-use super::operations::Operations;
-use super::reader::tells_of_medium;
 use crate::aligned::AlignedBuf;
 use crate::io::IoError;
+use crate::wal::Wal;
+use crate::wal::files::{Files, ReadFor, Span};
+use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location};
+use crate::wal::operations::Operations;
+use crate::wal::reader::tells_of_medium;
 use raftyard_raft::{Entry, GroupId, LogIndex};
+use read_errors::Refusals;
 use records::{Fetch, Wanted, What};
-use refusals::Refusals;
 use rustc_hash::FxHashMap;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};

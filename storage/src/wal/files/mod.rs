@@ -6,8 +6,8 @@ mod pipeline;
 mod preparation;
 mod reading;
 
-use super::config::WalConfig;
 use crate::io::{BLOCK_BYTES, FileId, FilePath, SegmentNumber, WalId};
+use crate::wal::config::WalConfig;
 pub(crate) use pipeline::Pipeline;
 pub(crate) use preparation::Preparation;
 use reading::Awaiting;

@@ -9,7 +9,7 @@
 //!
 //! A file with a segment's name therefore always has a valid header and its full length, unless it is corrupt.
 //!
-//! A running log only allocates a new file's blocks, and zero-fills them just before it needs them (`wal/zeroing.rs`).
+//! A running log only allocates a new file's blocks, and zero-fills them just before it needs them (`wal/segments/zeroing.rs`).
 //!
 //! A former segment is recycled without zero-filling, because its blocks are already written and its old batches do not
 //! match the new salt. Only files that this process created are recycled, because writes of an earlier process may

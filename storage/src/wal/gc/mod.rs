@@ -11,11 +11,11 @@
 
 mod rewrite;
 
-use super::Wal;
-use super::files::short;
 use crate::format::BatchSeq;
 use crate::format::segment::BatchPlace;
 use crate::io::SegmentNumber;
+use crate::wal::Wal;
+use crate::wal::files::short;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex};
 use rewrite::Rewrite;

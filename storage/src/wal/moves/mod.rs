@@ -8,25 +8,22 @@
 //! 3. When that record is durable, the source log records that the replica moved out. Only then may the replica respond
 //!    to messages from its new log.
 //!
-//! At every point, one of the two logs therefore holds the complete replica, and `places` determines which log that is.
+//! At every point, one of the two logs therefore holds the complete replica, and `ownership` determines which log that is.
 //!
 //! The moved-in record is always in a later batch than the arrival record. Both contain the epoch, so the loss of one
 //! batch cannot lose the epoch.
 
-mod copy;
 mod inherit;
-mod places;
+mod ownership;
 mod reconciliation;
 
-use super::Wal;
-use super::index::Away;
-use super::recovery::RecoveredGroup;
 use crate::format::BatchSeq;
 use crate::format::record::{Move, MoveStep, RECORD_OVERHEAD_BYTES_MAX, encode_move};
 use crate::io::WalId;
-pub use copy::carry;
-pub(crate) use copy::copy;
-pub use places::{Places, Settled};
+use crate::wal::Wal;
+use crate::wal::index::Away;
+use crate::wal::recovery::RecoveredGroup;
+pub use ownership::{Places, Settled};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogPosition, ReplicaId};
 

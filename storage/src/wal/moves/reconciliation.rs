@@ -1,6 +1,6 @@
 //! Reconciles a log that was just opened with the other logs of its node. Blocking.
 
-use super::places::{Outcome, Placement, Settled};
+use super::ownership::{Outcome, Placement, Settled};
 use crate::io::{Disk, WalId};
 use crate::wal::error::WalError;
 use crate::wal::index::Away;

@@ -1,9 +1,9 @@
 //! Finds the segments of a log by following the header links from the newest segment back to the start of replay.
 
-use super::super::error::{Place, WalError};
-use super::super::reader::{SegmentReader, execute};
 use crate::format::segment::{BATCHES_OFFSET, HeaderFault, SegmentHeader, decode_header};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoOp, IoOutput, SegmentNumber, WalId};
+use crate::wal::error::{Place, WalError};
+use crate::wal::reader::{SegmentReader, execute};
 use std::collections::BTreeSet;
 
 /// A segment of the chain.

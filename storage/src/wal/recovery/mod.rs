@@ -10,11 +10,11 @@ mod parts;
 mod replay;
 mod walk;
 
-use super::error::WalError;
-use super::index::{Index, MovedGroup, Tracked};
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace};
 use crate::format::{BatchSeq, StoreId};
 use crate::io::{Disk, FileName, FilePath, SegmentNumber, WalId};
+use crate::wal::error::WalError;
+use crate::wal::index::{Index, MovedGroup, Tracked};
 use bytes::Bytes;
 pub(crate) use chain::{Files, Link, list, read_header};
 use raftyard_raft::{Configuration, DiskLoss, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
@@ -35,11 +35,11 @@ pub struct Recovered {
     /// depend on these promises. The value is zero if the replicas gave none.
     pub promise: Duration,
     /// This log's sorted list of the groups that have moved between the node's logs. A node with several logs compares these
-    /// lists before it uses any log ([`Settled`](super::Settled)).
+    /// lists before it uses any log ([`Settled`](crate::wal::Settled)).
     pub moves: Vec<MovedGroup>,
     /// The batches that were durable but are now lost.
     pub damage: Vec<Damage>,
-    /// The last durable batch of the node's first log. It is 0 until the logs are [`Settled`](super::Settled).
+    /// The last durable batch of the node's first log. It is 0 until the logs are [`Settled`](crate::wal::Settled).
     pub first_log_end: BatchSeq,
     /// Statistics about the recovery.
     pub stats: RecoveryStats,

@@ -4,8 +4,6 @@
 //! D is corruption, and reading continues after it. The first missing batch above D is a torn write, and the log ends
 //! there.
 
-use super::super::error::WalError;
-use super::super::reader::SegmentReader;
 use super::chain::Link;
 use super::replay::{BatchAt, Hole, Replay};
 use super::{Damage, LogEnd, RecoveryStats};
@@ -15,6 +13,8 @@ use crate::format::echo;
 use crate::format::record::{RecordFault, decode_all, decode_one};
 use crate::format::segment::{BatchPlace, ChecksumSeed};
 use crate::io::{BLOCK_BYTES, Disk, FilePath, SegmentNumber};
+use crate::wal::error::WalError;
+use crate::wal::reader::SegmentReader;
 use raftyard_raft::GroupId;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;

@@ -1,8 +1,5 @@
 //! Dumps batches and records, in the order of the log.
 
-use super::super::error::WalError;
-use super::super::reader::SegmentReader;
-use super::super::recovery::{Found, Link, WINDOW_BYTES, look, read_header};
 use super::survey::survey;
 use crate::format::BatchSeq;
 use crate::format::batch::{Batch, BatchHeader};
@@ -10,6 +7,9 @@ use crate::format::echo::{self, Echo};
 use crate::format::record::{Record, RecordFault, decode_all};
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Disk, FilePath, SegmentNumber, WalId};
+use crate::wal::error::WalError;
+use crate::wal::reader::SegmentReader;
+use crate::wal::recovery::{Found, Link, WINDOW_BYTES, look, read_header};
 use std::ops::ControlFlow;
 
 /// Selects what is dumped.

@@ -1,9 +1,9 @@
 //! The result of verifying a log.
 
-use super::super::error::WalError;
 use crate::format::BatchSeq;
 use crate::format::record::RecordFault;
 use crate::io::{FilePath, WalId};
+use crate::wal::error::WalError;
 use raftyard_raft::{GroupId, LogIndex};
 
 /// The result of verifying a log.

@@ -1,12 +1,12 @@
 //! A summary of a log.
 
-use super::super::error::WalError;
-use super::super::reader::SegmentReader;
-use super::super::recovery::{Found, Reading, Recovered, RecoveredGroup, WINDOW_BYTES, look, read};
 use super::survey::{SegmentState, Surveyed, survey};
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace};
 use crate::format::{BatchSeq, Writer};
 use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, WalId};
+use crate::wal::error::WalError;
+use crate::wal::reader::SegmentReader;
+use crate::wal::recovery::{Found, Reading, Recovered, RecoveredGroup, WINDOW_BYTES, look, read};
 
 /// A summary of a log.
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ pub use inspect::{GroupSummary, Inspection, SegmentSummary, inspect};
 pub use survey::SegmentState;
 pub use verify::verify;
 
-use super::error::{Place, WalError};
+use crate::wal::error::{Place, WalError};
 
 /// The maximum number of times that a concurrently changing log is read again.
 const ATTEMPTS_MAX: usize = 10;

@@ -1,12 +1,12 @@
 //! Checks that every live record can be read at its location.
 
-use super::super::files::path;
-use super::super::index::{Location, Run, Tracked};
-use super::super::load::read_record;
-use super::super::reader::SegmentReader;
-use super::super::recovery::{Reading, WINDOW_BYTES};
 use crate::format::record::{CHUNK_OVERHEAD_BYTES, Record, decode_one};
 use crate::io::{Disk, FilePath, WalId};
+use crate::wal::files::path;
+use crate::wal::index::{Location, Run, Tracked};
+use crate::wal::load::read_record;
+use crate::wal::reader::SegmentReader;
+use crate::wal::recovery::{Reading, WINDOW_BYTES};
 use raftyard_raft::{GroupId, LogIndex};
 
 /// The expected contents of a record.

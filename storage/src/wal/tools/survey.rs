@@ -1,8 +1,8 @@
 //! Determines the role of each file in a log's directory.
 
-use super::super::error::WalError;
-use super::super::recovery::{Files, Link, list, read_header};
 use crate::io::{Disk, FileName, FilePath, SegmentNumber, WalId};
+use crate::wal::error::WalError;
+use crate::wal::recovery::{Files, Link, list, read_header};
 
 /// The role of a file in its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

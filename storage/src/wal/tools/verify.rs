@@ -1,7 +1,5 @@
 //! Verifies every byte of a log's segments, including the data before the last checkpoint, which startup does not read.
 
-use super::super::error::WalError;
-use super::super::recovery::{Audit, Audited, Damage, Link, Reading, audit, read};
 use super::finding::{Fault, Finding, Verification, VerifyStep};
 use super::runs::{self, Counted, Unreadable};
 use super::survey::{Surveyed, survey};
@@ -9,6 +7,8 @@ use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::{BATCHES_OFFSET, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FilePath, IoOp, IoOutput, WalId};
+use crate::wal::error::WalError;
+use crate::wal::recovery::{Audit, Audited, Damage, Link, Reading, audit, read};
 use raftyard_raft::DiskLoss;
 use raftyard_raft::GroupId;
 
@@ -103,7 +103,7 @@ fn presence(wal: WalId, reading: Reading) -> Result<Reading, WalError> {
 
 /// The file and offset of an error.
 fn place_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
-    use super::super::error::Place;
+    use crate::wal::error::Place;
     match error {
         WalError::Damaged { file, offset, .. }
         | WalError::Malformed { file, offset, .. }
@@ -113,7 +113,7 @@ fn place_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
         | WalError::SegmentMissing { file, .. }
         | WalError::Misplaced { file }
         | WalError::Io { place: Place::File(file), .. } => (*file, 0),
-        _ => (super::super::files::path(wal, 0), 0),
+        _ => (crate::wal::files::path(wal, 0), 0),
     }
 }
 

@@ -10,14 +10,14 @@
 //! names these batches as durable. If a power failure during the write corrupts a block, the next recovery reports a
 //! loss and does not mistake it for a torn write.
 
-use super::config::WalConfig;
-use super::error::{Place, WalError, is_no_room};
-use super::reader::{EIO, SegmentReader, execute, open_file};
-use super::recovery::{Found, Link, Reading, look, read_header};
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::BATCHES_OFFSET;
 use crate::io::{BLOCK_BYTES, Disk, FileId, FileName, FilePath, IoError, IoOp, WriteMode};
+use crate::wal::config::WalConfig;
+use crate::wal::error::{Place, WalError, is_no_room};
+use crate::wal::reader::{EIO, SegmentReader, execute, open_file};
+use crate::wal::recovery::{Found, Link, Reading, look, read_header};
 
 /// The batches at the end of a log that no later batch proves durable.
 #[derive(Default)]

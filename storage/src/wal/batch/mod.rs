@@ -1,13 +1,17 @@
 //! The active batch, which collects records until it is written. A record is added either completely or not at all.
 
-use super::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
+mod recorder;
+mod space;
+
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::batch::{BATCH_HEADER_BYTES, BatchHeader, seal_with_records};
 use crate::format::echo::ECHO_BYTES;
 use crate::format::segment::ChecksumSeed;
 use crate::io::SegmentNumber;
+use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
+pub use recorder::StateChange;
 use std::ops::Range;
 
 /// From this length on, it is cheaper to derive a record's share of the batch's checksum from the record's own checksum

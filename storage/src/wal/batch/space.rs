@@ -4,10 +4,10 @@
 //! segment. The batch can therefore always be written, votes and terms can still be recorded for a long time, and the
 //! log can be shut down.
 
-use super::Wal;
-use super::write::Closing;
 use crate::format::record::{ENTRY_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES_MAX};
 use crate::io::BLOCK_BYTES;
+use crate::wal::Wal;
+use crate::wal::write::Closing;
 
 /// The space in the last segment that checkpoints and rewritten records leave free for votes.
 const VOTES_BYTES: usize = 32 << 10;
@@ -69,7 +69,7 @@ impl Wal {
     /// Returns how many more bytes the active batch may take if it must fit in the active segment. The last block is
     /// reserved for the batch that marks a clean shutdown.
     #[inline]
-    pub(super) fn bytes_left(&self) -> usize {
+    pub(crate) fn bytes_left(&self) -> usize {
         if !self.is_cramped() {
             return usize::MAX;
         }
@@ -78,7 +78,7 @@ impl Wal {
     }
 
     /// Like `bytes_left`, but for checkpoints and rewritten records, which must leave space for votes.
-    pub(super) fn bytes_left_for_checkpoints(&self) -> usize {
+    pub(crate) fn bytes_left_for_checkpoints(&self) -> usize {
         self.bytes_left().saturating_sub(VOTES_BYTES)
     }
 
@@ -90,7 +90,7 @@ impl Wal {
 
     /// Finishes a shutdown that would otherwise wait for disk space. The next startup then recovers as after a crash.
     /// This is safe because the unwritten records were never acknowledged.
-    pub(super) fn close_without_room(&mut self) {
+    pub(crate) fn close_without_room(&mut self) {
         if self.is_closing() && self.awaits_room() {
             self.closing = Closing::Mark(self.writes.released());
         }

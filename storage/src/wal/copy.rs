@@ -1,4 +1,4 @@
-//! Copies groups from one log to another before any core runs on them, in the order that [`moves`](super) requires.
+//! Copies groups from one log to another before any core runs on them, in the order that [`moves`](crate::wal::moves) requires.
 //! This is needed when a node starts with a different number of cores. All calls block. Copies are not authoritative
 //! until they move in, so copying can be repeated after a crash at any point.
 

@@ -1,14 +1,17 @@
 //! The life cycle of segments. Batches are written to the active segment while the next segment is prepared. A segment
 //! that has become garbage is recycled or removed.
 
-use super::Wal;
-use super::error::{WalFailure, is_no_room};
-use super::files::{Handle, Preparation, path, short};
-use super::operations::Purpose;
+mod zeroing;
+
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace, ChecksumSeed, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
 use crate::io::{BLOCK_BYTES, FileId, IoOp, IoResult, SegmentNumber};
+use crate::wal::Wal;
+use crate::wal::error::{WalFailure, is_no_room};
+use crate::wal::files::{Handle, Preparation, path, short};
+use crate::wal::operations::Purpose;
 use raftyard_raft::planted::{Bug, planted};
+pub(super) use zeroing::Zeroing;
 
 /// A new segment is normally at most this many times as long as the active segment. The first segment after startup is
 /// short.

@@ -1,16 +1,16 @@
 //! The records that a core can add. Each call adds a record to the active batch and applies it to the index, so the
 //! index is ahead of the disk. [`Wal::released`] returns which batches are durable.
 
-use super::Wal;
-use super::index::{Location, Slot};
-use super::oversized::BATCH_BYTES_MAX;
-use super::recovery::RecoveredGroup;
 use crate::aligned::AlignedBuf;
 use crate::format::record::{
     CHUNK_OVERHEAD_BYTES, Chunk, EntryIn, GroupHead, RECORD_OVERHEAD_BYTES_MAX, State, encode_chunk, encode_creation,
     encode_group, encode_peer, encode_promise, encode_removal, encode_state, group_bytes,
 };
 use crate::format::{BatchSeq, StoreId};
+use crate::wal::Wal;
+use crate::wal::index::{Location, Slot};
+use crate::wal::oversized::BATCH_BYTES_MAX;
+use crate::wal::recovery::RecoveredGroup;
 use raftyard_raft::{
     Configuration, DiskLoss, Entries, Entry, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId,
 };
@@ -292,7 +292,7 @@ impl Wal {
 
     /// Records peers a second time in a later batch. Peer records have no echo, so the loss of one batch would
     /// otherwise lose them. Called before the active batch is written.
-    pub(super) fn repeat_peers(&mut self) {
+    pub(crate) fn repeat_peers(&mut self) {
         for node in self.batch.take_peers() {
             if self.room_for(RECORD_OVERHEAD_BYTES_MAX) {
                 let store = self.index.peers[&node];
@@ -303,7 +303,7 @@ impl Wal {
         }
     }
 
-    pub(super) fn record_promise(&mut self, wait: Duration) -> BatchSeq {
+    pub(crate) fn record_promise(&mut self, wait: Duration) -> BatchSeq {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_promise(out, wait));
         self.index.promise = wait;
         self.batch.sequence()
@@ -311,20 +311,20 @@ impl Wal {
 
     /// Adds a record. Returns its location, or `None` if the log has failed.
     #[inline(always)]
-    pub(super) fn record(&mut self, bytes_max: usize, encode: impl FnOnce(&mut AlignedBuf)) -> Option<Location> {
+    pub(crate) fn record(&mut self, bytes_max: usize, encode: impl FnOnce(&mut AlignedBuf)) -> Option<Location> {
         assert!(self.batch.len() + bytes_max <= BATCH_BYTES_MAX, "a record fits a segment");
         // Records are never written after a failure, so do not spend memory on them.
         if self.failure.is_none() { Some(self.batch.record(encode)) } else { None }
     }
 
     #[inline]
-    pub(super) fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
+    pub(crate) fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
         self.index.replica(group, replica).expect("the replica must be in this log")
     }
 
     /// Schedules an echo of this group in the next batch.
     #[inline]
-    pub(super) fn touch(&mut self, slot: Slot) {
+    pub(crate) fn touch(&mut self, slot: Slot) {
         self.batch.touch(&mut self.index, slot);
     }
 }

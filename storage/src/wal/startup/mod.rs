@@ -12,16 +12,8 @@
 //! The rule also applies after a clean shutdown, because a later process may have been killed with its first write in
 //! flight and left no trace.
 
-use super::batch::ActiveBatch;
-use super::checkpoint::Checkpoints;
-use super::config::WalConfig;
-use super::error::{Place, WalError, is_no_room};
-use super::files::{Files, Handle, OPENING_RESERVE, Preparation, opening_reserve_bytes};
-use super::index::Index;
-use super::reader::{execute, open_file};
-use super::recovery::{LogEnd, Reading, Recovered, list, read};
-use super::segments::ActiveSegment;
-use super::tail::Tail;
+mod tail;
+
 use crate::aligned::AlignedBuf;
 use crate::format::batch::{self, BATCH_HEADER_BYTES, BatchHeader};
 use crate::format::echo::{ECHO_BYTES, Echo};
@@ -29,6 +21,16 @@ use crate::format::segment::{BATCHES_OFFSET, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
 use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoError, IoOp, SegmentNumber, WriteMode};
 use crate::seed::salt;
+use crate::wal::batch::ActiveBatch;
+use crate::wal::checkpoint::Checkpoints;
+use crate::wal::config::WalConfig;
+use crate::wal::error::{Place, WalError, is_no_room};
+use crate::wal::files::{Files, Handle, OPENING_RESERVE, Preparation, opening_reserve_bytes};
+use crate::wal::index::Index;
+use crate::wal::reader::{execute, open_file};
+use crate::wal::recovery::{LogEnd, Reading, Recovered, list, read};
+use crate::wal::segments::ActiveSegment;
+use tail::Tail;
 
 const ENOENT: i32 = 2;
 /// Nothing else runs while a log is being opened, so its first segment is zero-filled in large chunks.
