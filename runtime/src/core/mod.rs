@@ -213,6 +213,12 @@ impl Core {
         self.snapshots.set_retention_budget(bytes);
     }
 
+    /// Limits the memory that the log's index uses. Above half of the limit, the core compacts its oldest entries, as it
+    /// does for a [budget](Core::set_retention_budget). Call this method before the first turn. Default: no limit.
+    pub fn set_index_limit(&mut self, bytes: u64) {
+        self.snapshots.set_index_limit(bytes);
+    }
+
     /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another
     /// leader starts at `now`, so an earlier reading would make the promise expire too soon.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {

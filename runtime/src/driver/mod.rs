@@ -113,6 +113,8 @@ pub struct CoreOptions {
     pub engine_stall_timeout: Option<Duration>,
     /// See [`Core::set_retention_budget`](crate::Core::set_retention_budget). `None` means no limit.
     pub retain_bytes_per_core: Option<u64>,
+    /// See [`Core::set_index_limit`](crate::Core::set_index_limit). `None` means no limit.
+    pub wal_index_bytes_max: Option<u64>,
     /// Maximum time that [`opened`] waits for the engine of one group. `None` means no limit.
     pub engine_open_timeout: Option<Duration>,
     /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.

@@ -92,6 +92,9 @@ pub(super) fn run(
     if let Some(bytes) = options.retain_bytes_per_core {
         opened.core.set_retention_budget(bytes);
     }
+    if let Some(bytes) = options.wal_index_bytes_max {
+        opened.core.set_index_limit(bytes);
+    }
     if let Some(trace) = options.trace {
         opened.core.trace_with(trace, clock::now);
     }

@@ -7,6 +7,8 @@
 //! the entries that a group had applied at its previous visit *expire*, and they are compacted. The groups of a core thus
 //! retain history of about the same age, regardless of how busy they are, and old segments become garbage as a whole.
 //!
+//! The log's in-memory index has a separate limit, which works in the same way and also applies without a budget.
+//!
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
@@ -25,11 +27,13 @@ const GAIN_DIVISOR: u64 = 64;
 /// Expired entries justify a new snapshot if they are this many times as large as the last snapshot.
 const GAIN_PER_SNAPSHOT: u64 = 2;
 
-/// The budget, and the progress of the sweep.
+/// The limits, and the progress of the sweep.
 #[derive(Debug)]
 pub(super) struct Expiry {
     /// `u64::MAX` means that there is no budget.
     budget_bytes: u64,
+    /// Maximum size of the log's index. `u64::MAX` means that only the budget limits the index.
+    index_bytes_max: u64,
     /// The slot to visit next.
     hand: Slot,
     /// The total size of the appended entries at which that visit is due.
@@ -48,7 +52,22 @@ struct Mark {
 
 impl Expiry {
     pub(super) fn new(budget_bytes: u64) -> Expiry {
-        Expiry { budget_bytes, hand: 0, due_at: budget_bytes / 4, marks: Vec::new() }
+        Expiry { budget_bytes, index_bytes_max: u64::MAX, hand: 0, due_at: budget_bytes / 4, marks: Vec::new() }
+    }
+
+    pub(super) fn set_budget(&mut self, bytes: u64) {
+        self.budget_bytes = bytes;
+        self.due_at = self.lower_limit() / 4;
+    }
+
+    pub(super) fn set_index_limit(&mut self, bytes: u64) {
+        self.index_bytes_max = bytes;
+        self.due_at = self.lower_limit() / 4;
+    }
+
+    /// An entry adds fewer bytes to the index than to the log, so the lower limit can set the pace for both.
+    fn lower_limit(&self) -> u64 {
+        self.budget_bytes.min(self.index_bytes_max)
     }
 
     /// Returns whether a visit is due.
@@ -59,8 +78,9 @@ impl Expiry {
 
     /// Visits the groups that are due. Returns those whose expired entries should be compacted.
     pub(super) fn sweep(&mut self, host: &Host) -> Vec<Slot> {
-        let (groups, period) = (host.groups.count(), self.budget_bytes / 2);
-        let is_tight = host.log.wal.usage().live > period || self.is_index_full(host);
+        let (groups, period) = (host.groups.count(), self.lower_limit() / 2);
+        let is_tight = host.log.wal.usage().live > self.budget_bytes / 2
+            || host.log.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);
         // A sweep that has fallen behind must not visit a group twice in quick succession.
         self.due_at = self.due_at.max(host.log.meter.appended_bytes().saturating_sub(period / 4));
         let mut found = Vec::new();
@@ -92,12 +112,12 @@ impl Expiry {
         let entries = (replica.raft.last().index.0.saturating_sub(kept.base.0)).max(1);
         let gain = (kept.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(kept.base.0));
         let snapshot_bytes = kept.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
-        let gain_min = if self.is_index_full(host) { 0 } else { GAIN_BYTES_MIN.min(self.budget_bytes / GAIN_DIVISOR) };
+        let gain_min = if self.is_index_full(host) { 0 } else { GAIN_BYTES_MIN.min(self.lower_limit() / GAIN_DIVISOR) };
         gain > gain_min.max(snapshot_bytes.saturating_mul(GAIN_PER_SNAPSHOT))
     }
 
     /// Returns the index up to which a group's entries have expired and no member is known to need them. If the log's
-    /// index has outgrown the budget, lagging members are disregarded, and they will get a snapshot.
+    /// index has outgrown its limit, lagging members are disregarded, and they will get a snapshot.
     pub(super) fn discardable(&self, host: &Host, slot: Slot) -> LogIndex {
         let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
         let raft = &host.groups[slot].raft;
@@ -119,7 +139,7 @@ impl Expiry {
     }
 
     fn is_index_full(&self, host: &Host) -> bool {
-        host.log.wal.index_bytes() > self.budget_bytes
+        host.log.wal.index_bytes() > self.lower_limit()
     }
 
     /// Forgets a group that leaves this core.

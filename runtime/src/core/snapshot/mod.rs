@@ -74,7 +74,11 @@ impl Snapshots {
 
     /// Sets how many bytes of entries all groups together retain.
     pub(super) fn set_retention_budget(&mut self, bytes: u64) {
-        self.expiry = Expiry::new(bytes);
+        self.expiry.set_budget(bytes);
+    }
+
+    pub(super) fn set_index_limit(&mut self, bytes: u64) {
+        self.expiry.set_index_limit(bytes);
     }
 
     /// When a transfer times out, or a read is retried.
