@@ -1,7 +1,7 @@
 //! The configuration of a core.
 
-use super::port::CoreId;
-use super::snapshot::permits::Permits;
+use super::ids::CoreId;
+use super::permits::Permits;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_storage::starts::Names;
 use raftyard_storage::wal::StoreId;

@@ -6,6 +6,7 @@ use super::jobs::Jobs;
 use super::port::Output;
 use super::snapshot::exporting::Imports;
 use super::tracer::Tracer;
+use crate::event::Event;
 use crate::group::StateMachineFactory;
 use crate::mail::{Answer, Unavailable};
 use crate::pace::Smoothed;
@@ -93,5 +94,9 @@ impl Context {
             Phase::Stopping | Phase::Closing => Err(Unavailable::Stopped),
             Phase::Failed => Err(Unavailable::WalFailed),
         }
+    }
+
+    pub(super) fn report(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
     }
 }

@@ -1,15 +1,14 @@
 //! Submits work to engines and handles the results.
 
 use super::context::Phase;
-use super::group::deadlines::Slot;
-use super::group::engine::{EngineCell, Fed};
 use super::group::life::Life;
-use super::group::machine::{Contained, Machine, MachineFailed, contain};
 use super::group::replica::Snapshot;
 use super::host::Host;
-use super::jobs::{Lane, Outcome};
+use super::ids::Slot;
+use super::jobs::{Lane, OpeningId, Outcome};
 use super::lifecycle::engine_waits::JobProgress;
-use super::lifecycle::opening::OpeningId;
+use super::machine::engine::{EngineCell, Fed};
+use super::machine::{Contained, Machine, MachineFailed, contain};
 use raftyard_raft::{Base, GroupId, Instant};
 use std::sync::Arc;
 

@@ -1,32 +1,11 @@
 //! The events that a core reports ([`Event`]). They do not affect the core. The driver passes them to subscribers.
 
-use super::context::Context;
-use super::group::deadlines::Slot;
-use super::group::replica::Replica;
+use super::group::replica::Told;
 use super::host::Host;
-use super::port::Output;
+use super::ids::Slot;
 use crate::event::Event;
-use raftyard_raft::{LogIndex, NodeId, Term};
+use raftyard_raft::LogIndex;
 use std::sync::Arc;
-
-/// The applied index and leader that a state machine knows, captured so that later changes can be detected.
-#[derive(Clone, Copy)]
-pub(super) struct Told {
-    applied: LogIndex,
-    leader: (Option<NodeId>, Term),
-}
-
-impl Replica {
-    pub(super) fn told(&self) -> Told {
-        Told { applied: self.applied_index(), leader: self.notified_leader() }
-    }
-}
-
-impl Context {
-    pub(super) fn report(&mut self, event: Event) {
-        self.outputs.push_back(Output::Event(event));
-    }
-}
 
 impl Host {
     /// Reports leader and membership changes that a group's state machine has learned of since `before`.

@@ -12,12 +12,11 @@
 //! A replica that was created for an import never adopts an identity. Otherwise the import could report success although
 //! the replica holds other data.
 
-use super::group::deadlines::Slot;
-use super::group::machine::MachineFailed;
-use super::group::replica::Replica;
 use super::host::Host;
+use super::ids::Slot;
+use super::machine::MachineFailed;
 use crate::identity::GroupIdentity;
-use raftyard_raft::{Body, DiskLoss, GroupId, Instant, LogIndex, LogPosition, Message, NodeId, ReplicaId};
+use raftyard_raft::{Body, GroupId, Instant, LogIndex, LogPosition, Message, NodeId, ReplicaId};
 use raftyard_storage::wal::StateChange;
 use rustc_hash::FxHashMap;
 
@@ -123,15 +122,6 @@ impl Conflicts {
     pub(super) fn expire(&mut self, host: &Host) {
         let kept_for = host.cx.settings.election_timeout_max * FORGET_TIMEOUTS;
         self.by_replica.retain(|_, conflict| host.cx.now.since(conflict.last_seen) < kept_for);
-    }
-}
-
-impl Replica {
-    /// Whether the replica was created with an empty state, and has neither an entry nor a leader.
-    fn has_no_history(&self) -> bool {
-        let raft = &self.raft;
-        let is_empty = raft.last() == LogPosition::default() && raft.limit() == DiskLoss::None;
-        is_empty && !raft.configuration().is_empty() && raft.leader().is_none()
     }
 }
 

@@ -1,12 +1,10 @@
 //! Work that may block. A core never runs such work itself. It hands the work to the driver as jobs, and receives each result
 //! through its mailbox.
 
-use super::consistency::Progress;
-use super::group::deadlines::Slot;
-use super::group::engine::{EngineCell, Fed};
-use super::group::machine::{MachineFailed, OpenedMachine};
-use super::lifecycle::opening::OpeningId;
-use super::port::CoreId;
+use super::ids::{CoreId, Slot};
+use super::machine::checksum::Progress;
+use super::machine::engine::{EngineCell, Fed};
+use super::machine::{MachineFailed, OpenedMachine};
 use raftyard_raft::{Base, GroupId};
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
@@ -160,3 +158,7 @@ impl Jobs {
         });
     }
 }
+
+/// Identifies an engine that is being opened or destroyed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct OpeningId(pub(super) u64);

@@ -1,7 +1,7 @@
 //! Which core of a node hosts a group, and which node should lead it. The core follows from the group's id and the
 //! number of cores, so every node can compute it for every other.
 
-use super::port::CoreId;
+use super::ids::CoreId;
 use raftyard_raft::{Configuration, GroupId, NodeId};
 
 /// The core that hosts `group` on a node with `cores` cores, unless the group was moved.

@@ -1,10 +1,10 @@
 //! Prefetches groups into the CPU caches shortly before they are processed. This affects only performance. With many thousands of
 //! groups, most are not cached, and prefetching overlaps their cache misses instead of stalling on each in turn.
 
-use super::group::deadlines::Slot;
 use super::group::prefetch::Prefetcher;
 use super::group::replica::Replica;
 use super::host::Host;
+use super::ids::Slot;
 use super::log::durable::Waiting;
 use raftyard_raft::GroupId;
 use raftyard_storage::prefetch::prefetch;

@@ -3,10 +3,10 @@
 
 use super::admission::backpressure::ProposeReply;
 use super::group::control::ChangeReply;
-use super::group::deadlines::Slot;
 use super::group::reads::{ReadReply, Wait};
 use super::group::replica::Replica;
 use super::host::Host;
+use super::ids::Slot;
 use crate::mail::{
     Answer, CampaignError, ChangeIfError, Changed, ForceError, Limit, NotChanged, NotProposed, ReadError, ReadMode,
     Reply, TransferError, Unavailable,
@@ -15,8 +15,8 @@ use crate::outcome::ProposeError;
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
-    Body, ConfigurationEntry, ConfigurationError, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange,
-    Message, NodeId, Raft, ReplicaId, Role,
+    Body, ConfigurationEntry, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange, Message, NodeId, Raft,
+    ReplicaId, Role,
 };
 use std::time::Duration;
 
@@ -290,32 +290,6 @@ impl Replica {
             return Err(raftyard_raft::ProposeError::NotLeader { leader: self.other_leader() });
         }
         self.raft.propose(data)
-    }
-
-    /// Rejects a change after which all voters would be witnesses. A member that has not replied to this leader yet may be a
-    /// witness too, so the caller has to try again if the change leaves no other voter. The leader cannot know whether a
-    /// member that the change adds is a witness.
-    fn check_data_voter_remains(&self, changes: &[MemberChange]) -> Result<(), NotChanged> {
-        let changed =
-            self.raft.may_change_membership().ok().and_then(|()| self.raft.configuration().changed(changes).ok());
-        let Some(changed) = changed else { return Ok(()) };
-        let is_witness = |member: Member| match member.replica == self.raft.replica() {
-            true => self.is_witness,
-            false => self.knows_as_witness(member.replica),
-        };
-        let is_silent = |member| self.raft.peers().any(|peer| peer.member == member && peer.matched == LogIndex(0));
-        if changed.voters().all(is_witness) {
-            Err(ConfigurationError::Empty.into())
-        } else if changed.voters().all(|member| is_witness(member) || is_silent(member)) {
-            Err(NotChanged::NoCommitYet)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// The group's leader, if that is not this replica.
-    fn other_leader(&self) -> Option<Member> {
-        self.raft.leader().filter(|leader| leader.replica != self.raft.replica())
     }
 }
 

@@ -1,21 +1,22 @@
 //! The fixture for unit tests of a core's components: a host with an in-memory disk, to which a test adds replicas. Nothing runs
 //! automatically. A test calls one component and checks the result.
 
-mod machine;
-mod network;
+pub(super) mod machine;
+pub(super) mod network;
 
 use super::config::CoreConfig;
 use super::context::Context;
 use super::group::Groups;
-use super::group::deadlines::Slot;
-use super::group::machine::{Contained, Machine, OpenedMachine};
 use super::group::replica::Replica;
 use super::host::Host;
-use super::liveness::heartbeats::Heartbeats;
+use super::ids::Slot;
+use super::liveness::Heartbeats;
 use super::log::Log;
+use super::machine::{Contained, Machine, OpenedMachine};
 use super::port::Output;
-use super::transport::links::Links;
+use super::transport::Links;
 use crate::group::Responses;
+use machine::Memory;
 use raftyard_raft::{Body, Configuration, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Sender, Term};
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
@@ -24,9 +25,6 @@ use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
-
-pub(in crate::core) use machine::{Forgetful, Memory};
-pub(in crate::core) use network::SentFrame;
 
 /// Whether a response is still pending: it was neither sent nor dropped.
 pub(in crate::core) fn is_awaited<T>(answer: &oneshot::Receiver<T>) -> bool {

@@ -5,9 +5,9 @@
 //! has free capacity (out of `proposals_max`). One greedy group therefore leaves some capacity free, and a thousand greedy groups
 //! share it evenly. This is the dynamic threshold scheme for shared switch memory (Choudhury and Hahne, 1998).
 
-use crate::core::admission::Admission;
-use crate::core::group::deadlines::Slot;
+use super::Admission;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::mail::{Applied, Limit, Overload, ProposeError, Reply};
 use crate::pace::retry_after;
 use raftyard_raft::Instant;

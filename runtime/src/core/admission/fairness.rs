@@ -11,11 +11,11 @@
 //! Waiting proposals count towards `proposals_max`, like proposals in flight. Their total size is limited by
 //! `uncommitted_bytes_max`.
 
+use super::Admission;
 use super::backpressure::ProposeReply;
-use crate::core::admission::Admission;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::mail::{Answer, Limit, Mail, NotProposed, ProposeError};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, Raft, Role};

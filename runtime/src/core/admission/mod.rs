@@ -1,9 +1,9 @@
 //! Admission control: how many proposals a core accepts, how it shares turns among groups, and which groups load it
 //! most.
 
-pub(super) mod accounts;
+mod accounts;
 pub(super) mod backpressure;
-pub(super) mod fairness;
+mod fairness;
 
 use crate::group::GroupLoad;
 use crate::mail::Mail;

@@ -4,8 +4,8 @@
 use super::backlog::Mark;
 use crate::apply::{ApplyStatus, PeerApplyStatus};
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::mail::{Answer, Limit, Mail, Reply, TransferError, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};

@@ -4,8 +4,8 @@
 //! A state machine is asked only when the result could free space: its log is due for compaction, or the disk is full. Idle
 //! groups with short logs cost nothing.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use raftyard_raft::Instant;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;

@@ -5,8 +5,8 @@ use super::Watched;
 use super::backlog::Backlog;
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::wire::{ApplyReport, Reluctance};
 use raftyard_raft::{GroupId, Instant, LogIndex, Member, ReplicaId};
 

@@ -11,10 +11,9 @@ mod leading;
 mod reports;
 mod takeover;
 
-use super::group::deadlines::Slot;
-use super::host::Host;
-use super::port::CoreId;
 use crate::apply::ApplyState;
+use crate::core::host::Host;
+use crate::core::ids::{CoreId, Slot};
 use crate::wire::ApplyReport;
 use backlog::Backlog;
 use deferred::StatusRequest;

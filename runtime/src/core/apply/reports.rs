@@ -5,10 +5,10 @@
 
 use super::Watched;
 use crate::apply::ApplyState;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::core::port::CoreId;
-use crate::core::transport::links::{LinkError, Speaker};
+use crate::core::ids::{CoreId, Slot};
+use crate::core::transport::accepted::Speaker;
+use crate::core::transport::error::LinkError;
 use crate::wire::{ApplyReport, FrameKind};
 use raftyard_raft::{NodeId, Role};
 

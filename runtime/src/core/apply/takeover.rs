@@ -7,8 +7,8 @@
 
 use super::backlog::{LAG_DIVISOR, Mark};
 use crate::apply::ApplyState;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::wire::ApplyReport;
 use raftyard_raft::{Body, Instant, LogPosition, Message, Role, Sender};
 

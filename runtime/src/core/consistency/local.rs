@@ -2,13 +2,13 @@
 //! and computes the checksum in steps while it applies again.
 
 use crate::consistency::{Checksum, ChecksumOutcome};
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::{Contained, MachineFailed, contain};
 use crate::core::host::Host;
+use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Lane, Outcome};
-use crate::core::port::CoreId;
+use crate::core::machine::checksum::{Progress, Stage, step};
+use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::wire::ChecksumRequest;
-use raftyard_raft::{GroupId, Instant, NodeId};
+use raftyard_raft::{Instant, NodeId};
 
 /// Maximum number of checksums that a core waits for or computes at a time.
 const LOCAL_CHECKS_MAX: usize = 1024;
@@ -33,23 +33,6 @@ struct LocalCheck {
     requester: Requester,
     expires: Instant,
     stage: Stage,
-}
-
-enum Stage {
-    /// The replica has not applied the requested index yet.
-    Applying,
-    /// The next step is due.
-    Computing(Contained<Checksum>),
-    /// A job of the engine is taking the view or doing a step.
-    InJob,
-    Done(ChecksumOutcome),
-}
-
-/// The result of an engine's job.
-pub(in crate::core) struct Progress {
-    id: u64,
-    group: GroupId,
-    stage: Result<Stage, MachineFailed>,
 }
 
 impl LocalChecks {
@@ -172,15 +155,4 @@ impl LocalCheck {
 /// The slot of the replica that a request is for, if the replica runs.
 fn find(host: &Host, request: &ChecksumRequest) -> Option<Slot> {
     host.available(request.group).ok().filter(|&slot| host.groups[slot].raft.replica() == request.replica)
-}
-
-fn step(group: GroupId, mut checksum: Contained<Checksum>) -> Stage {
-    match contain(|| checksum.step()) {
-        Ok(None) => Stage::Computing(checksum),
-        Ok(Some(checksum)) => Stage::Done(ChecksumOutcome::Checksum(checksum)),
-        Err(failed) => {
-            tracing::warn!(%group, reason = failed.reason, "the state machine could not compute its checksum");
-            Stage::Done(ChecksumOutcome::Unavailable)
-        }
-    }
 }

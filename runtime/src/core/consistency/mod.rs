@@ -6,12 +6,11 @@
 
 mod local;
 
-pub(super) use local::Progress;
-
-use super::context::Phase;
-use super::host::Host;
-use super::transport::links::Speaker;
 use crate::consistency::{ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};
+use crate::core::context::Phase;
+use crate::core::host::Host;
+use crate::core::machine::checksum::Progress;
+use crate::core::transport::accepted::Speaker;
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};

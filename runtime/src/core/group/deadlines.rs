@@ -1,12 +1,10 @@
 //! The deadlines of a core's groups. Only one heap entry per group is valid. Stale entries are skipped when they reach the top,
 //! so postponing a deadline on every heartbeat costs nothing.
 
+use crate::core::ids::Slot;
 use raftyard_raft::Instant;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
-
-/// The index of a replica in its core's table.
-pub(in crate::core) type Slot = u32;
 
 /// The deadlines of all groups of a core.
 #[derive(Debug, Default)]

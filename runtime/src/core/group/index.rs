@@ -1,7 +1,7 @@
 //! The index of a core's groups: finds the slot of a group by its id, and lists groups in the order of their ids. Two
 //! cores use that order to refer to many groups by a range of ids.
 
-use super::deadlines::Slot;
+use crate::core::ids::Slot;
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! The state of a replica on its core. Only a running replica receives inputs and sends messages.
 
-use crate::core::port::CoreId;
+use crate::core::ids::CoreId;
 use raftyard_raft::GroupId;
 use std::borrow::Cow;
 

@@ -1,21 +1,18 @@
 //! The groups of a core: the table of their replicas, the totals over all of them, and the list of groups to poll.
 
 pub(super) mod control;
-pub(super) mod deadlines;
-pub(super) mod engine;
-mod feed;
-pub(super) mod freshness;
-pub(super) mod index;
+mod deadlines;
+mod freshness;
+pub(super) mod handoff;
+mod index;
 pub(super) mod life;
-pub(super) mod machine;
-pub(super) mod notes;
 pub(super) mod prefetch;
 pub(super) mod reads;
-pub(super) mod removed;
+mod removed;
 pub(super) mod replica;
-mod witness;
 
-use deadlines::{Deadlines, Slot};
+use crate::core::ids::Slot;
+use deadlines::Deadlines;
 use index::GroupIndex;
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_storage::wal::BatchSeq;
@@ -153,9 +150,9 @@ impl IndexMut<Slot> for Groups {
 
 #[cfg(test)]
 mod tests {
-    use super::deadlines::Slot;
-    use super::reads::Wait;
+    use crate::core::group::reads::Wait;
     use crate::core::host::Host;
+    use crate::core::ids::Slot;
     use crate::core::testing::TestHost;
     use bytes::Bytes;
     use raftyard_raft::{Instant, LogIndex};

@@ -170,8 +170,9 @@ fn state(raft: &Raft, wait: &mut Wait) -> ReadState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::group::machine::Contained;
-    use crate::core::testing::{Memory, TestHost, is_awaited};
+    use crate::core::machine::Contained;
+    use crate::core::testing::machine::Memory;
+    use crate::core::testing::{TestHost, is_awaited};
     use crate::group::{Commands, Responses};
     use raftyard_raft::Body;
 

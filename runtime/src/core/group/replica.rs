@@ -1,25 +1,32 @@
 //! One group on its core: the replica, its state machine, and its pending requests.
 
+pub(in crate::core) mod coalescing;
+mod engine;
+pub(in crate::core) mod members;
+pub(in crate::core) mod retention;
+
 use super::control::Control;
-use super::engine::HostedEngine;
-use super::feed::{configuration_of, feed};
 use super::life::Life;
-use super::machine::{Contained, Gone, Machine, MachineFailed, contain, panic_text};
-use super::notes::{Coalescing, Kept, Led};
 use super::prefetch::Prefetcher;
 use super::reads::Reads;
-use super::witness::Witness;
 use crate::consistency::Checksum;
+use crate::core::machine::feed::{configuration_of, feed};
+use crate::core::machine::witness::Witness;
+use crate::core::machine::{Contained, Gone, Machine, MachineFailed, contain, panic_text};
 use crate::core::placement::preferred_leaders;
 use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
 use bytes::Bytes;
+use coalescing::Coalescing;
+use engine::HostedEngine;
+use members::Led;
 use raftyard_raft::{
     Base, DiskLoss, Entries, EntryKind, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term,
 };
 use raftyard_storage::prefetch::{prefetch, prefetch_start};
 use raftyard_storage::wal::BatchSeq;
+use retention::Kept;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -523,6 +530,17 @@ impl Replica {
             failure: None,
         }
     }
+
+    /// Whether the replica was created with an empty state, and has neither an entry nor a leader.
+    pub(in crate::core) fn has_no_history(&self) -> bool {
+        let raft = &self.raft;
+        let is_empty = raft.last() == LogPosition::default() && raft.limit() == DiskLoss::None;
+        is_empty && !raft.configuration().is_empty() && raft.leader().is_none()
+    }
+
+    pub(in crate::core) fn told(&self) -> Told {
+        Told { applied: self.applied_index(), leader: self.notified_leader() }
+    }
 }
 
 /// A snapshot of a state machine, and the last entry that is in it.
@@ -584,10 +602,18 @@ fn answer_applied(
     }
 }
 
+/// The applied index and leader that a state machine knows, captured so that later changes can be detected.
+#[derive(Clone, Copy)]
+pub(in crate::core) struct Told {
+    pub(in crate::core) applied: LogIndex,
+    pub(in crate::core) leader: (Option<NodeId>, Term),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::testing::{Memory, TestHost, is_awaited};
+    use crate::core::testing::machine::Memory;
+    use crate::core::testing::{TestHost, is_awaited};
     use raftyard_raft::{Body, Entry};
 
     type Waits = oneshot::Receiver<Result<Applied, ProposeError>>;

@@ -7,11 +7,11 @@
 //! The cost does not depend on the number of groups. Groups that are not on their preferred leader are kept on a list, and a few
 //! of them are checked with each heartbeat. The checks stop once no listed group has a target.
 
+use super::Leadership;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::notes::Led;
+use crate::core::group::replica::members::Led;
 use crate::core::host::Host;
-use crate::core::leadership::Leadership;
+use crate::core::ids::Slot;
 use crate::core::liveness::heartbeats::Session;
 use crate::core::placement::preferred_leaders;
 use crate::group::PeerStatus;

@@ -4,9 +4,9 @@
 //! The limit must never permanently keep a replica from campaigning. A replica that exceeds it is queued. Recently written groups
 //! go first, because callers may be waiting for them. A queued replica also tries again at its next election timeout.
 
-use crate::core::group::deadlines::Slot;
+use super::Leadership;
 use crate::core::host::Host;
-use crate::core::leadership::Leadership;
+use crate::core::ids::Slot;
 use raftyard_raft::{GroupId, Instant, Role};
 use raftyard_storage::wal::BatchSeq;
 use std::cmp::Reverse;

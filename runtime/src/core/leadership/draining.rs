@@ -6,9 +6,8 @@
 //! group's proposals for an election timeout.
 
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::placement::preferred_leaders;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, FrameKind, Reluctance};
@@ -20,8 +19,6 @@ use rustc_hash::FxHashMap;
 const TRANSFERS_MAX: usize = 256;
 /// Maximum number of groups visited per turn.
 const VISITED_MAX: Slot = 4096;
-/// Maximum number of committed entries that a successor may lack. Proposals wait while it catches up.
-const LAG_MAX: u64 = 4096;
 /// The number of election timeouts before a member that did not take over is asked again.
 const RETRY_AFTER: u32 = 5;
 /// The number of election timeouts that the other members get to elect a leader. Their first attempt may fail.
@@ -176,14 +173,6 @@ impl Draining {
             (*term, *since) = (raft.term(), now);
         }
         now.since(*since) < host.cx.settings.election_timeout_max * ABSTAIN_FOR || planted(Bug::DrainingNeverLeads)
-    }
-}
-
-impl Replica {
-    /// Whether a follower is a voter with data whose log is close enough to this leader's log for a transfer.
-    pub(in crate::core) fn could_hand_over_to(&self, peer: &PeerStatus) -> bool {
-        let keeps_up = peer.match_index.0 > 0 && peer.match_index.0 + LAG_MAX >= self.raft.commit().0;
-        keeps_up && self.raft.configuration().keeps_vote(peer.replica) && !self.knows_as_witness(peer.replica)
     }
 }
 

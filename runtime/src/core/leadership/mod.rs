@@ -1,11 +1,11 @@
 //! Decides which replicas of a core campaign, and which leaders it transfers to other nodes.
 
-pub(super) mod balancing;
-pub(super) mod campaigns;
+mod balancing;
+mod campaigns;
 mod draining;
 mod witness;
 
-use crate::core::group::notes::Led;
+use crate::core::group::replica::members::Led;
 use crate::core::host::Host;
 use balancing::Balancing;
 use campaigns::Campaigns;

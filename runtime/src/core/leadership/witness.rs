@@ -2,8 +2,8 @@
 //! replica can be elected. The witness then leads, replicates the missing entries, and transfers leadership as soon as a voter
 //! with data has caught up.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Peer, ReplicaId, Role};
 use std::cmp::Reverse;

@@ -3,11 +3,12 @@
 //!
 //! A replica must never respond to a peer or a caller here before the source core has durably recorded that it moved out.
 
-use super::departure::{CoreMessage, End, Live, MOVES_MAX, MoveMessage, Next, WaitingMail};
+use super::Lifecycle;
+use super::departure::{MOVES_MAX, Next, WaitingMail};
 use crate::core::context::Phase;
+use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage};
 use crate::core::group::life::MoveId;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
 use crate::core::log::durable::Waiting;
 use crate::mail::{Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
@@ -194,7 +195,8 @@ impl Lifecycle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::port::{CoreId, Output};
+    use crate::core::ids::CoreId;
+    use crate::core::port::Output;
     use crate::core::testing::TestHost;
     use crate::mail::Mail;
 

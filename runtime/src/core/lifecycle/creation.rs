@@ -3,19 +3,19 @@
 //! A bulk creation call gets a single response. Its groups are queued here and written to the log as batches have capacity. A
 //! call is therefore never rejected for its size, and it takes only a bounded share of each turn from existing groups.
 
+use super::Lifecycle;
+use super::opening::Purpose;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::engine::EngineCell;
 use crate::core::group::life::Life;
-use crate::core::group::machine::{Machine, OpenedMachine, options_of};
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
-use crate::core::lifecycle::Lifecycle;
-use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::durable::{Creation, Requester, Waiting};
+use crate::core::machine::engine::EngineCell;
+use crate::core::machine::opening::open_machine_with;
+use crate::core::machine::{Machine, OpenedMachine, options_of};
 use crate::core::placement::preferred_leaders;
-use crate::core::snapshot::restoring::open_machine_with;
 use crate::event::Event;
 use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
@@ -436,7 +436,6 @@ impl Host {
 mod tests {
     use super::*;
     use crate::core::testing::{TestHost, is_awaited};
-    use raftyard_raft::Member;
 
     type Waits = oneshot::Receiver<Result<Vec<NotCreated>, CreateGroupError>>;
 

@@ -15,26 +15,25 @@
 #[cfg(test)]
 mod tests;
 
+use super::Lifecycle;
 use super::arrival::Arrival;
 use crate::core::context::Phase;
 use crate::core::group::Groups;
-use crate::core::group::deadlines::Slot;
+use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage, MoveReply};
 use crate::core::group::life::{Life, MoveId, MoveStep};
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::{CoreId, Slot};
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
 use crate::core::placement::core_of;
-use crate::core::port::{CoreId, Output};
-use crate::mail::{Answer, Limit, Mail, MoveError, Reply, Unavailable, Unknown};
+use crate::core::port::Output;
+use crate::mail::{Answer, Limit, Mail, MoveError, Unavailable, Unknown};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Entry, GroupId, HardState, Instant, LogIndex, LogPosition};
+use raftyard_raft::{Entry, GroupId, Instant, LogIndex, LogPosition};
 use raftyard_storage::io::WalId;
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 
 /// Maximum number of concurrent moves from a core, and also to a core.
 pub(super) const MOVES_MAX: usize = 64;
@@ -47,65 +46,6 @@ const MAILS_MAX: usize = 1024;
 
 /// Requests for a paused group, each with its deadline.
 pub(super) type WaitingMail = Vec<(Instant, Mail)>;
-
-type MoveReply = Reply<Result<(), MoveError>>;
-
-/// A message between two cores of a node about a moving group. Each move has at most one message awaiting a response.
-pub struct CoreMessage {
-    pub(super) id: MoveId,
-    pub(super) body: MoveMessage,
-}
-
-impl CoreMessage {
-    /// The group, if this message carries its replica to the destination core.
-    pub(crate) fn moved_group(&self) -> Option<GroupId> {
-        matches!(self.body, MoveMessage::Live(_)).then_some(self.id.group)
-    }
-}
-
-/// The content of a [`CoreMessage`].
-pub(in crate::core) enum MoveMessage {
-    /// Starts a copy. Carries the replica's recorded state and its epoch (the number of times it has moved). The response is
-    /// `Ack`.
-    Begin(Box<RecoveredGroup>, u32),
-    /// The offset and data of the next chunk of the state machine's snapshot. The response is `Ack`.
-    Chunk(u64, Vec<u8>),
-    /// The next entries. If `End` is present, they are the last entries, the replica is paused, and the response is `MovedIn`.
-    /// Otherwise the response is `Ack`.
-    Entries(Vec<Entry>, Option<End>),
-    /// The replica itself. It moved out, and runs on the destination core from now on.
-    Live(Box<Live>),
-    /// The move was aborted, and the group stays on the source core.
-    Abandoned,
-    /// The next message may follow.
-    Ack,
-    /// The destination core rejects the group.
-    Refused(Unavailable),
-    /// The complete replica is durable on the destination core, with this epoch.
-    MovedIn(u32),
-    /// The sender's log failed. If the complete replica had been sent, its location is unknown until the node restarts.
-    Lost,
-}
-
-/// The final state of a paused replica, apart from its entries.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct End {
-    pub(super) hard_state: HardState,
-    pub(super) limit: raftyard_raft::DiskLoss,
-}
-
-/// A live replica, with the callers that wait for it.
-pub(in crate::core) struct Live {
-    pub(in crate::core) held: Replica,
-    pub(in crate::core) mails: Vec<Mail>,
-    pub(in crate::core) reply: MoveReply,
-}
-
-impl fmt::Debug for CoreMessage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CoreMessage").field("id", &self.id).finish_non_exhaustive()
-    }
-}
 
 /// A group that is moving away. Once the group is paused, its [`Life`] tracks the progress of the move.
 pub(in crate::core) struct Departure {

@@ -3,9 +3,9 @@
 //! A call that blocks cannot be cancelled, so only the wait ends. Time in the queue of the apply threads does not count
 //! while other engines of the node are still being opened or destroyed, because a large batch is slow but not stuck.
 
-use super::opening::OpeningId;
-use crate::core::group::engine::EngineCell;
 use crate::core::host::Host;
+use crate::core::jobs::OpeningId;
+use crate::core::machine::engine::EngineCell;
 use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use raftyard_raft::Instant;

@@ -5,15 +5,15 @@
 //! Like a node restart, a group restart trusts only the disk: it uses the log, the log's snapshot and a newly opened state
 //! machine. It waits until all records of the replica are durable, so that messages still in flight to peers remain true.
 
+use super::Lifecycle;
 use crate::core::group::FailingEntry;
-use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
-use crate::core::group::machine::MachineFailed;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::Slot;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
+use crate::core::machine::MachineFailed;
 use crate::event::Event;
 use crate::mail::{Answer, Reply, RestartError, Unavailable, Unknown};
 use raftyard_raft::GroupId;

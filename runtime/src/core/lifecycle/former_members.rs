@@ -4,14 +4,14 @@
 //! that removes it. The leader therefore notifies it when the change is committed. If that notice is lost, a running
 //! replica finds out when it campaigns. A failed replica does not campaign, so this file asks on its behalf.
 
-use crate::core::group::deadlines::Slot;
+use super::Lifecycle;
 use crate::core::group::life::Life;
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::Slot;
 use crate::event::Event;
-use raftyard_raft::{Body, Configuration, DiskLoss, GroupId, Instant, LogIndex, LogPosition, Member, MemberChange};
-use raftyard_raft::{Message, NodeId, ReplicaId, Role, Term};
+use raftyard_raft::{
+    Body, DiskLoss, GroupId, Instant, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId, Role, Term,
+};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -157,23 +157,5 @@ impl Host {
             let (group, replica) = (held.raft.group(), held.raft.replica());
             self.cx.report(Event::ReplicaRemoved { group, replica });
         }
-    }
-}
-
-impl Replica {
-    /// Whether the replica knows that its removal from the group is committed. A replica that was removed before it received
-    /// any configuration knows this only from its leader.
-    #[inline]
-    pub(in crate::core) fn is_former_member(&self) -> bool {
-        self.raft.is_former_member() || self.removed_by_leader && self.raft.is_removed()
-    }
-}
-
-/// The last configuration that a removed replica knows, excluding that replica.
-pub(in crate::core) fn members_without(known: &Configuration, replica: ReplicaId) -> Configuration {
-    let known = if known.is_joint() { known.left() } else { known.clone() };
-    match known.member_index(replica) {
-        Some(_) => known.changed(&[MemberChange::Remove(replica)]).unwrap_or_else(|_| Configuration::joining()),
-        None => known,
     }
 }

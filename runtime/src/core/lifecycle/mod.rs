@@ -1,18 +1,19 @@
 //! Creation, failure, restart, move, replacement and removal of the groups of a core.
 
-pub(super) mod arrival;
-pub(super) mod creation;
+mod arrival;
+mod creation;
 pub(super) mod departure;
 pub(super) mod engine_waits;
-pub(super) mod failure;
-pub(super) mod former_members;
+mod failure;
+mod former_members;
 pub(super) mod opening;
-pub(super) mod recreation;
-pub(super) mod refill;
-pub(super) mod replacement;
+mod recreation;
+mod refill;
+mod replacement;
+pub(super) mod restoring;
 
 use crate::core::group::Groups;
-use crate::core::group::deadlines::Slot;
+use crate::core::ids::Slot;
 use crate::core::log::durable::{Creation, Waiting};
 use crate::mail::{RemoveError, Reply};
 use creation::BulkCreation;

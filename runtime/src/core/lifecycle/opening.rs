@@ -1,26 +1,22 @@
 //! Opens engines for groups that are being created, restarted or replaced. Opening an engine may be slow, so it runs as a job. A
 //! state machine that runs on this core is opened synchronously instead.
 
+use super::Lifecycle;
 use super::creation::Wanted;
 use super::engine_waits::EngineWaits;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::engine::EngineCell;
 use crate::core::group::life::Life;
-use crate::core::group::machine::Machine;
 use crate::core::host::Host;
-use crate::core::jobs::{Lane, Outcome};
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::Slot;
+use crate::core::jobs::{Lane, OpeningId, Outcome};
 use crate::core::log::durable::Requester;
-use crate::core::snapshot::restoring::open_machine_with;
+use crate::core::machine::Machine;
+use crate::core::machine::engine::EngineCell;
+use crate::core::machine::opening::open_machine_with;
 use crate::mail::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Identifies an engine that is being opened or destroyed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) struct OpeningId(u64);
 
 type RemoveReply = Reply<Result<(), RemoveError>>;
 

@@ -22,12 +22,12 @@
 //!
 //! `replacement` implements the leader's side.
 
+use super::Lifecycle;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::{CoreId, Slot};
 use crate::core::placement::core_of;
-use crate::core::port::{CoreId, Output};
+use crate::core::port::Output;
 use crate::mail::Mail;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use raftyard_raft::planted::{Bug, planted};
@@ -228,7 +228,8 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::testing::{SentFrame, TestHost};
+    use crate::core::testing::TestHost;
+    use crate::core::testing::network::SentFrame;
     use raftyard_raft::Configuration;
 
     /// A replica that was created to join a group, and that no configuration contains yet.

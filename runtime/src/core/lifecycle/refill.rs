@@ -7,10 +7,10 @@
 //!
 //! So the restart of a voter waits for evidence that the group can re-replicate it, and keeps the log otherwise.
 
-use crate::core::group::deadlines::Slot;
+use super::Lifecycle;
 use crate::core::group::life::Life;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::Slot;
 use crate::core::log::disk::Loss;
 use crate::mail::RestartError;
 use raftyard_raft::{Body, Instant, LogIndex, Message};

@@ -2,10 +2,10 @@
 //! replaces the old member with the new replica. It keeps no state beyond one round of heartbeats: a repeated request is handled
 //! according to the configuration at that time. See `recreation` for the safety argument.
 
+use super::Lifecycle;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::core::lifecycle::Lifecycle;
+use crate::core::ids::Slot;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationEntry, GroupId, Instant, Member, MemberChange, NodeId, ReadState, ReadTicket, Role};

@@ -7,9 +7,9 @@
 //!
 //! Each side can release a group. Its heartbeats repeat every release until the peer has acknowledged it.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::wire::CoalescedGroup;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, DiskLoss, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role, Term};
@@ -334,43 +334,6 @@ impl Host {
     pub(in crate::core) fn session_with(&self, node: NodeId, slot: Slot) -> Option<usize> {
         let core = self.links.core_hosting(node, self.groups[slot].raft.group())?;
         self.heartbeats.find(node, core)
-    }
-}
-
-impl Replica {
-    /// Whether the replica is still in the state in which it was coalesced, or is not coalesced.
-    #[inline]
-    fn is_coalescing_valid(&self) -> bool {
-        let Replica { raft, coalescing, life, .. } = self;
-        let same = life.runs() && raft.term() == coalescing.term;
-        if coalescing.follows {
-            return same && raft.role() == Role::Follower && raft.has_leader() && raft.limit() == DiskLoss::None;
-        }
-        let members = || coalescing.members.as_ref().is_some_and(|members| Arc::ptr_eq(members, raft.configuration()));
-        coalescing.asked == 0 || (same && raft.role() == Role::Leader && members())
-    }
-
-    /// Whether this replica leads, and has replicated entries after `last` to all of its followers, which are coalesced. Those
-    /// appends have told the followers that the leader is alive, and have carried the commit index.
-    pub(super) fn is_replicating_since(&self, last: LogIndex) -> bool {
-        let followers = self.raft.configuration().members().len().saturating_sub(1);
-        let coalesced = self.coalescing.seats.count_ones() as usize >= followers;
-        self.runs() && self.raft.role() == Role::Leader && coalesced && self.raft.needed_by_none() > last
-    }
-
-    /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
-    pub(in crate::core) fn commit_known(&self) -> u32 {
-        let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);
-        if current { self.coalescing.seats & self.coalescing.commit_known } else { 0 }
-    }
-
-    /// Notes that a follower knows all entries up to `last` to be committed.
-    fn note_commit_known(&mut self, bit: u32, last: LogIndex) {
-        let before = if self.coalescing.last == last { self.coalescing.commit_known } else { 0 };
-        // A response for a shorter log does not cover the entries appended since.
-        if last >= self.coalescing.last {
-            (self.coalescing.commit_known, self.coalescing.last) = (before | bit, last);
-        }
     }
 }
 

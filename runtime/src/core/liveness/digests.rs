@@ -10,8 +10,8 @@
 //! docs/internals/heartbeats.md for the safety argument and the effect of a hash collision.
 
 use super::witnesses::WITNESSED_MAX;
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, Raft, ReplicaId, Role};

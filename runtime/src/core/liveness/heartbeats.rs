@@ -8,20 +8,17 @@
 
 use super::coalescing::Behind;
 use super::digests::Digests;
+use super::{Heartbeats, Idling};
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::notes::Listed;
+use crate::core::group::replica::coalescing::Listed;
 use crate::core::host::Host;
-use crate::core::peers::LogGrowth;
-use crate::core::port::{CoreId, LinkId};
-use crate::core::transport::links::{LinkError, Received, Speaker};
+use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::transport::accepted::{Received, Speaker};
+use crate::core::transport::error::LinkError;
 use crate::mail::Unknown;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, Reluctance};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role, Sender, Settings};
-use raftyard_storage::wal::BatchSeq;
-use rustc_hash::FxHashSet;
-use std::collections::{BTreeMap, VecDeque};
+use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
 /// Maximum number of releases that a peer has not acknowledged. Above it the session ends, which releases all its groups. The
@@ -80,55 +77,7 @@ pub(in crate::core) struct Session {
     reluctance: (Reluctance, Instant),
 }
 
-/// A coalesced group that changed at `since`, when its log ended at `last`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Idling {
-    pub(super) since: Instant,
-    pub(super) slot: Slot,
-    pub(super) last: LogIndex,
-}
-
-/// The coalesced heartbeats of a core.
-#[derive(Debug, Default)]
-pub(in crate::core) struct Heartbeats {
-    pub(in crate::core) sessions: Vec<Session>,
-    /// When the next heartbeats are due.
-    pub(in crate::core) next: Instant,
-    /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
-    pub(super) submitted: Vec<HeartbeatPart>,
-    /// The most recently allocated session id or sequence number.
-    pub(super) number: u64,
-    /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
-    pub(super) news: u64,
-    /// Groups to check with the next heartbeat, each with the time at which it was queued. A group appears at most once.
-    pub(super) active: VecDeque<(Instant, Slot)>,
-    /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
-    /// stale entry here.
-    pub(super) idling: VecDeque<Idling>,
-    /// The earliest time of the next check of `idling`. The check does not trigger a turn.
-    idle_at: Instant,
-    /// The last batch that the log released, and when the log last made progress or had nothing to write.
-    progress: (BatchSeq, Instant),
-    /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
-    pub(super) unmultiplexed: u32,
-    pub(in crate::core) growth: LogGrowth,
-    /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
-    pub(in crate::core) followed_up: FxHashSet<(NodeId, GroupId)>,
-    /// Groups for which this node is a witness, keyed by the leader's core that must be notified. Drained in each turn.
-    pub(super) witnessed: BTreeMap<(NodeId, CoreId), Vec<GroupId>>,
-}
-
 impl Heartbeats {
-    /// Starts numbering at a random point, so that nothing sent by an earlier process of this node matches.
-    pub(in crate::core) fn new(boot: u64, now: Instant) -> Heartbeats {
-        Heartbeats { next: now, number: boot >> 1, ..Heartbeats::default() }
-    }
-
-    pub(super) fn next_number(&mut self) -> u64 {
-        self.number += 1;
-        self.number
-    }
-
     pub(in crate::core) fn find(&self, node: NodeId, core: CoreId) -> Option<usize> {
         self.sessions.iter().position(|session| session.node == node && session.core == core)
     }

@@ -11,8 +11,9 @@
 
 use crate::core::context::Phase;
 use crate::core::host::Host;
-use crate::core::port::{Aggregate, CoreId, LinkId, Output};
-use crate::core::transport::links::{LinkError, MULTIPLEXER};
+use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
+use crate::core::port::{Aggregate, Output};
+use crate::core::transport::error::LinkError;
 use crate::wire::{Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{Instant, Sender};
 use raftyard_storage::starts::LogMark;

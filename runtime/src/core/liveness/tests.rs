@@ -7,8 +7,8 @@ mod releases;
 mod sessions;
 mod stalls;
 
+use crate::core::ids::{CoreId, LinkId};
 use crate::core::log::durable::Waiting;
-use crate::core::port::{CoreId, LinkId};
 use crate::core::testing::TestHost;
 use crate::wire::CoalescedGroup;
 use bytes::Bytes;

@@ -4,14 +4,14 @@
 //!
 //! The other functions are for changes that need only some of these steps. Each one documents why.
 
+use super::Idling;
 use super::coalescing::members_at;
-use super::heartbeats::Idling;
 use crate::core::context::Context;
-use crate::core::group::deadlines::Slot;
 use crate::core::group::life::{Life, MoveStep};
-use crate::core::group::notes::Listed;
 use crate::core::group::replica::Replica;
+use crate::core::group::replica::coalescing::Listed;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::mail::{Unavailable, Unknown};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Receipt, Role};

@@ -4,12 +4,11 @@
 //!
 //! Safety must not depend on this information. A witness that receives leadership transfers it back.
 
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
-use crate::core::port::CoreId;
-use crate::core::transport::links::Speaker;
+use crate::core::ids::CoreId;
+use crate::core::transport::accepted::Speaker;
 use crate::wire::{CoreHeartbeat, FrameKind};
-use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId, ReplicaId, Role};
+use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId};
 
 /// Maximum number of witnessed groups that one frame lists.
 pub(super) const WITNESSED_MAX: usize = 1 << 14;
@@ -61,47 +60,5 @@ impl Host {
                 failing.witnesses |= 1 << index;
             }
         }
-    }
-}
-
-impl Replica {
-    /// Whether a member has identified itself as a witness.
-    pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
-        let node = self.raft.configuration().node_of(replica);
-        node.is_some_and(|node| self.led.witnesses & self.followers_on(node) != 0)
-    }
-
-    /// The known witnesses as bits of the current configuration, while `Led::witnesses` still refers to an earlier one.
-    pub(in crate::core) fn witnesses_after_change(&self) -> u32 {
-        if self.led.witnesses == 0 {
-            return 0;
-        }
-        let before = self.raft.base_at(self.led.members.max(self.raft.base().position.index));
-        let Some(before) = before.filter(|before| before.configuration_index == self.led.members) else { return 0 };
-        let members = before.configuration.members().iter().enumerate();
-        let witnesses = members.filter(|(index, _)| self.led.witnesses & 1 << index != 0);
-        witnesses
-            .filter_map(|(_, member)| self.raft.configuration().member_index(member.replica))
-            .map(|index| 1 << index)
-            .sum()
-    }
-
-    /// Forgets that `node` is a witness, because it may have restarted with other options. If it still is one, it reports that
-    /// again.
-    pub(super) fn forget_witness(&mut self, node: NodeId) {
-        if self.led.witnesses != 0 {
-            let there = self.led.witnesses & self.followers_on(node);
-            self.led.witnesses &= !there;
-            self.led.stale |= there != 0;
-        }
-    }
-
-    /// The members on `node`, as bits of `Led::witnesses`. Zero while that mask refers to another configuration.
-    fn followers_on(&self, node: NodeId) -> u32 {
-        if self.raft.role() != Role::Leader || self.led.members != self.raft.configuration_index() {
-            return 0;
-        }
-        let members = self.raft.configuration().members().iter().enumerate();
-        members.filter(|(_, member)| member.node == node).map(|(index, _)| 1 << index).sum()
     }
 }

@@ -2,9 +2,9 @@
 //! handling data loss and a full disk.
 
 use super::durable::Waiting;
-use crate::core::group::deadlines::Slot;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Fetch, Instant, LogIndex, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchError, FetchId, Fetched, FetchedData, RecoveredGroup};

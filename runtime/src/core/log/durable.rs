@@ -1,10 +1,9 @@
 //! The queue of everything that waits for a batch of the log to become durable: receipts for replicas, messages, the
 //! creation of groups, the identity of peers. It enforces the rule that nothing is acknowledged before it is durable.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::group::life::MoveId;
-use crate::core::group::machine::OpenedMachine;
-use crate::core::port::LinkId;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::machine::OpenedMachine;
 use crate::mail::{RemoveError, Reply};
 use crate::outcome::{CompactError, CreateGroupError};
 use raftyard_raft::{Body, Configuration, GroupId, Message, NodeId, Receipt, ReplicaId, Term};

@@ -2,17 +2,15 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
-pub(super) mod following;
 mod meter;
-pub(super) mod readers;
 
-use crate::core::group::deadlines::Slot;
+use crate::core::ids::Slot;
+use crate::core::readers::Readers;
 use disk::{Evicting, Fetching, Loss};
 use durable::DurableQueue;
 use meter::Meter;
 use raftyard_raft::{GroupId, Instant, ReplicaId};
 use raftyard_storage::wal::{FetchId, Wal};
-use readers::Readers;
 use rustc_hash::FxHashMap;
 
 /// The log of a core, and the operations in progress on it.
@@ -27,7 +25,7 @@ pub(super) struct Log {
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
     evicting: Evicting,
-    readers: Readers,
+    pub(super) readers: Readers,
     /// When to ask a full disk for space again.
     pub(super) retry_at: Instant,
     /// When to write a further batch after the newest batch, to prove that the newest batch was durable.

@@ -42,7 +42,7 @@ pub(super) struct Share {
 }
 
 impl Share {
-    pub(super) const fn new(now: Instant) -> Share {
+    pub(in crate::core) const fn new(now: Instant) -> Share {
         Share { credit: 0, used_at: now }
     }
 }
@@ -99,7 +99,7 @@ impl Budget {
     }
 
     /// Returns how many of `wanted` bytes a transfer may move now, and deducts them.
-    pub(super) fn take(&mut self, cx: &Context, share: &mut Share, wanted: u64) -> u64 {
+    pub(in crate::core) fn take(&mut self, cx: &Context, share: &mut Share, wanted: u64) -> u64 {
         let paid = wanted.min(share.credit).min(self.bytes);
         self.waits |= paid < wanted;
         let overdue = share.used_at.after(cx.config.snapshot_timeout / KEEP_ALIVES) <= cx.now;

@@ -9,15 +9,12 @@
 //! - The running replica has already applied the entries.
 //! - A snapshot takes effect only through a record that follows all of its chunks.
 
+use super::Snapshots;
 use super::saving::{CompactionRequest, TURN_BYTES_MAX};
-use crate::core::config::CoreConfig;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::notes::Kept;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
-use crate::core::snapshot::Snapshots;
-use crate::group::GroupOptions;
 use crate::mail::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
@@ -29,8 +26,6 @@ const COMPACTIONS_MAX: u32 = 256;
 const SAVES_MAX: u32 = 8;
 /// Maximum number of pending compaction requests.
 const REQUESTS_MAX: usize = 1024;
-/// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
-const HELD_BYTES_MIN: u64 = 1 << 20;
 
 impl Snapshots {
     /// Queues a group's log for compaction if it is too long.
@@ -272,100 +267,6 @@ impl Snapshots {
             Some(seq) => host.log.durable.push(seq, Waiting::Compacted(request.reply)),
             None => host.cx.answer(Answer::Compact(request.reply, Ok(()))),
         }
-    }
-}
-
-/// How much of a log is retained for lagging peers.
-struct Retention {
-    bytes: u64,
-    entries: u64,
-}
-
-impl Retention {
-    /// The size above which a log is compacted, given the size of the snapshot that compaction has to write.
-    fn threshold_bytes(&self, snapshot_bytes: u64) -> u64 {
-        self.bytes.saturating_add(self.bytes.max(snapshot_bytes))
-    }
-}
-
-impl Replica {
-    /// Maximum size of the log while it is held for a peer whose snapshot transfer has earned `allowance` bytes.
-    pub(super) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
-        let retention = self.retention(config);
-        let threshold = retention.threshold_bytes(self.kept.snapshot.map_or(0, |(_, bytes)| bytes));
-        threshold.saturating_add(allowance.max(self.allowance_min(config)))
-    }
-
-    /// How far a held log may always exceed its compaction threshold.
-    pub(super) fn allowance_min(&self, config: &CoreConfig) -> u64 {
-        self.retention(config).bytes.max(HELD_BYTES_MIN)
-    }
-
-    fn retention(&self, config: &CoreConfig) -> Retention {
-        let of =
-            |own: fn(&GroupOptions) -> Option<u64>, else_: u64| self.options.as_deref().and_then(own).unwrap_or(else_);
-        Retention {
-            bytes: of(|options| options.retain_bytes, config.retain_bytes),
-            entries: of(|options| options.retain_entries, config.retain_entries),
-        }
-    }
-
-    /// Whether the log is due for compaction. On a full disk, any net gain is enough.
-    #[inline]
-    pub(super) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
-        let kept = &self.kept;
-        let entries = self.raft.applied().0 - kept.base.0;
-        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
-        if entries == 0 || self.is_refused(config) {
-            return false;
-        }
-        if full {
-            return kept.entry_bytes > snapshot_bytes;
-        }
-        if self.options.as_ref().is_some_and(|options| options.compact_by_hand) {
-            return false;
-        }
-        kept.has_expired || self.exceeds_retention(config)
-    }
-
-    /// Whether the log holds more than twice the amount retained for lagging peers, and the gain of a compaction exceeds the
-    /// size of the snapshot that has to be written.
-    #[inline]
-    fn exceeds_retention(&self, config: &CoreConfig) -> bool {
-        let (kept, retention) = (&self.kept, self.retention(config));
-        let entries = self.raft.applied().0 - kept.base.0;
-        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
-        kept.entry_bytes > retention.threshold_bytes(snapshot_bytes)
-            || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
-    }
-
-    /// Whether the state machine recently declined to produce a snapshot.
-    fn is_refused(&self, config: &CoreConfig) -> bool {
-        if self.kept.refused_at == LogIndex(0) {
-            return false;
-        }
-        let since = self.raft.applied().0.saturating_sub(self.kept.refused_at.0);
-        since < self.retained(config, false).max(1) || planted(Bug::NoneForEver)
-    }
-
-    /// How many entries are kept for lagging peers.
-    pub(super) fn retained(&self, config: &CoreConfig, full: bool) -> u64 {
-        if full {
-            return 0;
-        }
-        let (retention, last) = (self.retention(config), self.raft.last().index);
-        let average = self.kept.entry_bytes / (last.0 - self.kept.base.0).max(1);
-        retention.entries.min(retention.bytes / average.max(1))
-    }
-}
-
-impl Kept {
-    /// Advances the base of a log that ends at `last`, and scales `entry_bytes` accordingly.
-    fn begin(&mut self, base: LogIndex, last: LogIndex) {
-        let (before, after) = (last.0 - self.base.0, last.0 - base.0);
-        let bytes = u128::from(self.entry_bytes) * u128::from(after) / u128::from(before.max(1));
-        self.entry_bytes = u64::try_from(bytes).expect("the log does not grow by compaction");
-        self.base = base;
     }
 }
 

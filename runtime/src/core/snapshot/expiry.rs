@@ -12,9 +12,8 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
-use crate::core::group::deadlines::Slot;
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::wire::Said;
 use raftyard_raft::{LogIndex, Role};
 
@@ -51,7 +50,7 @@ struct Mark {
 }
 
 impl Expiry {
-    pub(super) fn new(budget_bytes: u64) -> Expiry {
+    pub(in crate::core) fn new(budget_bytes: u64) -> Expiry {
         Expiry { budget_bytes, index_bytes_max: u64::MAX, hand: 0, due_at: budget_bytes / 4, marks: Vec::new() }
     }
 
@@ -150,19 +149,11 @@ impl Expiry {
     }
 }
 
-impl Replica {
-    /// Whether the group's options determine when its log is compacted.
-    fn has_own_retention(&self) -> bool {
-        let options = self.options.as_deref();
-        options.is_some_and(|it| it.compact_by_hand || it.retain_bytes.is_some() || it.retain_entries.is_some())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::ids::CoreId;
     use crate::core::placement::core_of;
-    use crate::core::port::CoreId;
     use crate::core::testing::TestHost;
     use bytes::Bytes;
     use raftyard_raft::{Body, Entry, EntryKind, GroupId, LogPosition, NodeId, Term};

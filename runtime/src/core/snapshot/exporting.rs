@@ -5,15 +5,14 @@
 //! replicas, so only a replica with the state can win an election. The group therefore starts with that state even if
 //! nodes crash during the import. A member that imported nothing receives the state from the leader.
 
+use super::Snapshots;
 use super::sending::INSTALL_TIMEOUTS;
 use super::streams::EngineSource;
 use crate::core::context::Phase;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::{Contained, contain};
 use crate::core::group::replica::Snapshot;
 use crate::core::host::Host;
-use crate::core::port::LinkId;
-use crate::core::snapshot::Snapshots;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::machine::{Contained, contain};
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Exported, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};

@@ -1,27 +1,25 @@
 //! Snapshots of state machines: sent to peers, received from peers, saved in the log, and restored from there.
 
 mod budget;
-pub(super) mod compaction;
+mod compaction;
 mod expiry;
 pub(super) mod exporting;
-pub(super) mod permits;
-pub(super) mod receiving;
-pub(super) mod restoring;
-pub(super) mod saving;
-pub(super) mod sending;
+mod receiving;
+mod saving;
+mod sending;
 mod stalls;
 mod streams;
 mod witness;
 
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
+use crate::core::lifecycle::restoring::Restoring;
 use crate::mail::{Mail, SnapshotError};
 use expiry::Expiry;
 use exporting::Export;
 use raftyard_raft::Instant;
 use raftyard_storage::wal::FetchId;
 use receiving::Receiving;
-use restoring::Restoring;
 use rustc_hash::FxHashMap;
 use saving::{CompactionRequest, Saving};
 use sending::Sending;
@@ -48,9 +46,9 @@ pub(super) struct Snapshots {
     /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
     /// Replicas whose snapshots could not be read from disk. The reads are retried.
-    refused: Vec<Restoring>,
+    pub(super) refused: Vec<Restoring>,
     /// Replicas that wait for their state machine's snapshot, keyed by the read in flight.
-    restoring: FxHashMap<FetchId, Restoring>,
+    pub(super) restoring: FxHashMap<FetchId, Restoring>,
 }
 
 impl Snapshots {

@@ -22,17 +22,16 @@ mod reservations;
 #[cfg(test)]
 mod tests;
 
+use super::Snapshots;
 use super::budget::{Budget, Share, TICK};
-use super::permits::Permit;
 use super::sending::{INSTALL_TIMEOUTS, REMINDERS};
 use super::streams::Sink;
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::MachineFailed;
 use crate::core::host::Host;
-use crate::core::port::{CoreId, LinkId};
-use crate::core::snapshot::Snapshots;
+use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::machine::MachineFailed;
+use crate::core::permits::Permit;
 use crate::event::Event;
 use crate::wire::{FrameKind, Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use bytes::Bytes;
@@ -179,7 +178,7 @@ impl Receiving {
         self.reservations.reject(host, slot);
     }
 
-    pub(super) fn push(&mut self, incoming: Incoming) {
+    pub(in crate::core) fn push(&mut self, incoming: Incoming) {
         self.incoming.push(incoming);
     }
 

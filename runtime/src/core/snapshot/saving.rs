@@ -1,27 +1,24 @@
 //! Saves snapshots of in-memory state machines in the log. Both the number of concurrent saves and the bytes written per turn are
 //! bounded. A snapshot takes effect with the state record that refers to it, which follows its last chunk.
 
+use super::Snapshots;
 use super::streams::EngineSource;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::{Contained, MachineFailed, contain};
 use crate::core::group::replica::Snapshot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
-use crate::core::snapshot::Snapshots;
+use crate::core::machine::envelope::envelope;
+use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, LogPosition, ReplicaId};
-use std::sync::Arc;
+use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId};
 
 /// Maximum number of snapshot bytes recorded per turn. They share the batch with proposals.
 pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of a chunk, in the log and on the wire.
 pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
-const VERSION: u8 = 1;
-/// The version byte of an envelope that is not followed by state machine data.
-const EMPTY: u8 = 2;
 
 /// A request to compact a log.
 #[derive(Debug)]
@@ -225,60 +222,14 @@ impl Host {
     }
 }
 
-/// The header that precedes a state machine's snapshot data in the log: a version, and the members at the snapshot's position.
-/// The members are stored here because the log may lose its entries at that position but keep the snapshot.
-pub(super) fn envelope(base: &Base) -> Bytes {
-    encode_envelope(VERSION, base)
-}
-
-/// The envelope for a state machine with its own storage, whose data is not in the log.
-pub(super) fn empty_envelope(base: &Base) -> Bytes {
-    encode_envelope(EMPTY, base)
-}
-
-/// Whether this is an [`empty_envelope`].
-pub(super) fn is_empty_envelope(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&EMPTY)
-}
-
-fn encode_envelope(version: u8, base: &Base) -> Bytes {
-    let mut bytes = vec![version];
-    let mut members = Vec::new();
-    base.configuration.encode(&mut members);
-    bytes.extend_from_slice(&base.configuration_index.0.to_le_bytes());
-    let len = u32::try_from(members.len()).expect("a configuration is below a kilobyte");
-    bytes.extend_from_slice(&len.to_le_bytes());
-    bytes.extend_from_slice(&members);
-    bytes.into()
-}
-
-/// Decodes the envelope of the snapshot at `position`. Returns the snapshot's base and the state machine's data. Returns `None`
-/// if the snapshot has no data or this version cannot decode it.
-pub(super) fn open_envelope(position: LogPosition, bytes: &[u8]) -> Option<(Base, &[u8])> {
-    let (&[version], bytes) = bytes.split_first_chunk::<1>()?;
-    if version == VERSION { decode_envelope(position, bytes) } else { None }
-}
-
-/// Decodes the members from the envelope of the snapshot at `position`, whether or not state machine data follows.
-pub(super) fn read_members(position: LogPosition, bytes: &[u8]) -> Option<Base> {
-    let (&[version], bytes) = bytes.split_first_chunk::<1>()?;
-    if matches!(version, VERSION | EMPTY) { Some(decode_envelope(position, bytes)?.0) } else { None }
-}
-
-fn decode_envelope(position: LogPosition, bytes: &[u8]) -> Option<(Base, &[u8])> {
-    let (index, bytes) = bytes.split_first_chunk::<8>()?;
-    let (len, bytes) = bytes.split_first_chunk::<4>()?;
-    let (members, bytes) = bytes.split_at_checked(usize::try_from(u32::from_le_bytes(*len)).ok()?)?;
-    let configuration = Arc::new(Configuration::decode(members).ok()?);
-    let configuration_index = LogIndex(u64::from_le_bytes(*index));
-    Some((Base { position, configuration, configuration_index }, bytes))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::testing::{Memory, TestHost, is_awaited};
+    use crate::core::machine::envelope::{empty_envelope, open_envelope};
+    use crate::core::testing::machine::Memory;
+    use crate::core::testing::{TestHost, is_awaited};
     use crate::group::{Commands, Responses, StateMachine, StateMachineFactory};
+    use std::sync::Arc;
 
     type Waits = oneshot::Receiver<Result<(), CompactError>>;
 

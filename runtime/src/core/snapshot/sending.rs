@@ -14,16 +14,15 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
+use super::Snapshots;
 use super::budget::{Budget, Share, TICK};
-use super::permits::{Permit, Ticket};
 use super::receiving::Receiving;
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::{Contained, MachineFailed};
 use crate::core::host::Host;
-use crate::core::port::LinkId;
-use crate::core::snapshot::Snapshots;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::machine::{Contained, MachineFailed};
+use crate::core::permits::{Permit, Ticket};
 use crate::event::Event;
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Unavailable};

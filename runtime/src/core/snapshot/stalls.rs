@@ -4,8 +4,8 @@
 //! slot for another timeout and queue more jobs and chunks behind the call that hangs. A probe job in the engine's lane
 //! shows when the engine responds again.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use raftyard_raft::{GroupId, Instant};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Stalls {
 
     /// Withholds snapshot work from an engine until it has finished the jobs that it has now. Does nothing for a state
     /// machine that runs on the core.
-    pub(super) fn insert(&mut self, host: &Host, slot: Slot) {
+    pub(in crate::core) fn insert(&mut self, host: &Host, slot: Slot) {
         let replica = &host.groups[slot];
         if replica.engine.is_some() && !self.contains(host, slot) {
             let (group, probe) = (replica.raft.group(), Arc::new(()));

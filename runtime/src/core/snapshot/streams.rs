@@ -1,11 +1,11 @@
 //! Reads and writes engine snapshots in jobs, where blocking is allowed. The rest of the core sees a source that sometimes has no
 //! chunk ready, and a sink that accepts chunks immediately and reports later how many bytes it has written.
 
-use crate::core::group::deadlines::Slot;
-use crate::core::group::engine::EngineCell;
-use crate::core::group::machine::{Contained, MachineFailed, contain};
 use crate::core::group::replica::Replica;
+use crate::core::ids::Slot;
 use crate::core::jobs::{Jobs, Lane, Outcome};
+use crate::core::machine::engine::EngineCell;
+use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::engine::EngineSink;
 use crate::group::{SnapshotSink, SnapshotSource};
 use bytes::Bytes;
@@ -37,7 +37,11 @@ struct Reading {
 }
 
 impl EngineSource {
-    pub(super) fn new(source: Contained<dyn SnapshotSource + Send>, group: GroupId, jobs: &Jobs) -> EngineSource {
+    pub(in crate::core) fn new(
+        source: Contained<dyn SnapshotSource + Send>,
+        group: GroupId,
+        jobs: &Jobs,
+    ) -> EngineSource {
         let reading = Reading { source: Some(source), ready: VecDeque::new(), ended: false, failed: None };
         EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)) }
     }
@@ -129,7 +133,7 @@ impl Sink {
     }
 
     /// Whether the engine has reported that it does not restore snapshots.
-    pub(super) fn is_refused(&self) -> bool {
+    pub(in crate::core) fn is_refused(&self) -> bool {
         matches!(self, Sink::OfEngine(writer) if lock(&writer.state).refused)
     }
 

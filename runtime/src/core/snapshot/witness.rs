@@ -7,9 +7,9 @@
 //!
 //! The floor affects availability only. Safety never depends on it.
 
-use crate::core::group::deadlines::Slot;
+use super::Snapshots;
 use crate::core::host::Host;
-use crate::core::snapshot::Snapshots;
+use crate::core::ids::Slot;
 use crate::wire::{Said, SnapshotAnswer, TransferId};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
 use std::collections::BTreeMap;

@@ -3,8 +3,10 @@
 use super::TestHost;
 use crate::core::config::CoreConfig;
 use crate::core::host::Host;
-use crate::core::port::{CoreId, LinkId, Output};
-use crate::core::transport::links::{Accepted, Speaker};
+use crate::core::ids::{CoreId, LinkId};
+use crate::core::port::Output;
+use crate::core::transport::Accepted;
+use crate::core::transport::accepted::Speaker;
 use crate::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES};
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::collections::VecDeque;

@@ -1,3 +1,320 @@
-//! The connections between this core and the cores of other nodes.
+//! A core's connections and its knowledge of other nodes. The core sends messages over the connections that it dialled, and
+//! receives messages over the connections that it accepted. This folder decides which peers are admitted, buffers outgoing data,
+//! and schedules reconnects. It must never depend on the meaning of messages, and it never changes a replica.
 
-pub(super) mod links;
+pub(super) mod accepted;
+mod closing;
+mod dialling;
+pub(super) mod error;
+pub(super) mod handshake;
+mod hosting;
+mod peers;
+mod retired;
+mod routing;
+mod sending;
+pub(super) mod starts;
+#[cfg(test)]
+mod tests;
+mod wanted;
+
+use crate::core::config::CoreConfig;
+use crate::core::ids::{CoreId, LinkId};
+use crate::core::port::Output;
+use crate::wire::{
+    BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, Purpose, WIRE_VERSION_NEWEST, format_descriptor,
+};
+use accepted::Received;
+use peers::Peer;
+use raftyard_raft::{GroupId, Instant, NodeId, Sender};
+use raftyard_storage::starts::PeerStart;
+use raftyard_storage::wal::{BatchSeq, StoreId};
+use retired::Retired;
+use rustc_hash::FxHashMap;
+use sending::put_frame;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+use wanted::Wanted;
+
+/// Maximum number of accepted connections that have not sent a handshake. Further connections are closed immediately. Identified
+/// connections are limited per node ([`Links::has_place_for`]).
+const UNIDENTIFIED_MAX: usize = 256;
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Back-off after a refusal, which only an operator can resolve.
+const BACKOFF_REFUSED: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state of a dialled connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dialled {
+    /// Down, until it is dialled again.
+    Resting { until: Instant },
+    /// Connecting, waiting for the handshake response, or waiting for the peer's identity to be durable.
+    Greeting { until: Instant },
+    /// Messages can be sent.
+    Up { since: Instant },
+}
+
+/// The connection to one core of another node. This state persists across reconnects.
+#[derive(Debug)]
+struct OutLink {
+    node: NodeId,
+    core: CoreId,
+    purpose: Purpose,
+    link: LinkId,
+    state: Dialled,
+    backoff: Duration,
+    decoder: Decoder,
+    writer: BatchWriter,
+    /// Whether messages carry the identity of their sender, which needs wire version 7.
+    sends_identities: bool,
+    /// Bytes that wait to be sent.
+    buffer: Vec<u8>,
+    /// The second buffer; `None` while the driver is sending it.
+    spare: Option<Vec<u8>>,
+    /// Bytes handed to the driver since the connection was dialled.
+    sent_bytes: u64,
+}
+
+/// The state of an accepted connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Accepted {
+    /// The peer has not introduced itself yet.
+    Silent { until: Instant },
+    /// The peer is known, but its identity is not durable yet.
+    Recording { from: Sender },
+    /// Messages can be received.
+    Up { from: Sender },
+}
+
+#[derive(Debug)]
+struct InLink {
+    state: Accepted,
+    /// The peer's core that dialled.
+    core: CoreId,
+    purpose: Purpose,
+    decoder: Decoder,
+    received: Received,
+}
+
+/// All connections of a core.
+#[derive(Debug)]
+pub(super) struct Links {
+    pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// The recorded identities of nodes that are not currently peers.
+    remembered: BTreeMap<NodeId, Peer>,
+    pub(super) wanted: Wanted,
+    pub(super) retired: Retired,
+    /// When the core last swept for nodes to forget, and which nodes were absent then.
+    pub(super) swept: (Instant, BTreeSet<NodeId>),
+    out: Vec<OutLink>,
+    out_by_place: FxHashMap<(NodeId, CoreId, Purpose), usize>,
+    out_by_link: FxHashMap<LinkId, usize>,
+    /// Caches `out_by_place` for messages: by node, and then by that node's core. It is cleared whenever `out` loses a
+    /// connection or a peer's number of cores changes.
+    routes: FxHashMap<NodeId, Box<[Option<usize>]>>,
+    accepted: BTreeMap<LinkId, InLink>,
+    dialled: u64,
+    /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
+    moved: FxHashMap<(NodeId, GroupId), CoreId>,
+    hello: Hello,
+    /// The payload of every handshake frame.
+    introduction: Vec<u8>,
+    /// The newest wire version that this core uses.
+    wire_version: u8,
+    send_buffer_bytes_max: usize,
+    frame_bytes_max: usize,
+    /// The message layout that a peer must have.
+    pub(super) format: u32,
+    /// Taken out while a frame is read.
+    pub(super) reader: BatchReader,
+}
+
+impl Links {
+    pub(super) fn new(config: &CoreConfig, known: &[(NodeId, StoreId)], opened_at: BatchSeq) -> Links {
+        let mut remembered: BTreeMap<NodeId, Peer> = BTreeMap::new();
+        for (node, store) in known {
+            // The directory of a node whose id has the highest bit looks like a start, so such a record is read as both.
+            remembered.entry(*node).or_default().store = Some((*store, BatchSeq(0)));
+            if let Some((node, start)) = PeerStart::recorded(*node, *store) {
+                remembered.entry(node).or_default().start = Some((start, BatchSeq(0)));
+            }
+        }
+        let retired = Retired::new(known);
+        remembered.retain(|node, _| !retired.contains(*node));
+        let peers = config.peers.iter().filter(|node| !retired.contains(**node));
+        let peers = peers.map(|node| (*node, remembered.remove(node).unwrap_or_default())).collect();
+        let hello = Hello {
+            format: format_descriptor(),
+            cluster: config.cluster,
+            node: config.node,
+            core: config.core,
+            cores: config.cores,
+            store: config.store,
+            boot: config.boot,
+            to_node: NodeId(0),
+            to_core: CoreId(0),
+            entry_bytes_max: u32::try_from(config.entry_bytes_max).expect("entry_bytes_max is below 4 GiB"),
+            frame_bytes_max: u32::try_from(config.frame_bytes_max).expect("frame_bytes_max is below 4 GiB"),
+            promise_nanos: config.promise_nanos(),
+            purpose: Purpose::Messages,
+        };
+        Links {
+            peers,
+            remembered,
+            wanted: Wanted::default(),
+            retired,
+            swept: Default::default(),
+            out: Vec::new(),
+            out_by_place: FxHashMap::default(),
+            out_by_link: FxHashMap::default(),
+            routes: FxHashMap::default(),
+            accepted: BTreeMap::new(),
+            dialled: 0,
+            moved: FxHashMap::default(),
+            hello,
+            introduction: Introduction::new(config.start, config.names, opened_at).encode(),
+            wire_version: WIRE_VERSION_NEWEST,
+            send_buffer_bytes_max: config.send_buffer_bytes_max,
+            frame_bytes_max: config.frame_bytes_max,
+            format: format_descriptor(),
+            reader: BatchReader::default(),
+        }
+    }
+
+    fn introduction(&self) -> &[u8] {
+        &self.introduction
+    }
+
+    /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.
+    pub(super) fn supports(&self, node: NodeId, version: u8) -> bool {
+        self.uses(version) && self.peers.get(&node).is_some_and(|peer| peer.wire_version >= version)
+    }
+
+    /// Whether this node supports a wire version.
+    pub(super) const fn uses(&self, version: u8) -> bool {
+        self.wire_version >= version
+    }
+
+    /// Announces and uses at most this wire version.
+    pub(super) fn limit_wire_version(&mut self, version: u8) {
+        self.wire_version = self.wire_version.min(version);
+        self.introduction[0] = self.wire_version;
+    }
+
+    /// Handles a new connection. On a dialled connection, this core sends its handshake. On an accepted connection, it waits for
+    /// the peer's handshake.
+    pub(super) fn handle_up(&mut self, now: Instant, link: LinkId, outputs: &mut VecDeque<Output>) {
+        if link.is_accepted() {
+            let unidentified =
+                self.accepted.values().filter(|accepted| matches!(accepted.state, Accepted::Silent { .. }));
+            if unidentified.count() >= UNIDENTIFIED_MAX {
+                outputs.push_back(Output::Close(link));
+                return;
+            }
+            let state = Accepted::Silent { until: now.after(HANDSHAKE_TIMEOUT) };
+            let purpose = Purpose::Messages;
+            let received = Received { bytes: 0, at: now };
+            let accepted = InLink { state, core: CoreId(0), purpose, decoder: Decoder::default(), received };
+            self.accepted.insert(link, accepted);
+            return;
+        }
+        let Some(&place) = self.out_by_link.get(&link) else { return };
+        let out = &mut self.out[place];
+        let hello = Hello { to_node: out.node, to_core: out.core, purpose: out.purpose, ..self.hello };
+        let mut body = Vec::new();
+        hello.write(&mut body);
+        put_frame(out, FrameKind::Hello, &self.introduction, &body);
+    }
+
+    /// Handles a closed connection. If the connection was up and carried outgoing messages, returns the node that became
+    /// unreachable.
+    pub(super) fn handle_down(&mut self, now: Instant, link: LinkId) -> Option<NodeId> {
+        if link.is_accepted() {
+            self.accepted.remove(&link);
+            return None;
+        }
+        let place = *self.out_by_link.get(&link)?;
+        self.back_off(place, now, None)
+    }
+
+    /// Closes a connection. A dialled connection is dialled again later. Returns the node that has become unreachable, as
+    /// [`handle_down`](Links::handle_down) does.
+    pub(super) fn close(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        refused: bool,
+        outputs: &mut VecDeque<Output>,
+    ) -> Option<NodeId> {
+        outputs.push_back(Output::Close(link));
+        if link.is_accepted() {
+            self.accepted.remove(&link);
+            return None;
+        }
+        let place = *self.out_by_link.get(&link)?;
+        self.back_off(place, now, refused.then_some(BACKOFF_REFUSED))
+    }
+
+    /// What a connection is used for.
+    pub(super) fn purpose(&self, link: LinkId) -> Option<Purpose> {
+        match link.is_accepted() {
+            true => self.accepted.get(&link).map(|accepted| accepted.purpose),
+            false => self.out_by_link.get(&link).map(|&place| self.out[place].purpose),
+        }
+    }
+
+    /// Takes the decoder of a connection while bytes are fed to it; `None` if the connection is not in use.
+    pub(super) fn take_decoder(&mut self, link: LinkId) -> Option<Decoder> {
+        self.decoder(link).map(std::mem::take)
+    }
+
+    /// Returns the decoder, unless the connection was closed meanwhile.
+    pub(super) fn put_decoder(&mut self, link: LinkId, decoder: Decoder) {
+        if let Some(place) = self.decoder(link) {
+            *place = decoder;
+        }
+    }
+
+    fn decoder(&mut self, link: LinkId) -> Option<&mut Decoder> {
+        if link.is_accepted() {
+            return self.accepted.get_mut(&link).map(|accepted| &mut accepted.decoder);
+        }
+        let place = *self.out_by_link.get(&link)?;
+        Some(&mut self.out[place].decoder)
+    }
+
+    /// Dials the connections whose back-off has ended, and closes those whose handshake has timed out.
+    pub(super) fn handle_deadline(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
+        for place in 0..self.out.len() {
+            match self.out[place].state {
+                Dialled::Resting { until } if until <= now => self.dial(place, now, outputs),
+                Dialled::Greeting { until } if until <= now => {
+                    outputs.push_back(Output::Close(self.out[place].link));
+                    self.back_off(place, now, None);
+                }
+                _ => {}
+            }
+        }
+        self.accepted.retain(|&link, accepted| {
+            let silent = matches!(accepted.state, Accepted::Silent { until } if until <= now);
+            if silent {
+                outputs.push_back(Output::Close(link));
+            }
+            !silent
+        });
+    }
+
+    /// When [`handle_deadline`](Links::handle_deadline) is due.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let out = self.out.iter().filter_map(|out| match out.state {
+            Dialled::Resting { until } | Dialled::Greeting { until } => Some(until),
+            Dialled::Up { .. } => None,
+        });
+        let accepted = self.accepted.values().filter_map(|accepted| match accepted.state {
+            Accepted::Silent { until } => Some(until),
+            _ => None,
+        });
+        out.chain(accepted).min()
+    }
+}

@@ -2,8 +2,8 @@
 
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
 use crate::core::group::life::{Life, MoveStep};
-use crate::core::group::machine::{Contained, Machine, OpenedMachine};
-use crate::core::port::CoreId;
+use crate::core::ids::CoreId;
+use crate::core::machine::{Contained, Machine, OpenedMachine};
 use crate::wire::CoalescedGroup;
 use raftyard_raft::{Body, GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! A leader's core and a follower's core with one group. A test decides which of their frames arrive.
 
-use crate::core::port::{CoreId, LinkId};
+use crate::core::ids::{CoreId, LinkId};
 use crate::core::testing::TestHost;
-use crate::core::transport::links::Speaker;
+use crate::core::transport::accepted::Speaker;
 use crate::wire::{CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{GroupId, Instant, NodeId, ReadState, ReplicaId, Role, Sender};
 

@@ -2,8 +2,8 @@
 
 use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, session};
 use crate::core::group::life::{Life, MoveStep};
+use crate::core::ids::LinkId;
 use crate::core::liveness::coalescing::members_at;
-use crate::core::port::LinkId;
 use crate::core::testing::TestHost;
 use crate::mail::Unknown;
 use bytes::Bytes;

@@ -2,7 +2,7 @@
 
 use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, receive_over, sender, session};
 use crate::core::context::Phase;
-use crate::core::port::{CoreId, LinkId};
+use crate::core::ids::{CoreId, LinkId};
 use crate::core::testing::TestHost;
 use crate::wire::{CoreHeartbeat, FrameKind};
 use raftyard_raft::{Instant, NodeId, Role, Sender};

@@ -1,8 +1,8 @@
 //! A core whose disk has stalled must not ask for coalescing or agree to it.
 
 use super::pair::{FOLLOWER, LEADER, Pair, session};
+use crate::core::ids::LinkId;
 use crate::core::log::durable::Waiting;
-use crate::core::port::LinkId;
 use crate::core::testing::TestHost;
 use crate::wire::FrameKind;
 use raftyard_storage::wal::BatchSeq;

@@ -1,13 +1,12 @@
 //! Decides whether a snapshot that a sender announces is received.
 
 use super::{InLog, Incoming, has};
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::core::port::LinkId;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::machine::envelope::envelope;
+use crate::core::permits::Permit;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::budget::Share;
-use crate::core::snapshot::permits::Permit;
-use crate::core::snapshot::saving::envelope;
 use crate::core::snapshot::streams::Sink;
 use crate::wire::{Said, SnapshotBegin};
 use raftyard_raft::planted::{Bug, planted};

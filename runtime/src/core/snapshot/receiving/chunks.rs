@@ -1,7 +1,7 @@
 //! Passes the chunks of a snapshot to its sink and the log, and acknowledges them.
 
 use crate::core::host::Host;
-use crate::core::port::LinkId;
+use crate::core::ids::LinkId;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;

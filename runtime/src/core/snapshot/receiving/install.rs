@@ -1,12 +1,12 @@
 //! Replaces a state machine and its log with a complete snapshot.
 
 use super::{Incoming, Installing, note_installed, reminder_interval};
-use crate::core::group::deadlines::Slot;
-use crate::core::group::machine::MachineFailed;
-use crate::core::group::notes::Kept;
+use crate::core::group::replica::retention::Kept;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
+use crate::core::machine::MachineFailed;
+use crate::core::machine::envelope::empty_envelope;
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::saving::empty_envelope;
 use crate::core::snapshot::streams::Sink;
 use crate::wire::{Said, SnapshotAnswer};
 use raftyard_raft::planted::{Bug, planted};

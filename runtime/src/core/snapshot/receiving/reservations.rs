@@ -4,11 +4,10 @@
 //! it. Senders on wire version 6 and imports make no requests: they start a transfer and retry if it is rejected. While
 //! requests are queued, such a rejection also joins the queue, so that the requests cannot starve these senders.
 
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
-use crate::core::port::LinkId;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::permits::{Permit, Ticket};
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::permits::{Permit, Ticket};
 use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use raftyard_raft::{DiskLoss, GroupId, Instant, LogIndex, NodeId, Term};
 use std::time::Duration;

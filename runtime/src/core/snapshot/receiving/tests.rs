@@ -1,9 +1,9 @@
 use super::*;
 use crate::core::group::replica::Snapshot;
-use crate::core::testing::{Forgetful, TestHost};
+use crate::core::testing::TestHost;
+use crate::core::testing::machine::Forgetful;
 use crate::wire::{SnapshotChunk, SnapshotEnd};
-use raftyard_raft::Base;
-use raftyard_raft::{Configuration, GroupId, ReplicaId, Term};
+use raftyard_raft::{Base, Configuration, ReplicaId, Term};
 use std::sync::Arc;
 
 /// A core with `groups` followers and one slot for incoming snapshots, connected to nodes 2 and 3.

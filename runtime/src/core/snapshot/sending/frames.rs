@@ -1,9 +1,9 @@
 //! Sends the frames of one transfer, as far as its window and the budget allow.
 
 use super::{Outgoing, WINDOW_CHUNKS};
-use crate::core::group::machine::{MachineFailed, contain};
 use crate::core::host::Host;
-use crate::core::port::LinkId;
+use crate::core::ids::LinkId;
+use crate::core::machine::{MachineFailed, contain};
 use crate::core::snapshot::budget::Budget;
 use crate::wire::{FrameKind, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
 use bytes::Bytes;

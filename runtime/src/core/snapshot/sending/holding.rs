@@ -5,8 +5,8 @@
 //! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
 
 use super::{BACKOFF_MAX, Due, RETRY_PAUSE, Receiver, Sending};
-use crate::core::group::deadlines::Slot;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::snapshot::Snapshots;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogIndex, ReplicaId};

@@ -5,12 +5,12 @@
 //! the opposite order once. Every wait that holds one of the two slots is bounded, so the cores cannot deadlock.
 
 use super::{BACKOFF_MAX, Outgoing, Receiver, Wanted};
-use crate::core::group::machine::Contained;
 use crate::core::group::replica::Snapshot;
 use crate::core::host::Host;
-use crate::core::port::LinkId;
+use crate::core::ids::LinkId;
+use crate::core::machine::Contained;
+use crate::core::permits::Permit;
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::permits::Permit;
 use crate::core::snapshot::streams::EngineSource;
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};

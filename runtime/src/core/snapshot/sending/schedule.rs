@@ -2,9 +2,9 @@
 
 use super::requests::Request;
 use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, Wanted};
-use crate::core::group::deadlines::Slot;
 use crate::core::group::life::Life;
 use crate::core::host::Host;
+use crate::core::ids::Slot;
 use crate::core::snapshot::Snapshots;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{NodeId, ReplicaId, Term};

@@ -3,7 +3,7 @@
 use super::*;
 use crate::core::log::durable::HeldMessage;
 use crate::mail::RestartError;
-use raftyard_raft::{Body, DiskLoss, NodeId, ReplicaId, Term};
+use raftyard_raft::{Body, DiskLoss, HardState, NodeId, ReplicaId, Term};
 
 /// The first of two cores, with a replica whose log is empty.
 fn follower() -> (Lifecycle, TestHost) {

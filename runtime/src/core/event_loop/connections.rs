@@ -1,0 +1,205 @@
+//! Completes the handshakes of connections, and closes connections.
+
+use super::Core;
+use crate::core::context::Phase;
+use crate::core::ids::LinkId;
+use crate::core::port::{Notice, Output};
+use crate::core::transport::error::LinkError;
+use crate::core::transport::handshake::Identity;
+use crate::core::transport::{Accepted, Dialled};
+use crate::event::Event;
+use crate::wire::{FrameError, FrameKind, Hello, Introduction, Purpose, Refusal, Welcome};
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Instant, NodeId, Sender};
+use std::time::Duration;
+
+impl Core {
+    pub(super) fn handle_welcome(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        node: NodeId,
+        welcome: &Welcome,
+        introduction: Introduction,
+    ) -> Result<(), LinkError> {
+        if welcome.node != node {
+            return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
+        }
+        let known = match self.host.check_peer(node, welcome.store, welcome.boot, introduction, link) {
+            Identity::Known => true,
+            Identity::Recording => false,
+            Identity::Busy => return Err(LinkError::Busy { node }),
+            Identity::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
+            Identity::Outdated(_) => return Err(LinkError::Outdated { node }),
+        };
+        self.host.learn_cores(node, welcome.cores);
+        if known {
+            self.dialled_up(now, link, node);
+        }
+        Ok(())
+    }
+
+    /// Handles an established connection to a node's core. If the connection carries messages, leaders immediately send missing
+    /// entries to the replicas on that core.
+    fn dialled_up(&mut self, now: Instant, link: LinkId, node: NodeId) {
+        self.host.links.dialled_up(now, link);
+        self.leadership.retry_campaigns();
+        if self.host.links.purpose(link) != Some(Purpose::Messages) {
+            return;
+        }
+        self.host.cx.report(Event::PeerConnected { node, core: self.host.cx.config.core });
+        let core = self.host.links.dialled_peer(link).map(|(_, core, _)| core);
+        self.snapshots.answer_again(&mut self.host, now, node, core);
+        for slot in self.host.groups.slots() {
+            let group = self.host.groups[slot].raft.group();
+            let hosting = self.host.links.core_hosting(node, group);
+            if hosting != core && hosting.is_some_and(|hosting| self.host.links.knows(node, hosting)) {
+                // The group is on another core of that node, which has a separate connection. Groups on a core without a
+                // connection are not skipped, because that core is dialled only when their leaders first send something.
+                continue;
+            }
+            self.host.update_reachable(slot, node);
+        }
+    }
+
+    /// Continues the handshake on `link`: the peer's identity is durable now.
+    pub(super) fn peer_recorded(&mut self, now: Instant, link: LinkId) {
+        if link.is_accepted() {
+            if let Some(Accepted::Recording { from }) = self.host.links.accepted_state(link) {
+                self.welcome(now, link, from);
+            }
+        } else if let Some((node, _, Dialled::Greeting { .. })) = self.host.links.dialled_peer(link) {
+            self.dialled_up(now, link, node);
+        }
+    }
+
+    /// Handles a peer's report that it has seen a later incarnation of this node, which means that the data directory is an older
+    /// copy. Nothing in the directory can be trusted, so the node must stop sending.
+    pub(super) fn give_up_copy(&mut self, now: Instant, met: u64) {
+        if self.host.cx.config.start > 0 && self.host.cx.config.start <= met && self.host.cx.phase != Phase::Failed {
+            self.fail_log(now, Notice::Outdated { core: self.host.cx.config.core, met });
+        }
+    }
+
+    pub(super) fn handle_hello(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        hello: &Hello,
+        introduction: Introduction,
+    ) -> Result<(), LinkError> {
+        if let Err(refusal) = self.host.check_hello(hello) {
+            self.host.reply(link, FrameKind::Refusal, |body| refusal.write(body));
+            return Err(LinkError::Refused { node: hello.node, refusal });
+        }
+        if self.host.meet(hello.node) {
+            self.host.introduce(hello.node);
+        }
+        if self.host.cx.phase == Phase::Failed && hello.purpose != Purpose::Heartbeats {
+            return Err(LinkError::LogFailed { node: hello.node });
+        }
+        if !self.host.links.has_place_for(hello.node, hello.cores) {
+            return Err(LinkError::Crowded { node: hello.node });
+        }
+        // A lease must not rely on a promise that is shorter than this node's own election timeout.
+        let promise = Duration::from_nanos(hello.promise_nanos);
+        let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
+        let from = Sender { node: hello.node, keeps_promises };
+        self.host.links.introduce(link, hello.core, hello.purpose);
+        let identity = self.host.check_peer(hello.node, hello.store, hello.boot, introduction, link);
+        if matches!(identity, Identity::Known | Identity::Recording)
+            && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
+        {
+            peer.boot = hello.boot;
+        }
+        match identity {
+            Identity::Known => {
+                self.welcome(now, link, from);
+                Ok(())
+            }
+            Identity::Recording => {
+                self.host.links.set_accepted_state(link, Accepted::Recording { from });
+                Ok(())
+            }
+            Identity::Busy => Err(LinkError::Busy { node: hello.node }),
+            Identity::Foreign => {
+                self.host.reply(link, FrameKind::Refusal, |body| Refusal::Store.write(body));
+                Err(LinkError::Refused { node: hello.node, refusal: Refusal::Store })
+            }
+            Identity::Outdated(met) => {
+                self.host.reply(link, FrameKind::Refusal, |body| Refusal::Outdated(met).write(body));
+                Err(LinkError::Outdated { node: hello.node })
+            }
+        }
+    }
+
+    fn welcome(&mut self, now: Instant, link: LinkId, from: Sender) {
+        self.host.links.reset_backoff(now, from.node);
+        let config = &self.host.cx.config;
+        let welcome = Welcome {
+            node: config.node,
+            core: config.core,
+            cores: config.cores,
+            store: config.store,
+            boot: config.boot,
+        };
+        self.host.reply(link, FrameKind::Welcome, |body| welcome.write(body));
+        self.host.links.set_accepted_state(link, Accepted::Up { from });
+        self.host.links.connect_back(link);
+        self.leadership.retry_campaigns();
+    }
+
+    pub(in crate::core) fn close(&mut self, now: Instant, link: LinkId, error: LinkError) {
+        let refused = matches!(error, LinkError::RefusedBy { .. } | LinkError::Refused { .. });
+        let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
+        if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {
+            // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
+            self.host.reply(link, FrameKind::Refusal, |body| Refusal::Format.write(body));
+        }
+        let complaint = match self.host.links.dialled_peer(link) {
+            _ if refused => error.to_string(),
+            Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
+            None => format!("a connection is closed: {error}"),
+        };
+        let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.complaints };
+        if !logged.is_new(now, &complaint) {
+            tracing::debug!(%link, "{complaint}");
+        } else if refused && !error.is_retirement() {
+            self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(complaint)));
+        } else {
+            tracing::warn!("{complaint}");
+        }
+        self.disconnect(now, link, refused);
+    }
+
+    pub(super) fn retire(&mut self, now: Instant, node: NodeId) {
+        if node == self.host.cx.config.node
+            || !self.host.links.retired.insert(node)
+            || planted(Bug::RetiredStaysConnected)
+        {
+            return;
+        }
+        for link in self.host.links.with(node) {
+            self.disconnect(now, link, false);
+        }
+        // The sessions end while it is still known which groups each core of the node has.
+        self.host.end_sessions_with(node);
+        self.host.links.forget(node, &mut self.host.cx.outputs);
+    }
+
+    fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
+        self.snapshots.handle_transfers_down(link);
+        self.host.end_session_over(link);
+        if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
+            self.handle_unreachable(node);
+        }
+    }
+
+    /// A node is unreachable: messages that were sent to its replicas may be lost.
+    pub(in crate::core) fn handle_unreachable(&mut self, node: NodeId) {
+        self.host.cx.report(Event::PeerUnreachable { node, core: self.host.cx.config.core });
+        self.snapshots.retry_soon(self.host.cx.now, node);
+        self.host.end_sessions_with(node);
+        self.host.update_unreachable(node);
+    }
+}

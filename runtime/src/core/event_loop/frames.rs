@@ -1,0 +1,305 @@
+//! Dispatches the frames from other nodes, and passes protocol messages to their replicas.
+
+use super::Core;
+use crate::core::host::Host;
+use crate::core::ids::{LinkId, Slot};
+use crate::core::transport::accepted::Speaker;
+use crate::core::transport::error::LinkError;
+use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
+use crate::core::transport::{Accepted, Dialled};
+use crate::identity::GroupIdentity;
+use crate::wire::{
+    BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
+    ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
+};
+use raftyard_raft::{Body, Entry, GroupId, Instant, Member, Message, MessageError, NodeId, Sender};
+
+impl Core {
+    pub(super) fn handle_bytes(&mut self, now: Instant, link: LinkId, bytes: &[u8]) {
+        // The driver may still deliver bytes of a connection that this core has closed.
+        let Some(mut decoder) = self.host.links.take_decoder(link) else { return };
+        self.host.links.note_received(now, link, bytes.len());
+        // A peer that has not completed the handshake must not make this node buffer more than a handshake frame.
+        let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
+        let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
+        let mut reader = std::mem::take(&mut self.host.links.reader);
+        let fed = decoder.feed(bytes, frame_bytes_max, |frame| self.handle_frame(now, link, &frame, &mut reader));
+        self.host.links.reader = reader;
+        match fed {
+            Ok(()) => self.host.links.put_decoder(link, decoder),
+            Err(error) => self.close(now, link, error),
+        }
+    }
+
+    fn handle_frame(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        frame: &Frame<'_>,
+        reader: &mut BatchReader,
+    ) -> Result<(), LinkError> {
+        if link.is_accepted() {
+            match (self.host.links.accepted_state(link), frame.kind) {
+                (Some(Accepted::Silent { .. }), FrameKind::Hello) => {
+                    self.handle_hello(now, link, &Hello::read(frame.body)?, Introduction::read(frame.payload)?)
+                }
+                (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
+                    Some(Purpose::Messages) => {
+                        self.handle_messages(now, self.host.links.speaker(link, from), frame, reader)
+                    }
+                    Some(Purpose::Snapshots) => self.handle_snapshot(now, link, from, frame),
+                    Some(Purpose::Heartbeats) => self.host.dispatch_heartbeats(now, link, from, frame),
+                    None => Err(LinkError::OutOfPlace(kind)),
+                },
+                (_, kind) => Err(LinkError::OutOfPlace(kind)),
+            }
+        } else {
+            match (self.host.links.dialled_peer(link), frame.kind) {
+                (Some((node, _, Dialled::Greeting { .. })), FrameKind::Welcome) => self.handle_welcome(
+                    now,
+                    link,
+                    node,
+                    &Welcome::read(frame.body)?,
+                    Introduction::read(frame.payload)?,
+                ),
+                (Some((node, _, Dialled::Greeting { .. })), FrameKind::Refusal) => {
+                    let refusal = Refusal::read(frame.body)?;
+                    match refusal {
+                        Refusal::Store => self.handle_other_directory(node),
+                        Refusal::Outdated(met) => self.give_up_copy(now, met),
+                        _ => {}
+                    }
+                    Err(LinkError::RefusedBy { node, refusal })
+                }
+                (_, kind) => Err(LinkError::OutOfPlace(kind)),
+            }
+        }
+    }
+
+    fn handle_messages(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        frame: &Frame<'_>,
+        reader: &mut BatchReader,
+    ) -> Result<(), LinkError> {
+        let from = speaker.from;
+        match frame.kind {
+            FrameKind::Messages => {
+                let mut batch = reader.open(frame)?;
+                for received in 0.. {
+                    if received % Self::PREFETCH_MAX == 0 {
+                        self.host.prefetch_groups(batch.groups());
+                    }
+                    let identity = batch.identity();
+                    let Some(message) = batch.read_apart()? else { break };
+                    self.handle_message(now, speaker, identity, &message, batch.entries());
+                }
+                Ok(())
+            }
+            FrameKind::SnapshotAnswer => {
+                self.snapshots.handle_snapshot_answer(
+                    &mut self.host,
+                    now,
+                    from.node,
+                    &SnapshotAnswer::read(frame.body)?,
+                );
+                Ok(())
+            }
+            FrameKind::ReplacementRequest => {
+                let request = ReplacementRequest::read(frame.body)?;
+                // Learn which core of the sender the group is on, because the reply is routed there.
+                match self.host.groups.index.contains_key(&request.group) {
+                    true => self.host.learn_from(speaker, request.group),
+                    false => self.host.redirect(speaker, request.group),
+                }
+                let own = self.host.groups.index.get(&request.group).map(|&slot| self.host.groups[slot].identity);
+                if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
+                    self.lifecycle.handle_replacement_request(&mut self.host, now, from.node, &request);
+                }
+                Ok(())
+            }
+            FrameKind::ApplyReports => self.host.handle_apply_reports(speaker, frame.body),
+            FrameKind::Redirect => {
+                let redirect = Redirect::read(frame.body)?;
+                let asks = self.lifecycle.has_request_for(redirect.group);
+                self.host.handle_redirect(from.node, redirect, asks);
+                Ok(())
+            }
+            FrameKind::ReplacementAnswer => {
+                self.handle_replacement_answer(&ReplacementAnswer::read(frame.body)?);
+                Ok(())
+            }
+            FrameKind::ChecksumRequest | FrameKind::ChecksumReply => {
+                Ok(self.checks.handle_frame(&mut self.host, speaker, frame)?)
+            }
+            FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => self.host.handle_coalescing(now, speaker, frame),
+            kind => Err(LinkError::OutOfPlace(kind)),
+        }
+    }
+
+    fn handle_snapshot(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        from: Sender,
+        frame: &Frame<'_>,
+    ) -> Result<(), LinkError> {
+        match frame.kind {
+            FrameKind::SnapshotBegin => {
+                let begin = SnapshotBegin::read(frame.body)?;
+                if let Some(&slot) = self.host.groups.index.get(&begin.group) {
+                    if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
+                        || self.host.is_from_former_member(slot, from.node, &begin.message())
+                    {
+                        return Ok(());
+                    }
+                    self.host.learn_from(self.host.links.speaker(link, from), begin.group);
+                    self.host.reject_reads_before_snapshot(slot, &begin.message());
+                }
+                self.snapshots.handle_snapshot_begin(&mut self.host, now, link, from, begin);
+            }
+            FrameKind::SnapshotChunk => {
+                self.snapshots.handle_snapshot_chunk(
+                    &mut self.host,
+                    now,
+                    link,
+                    SnapshotChunk::read(frame.body)?,
+                    frame.payload,
+                );
+            }
+            FrameKind::SnapshotEnd => {
+                self.snapshots.handle_snapshot_end(&mut self.host, now, link, &SnapshotEnd::read(frame.body)?)
+            }
+            FrameKind::SnapshotAbort => {
+                self.snapshots.handle_snapshot_abort(&mut self.host, link, TransferId::read(frame.body)?)
+            }
+            kind => return Err(LinkError::OutOfPlace(kind)),
+        }
+        Ok(())
+    }
+
+    /// Whether a replica may act on a message from a replica with this identity.
+    #[inline]
+    fn admits(&mut self, slot: Slot, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        let own = self.host.groups[slot].identity;
+        if identity == own {
+            return true;
+        }
+        let admitted = self.conflicts.admit(&mut self.host, slot, (node, identity), message);
+        if own.is_known() && own != self.host.groups[slot].identity {
+            // A snapshot that is being received belongs to the previous identity.
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+        }
+        admitted
+    }
+
+    /// Handles a message for a group from a node that has completed the handshake. The entries of an append are passed
+    /// separately, so that the replica can take their data.
+    fn handle_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        identity: GroupIdentity,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) {
+        let Some(&slot) = self.host.groups.index.get(&message.group) else {
+            // The group may not be created here yet. No message creates a replica: only a creation record does.
+            self.host.cx.counters.messages_without_group += 1;
+            self.lifecycle.handle_missing_replica(&mut self.host, message.group, message.to);
+            self.host.redirect(speaker, message.group);
+            return;
+        };
+        if !self.admits(slot, speaker.from.node, identity, message) {
+            return;
+        }
+        if !self.host.groups[slot].runs() {
+            return self.lifecycle.take_message_for_stopped(&mut self.host, slot, message);
+        }
+        if self.host.is_from_former_member(slot, speaker.from.node, message) {
+            return;
+        }
+        if let Body::NotMember { index } = message.body {
+            self.host.note_removal(slot, message, index);
+        }
+        if let Body::ReadRequest { id } = message.body
+            && self.host.reject_hopeless_read(slot, Member { replica: message.from, node: speaker.from.node }, id)
+        {
+            return;
+        }
+        if matches!(message.body, Body::TimeoutNow { .. })
+            // A candidate can't win while its disk is stalled, and would only depose the leader.
+            && (self.host.is_stalled(now) || self.host.delay_takeover(speaker.from, slot, message))
+        {
+            return;
+        }
+        self.leadership.draining.note_candidate(&self.host, slot, message);
+        let favoured = self.leadership.draining.favour_candidate(&mut self.host, slot, message);
+        let message = favoured.as_ref().unwrap_or(message);
+        self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message, entries));
+    }
+}
+
+impl Host {
+    /// Passes a message to its replica. Returns whether the replica has work to do now. Most acknowledgements change nothing,
+    /// because they either follow the quorum or do not complete one yet.
+    fn take_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        slot: Slot,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) -> bool {
+        if !entries.is_empty() && !self.takes_entries() {
+            return false;
+        }
+        let group = &mut self.groups[slot];
+        if let Some(tracer) = &self.cx.tracer {
+            tracer.note_message(&group.raft, speaker.from.node, &message.with_entries(entries));
+        }
+        if let Err(error) = group.raft.handle_message_taking(now, speaker.from, message, entries) {
+            self.cx.counters.messages_refused += 1;
+            self.log_rejected(now, speaker.from.node, message.group, error);
+            return false;
+        }
+        let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
+        if group.is_witness {
+            self.answer_as_witness(speaker, &message.with_entries(entries));
+        }
+        self.learn_from(speaker, message.group);
+        if quiet {
+            self.evict_applied(slot);
+            self.groups.count_log_bytes(slot);
+        }
+        !quiet
+    }
+
+    /// Some errors cannot occur within one history of a group, and an operator has to see them.
+    #[cold]
+    fn log_rejected(&mut self, now: Instant, node: NodeId, group: GroupId, error: MessageError) {
+        let is_fork = matches!(error, MessageError::ContradictsCommitted { .. } | MessageError::SecondLeader { .. });
+        if is_fork && self.cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
+            tracing::error!(
+                %node, %group, %error,
+                "another replica's log contradicts this replica's log. This can happen if the membership was forced on \
+                 more than one node. In that case, the logs cannot be merged, so keep one of the replicas and remove \
+                 the others"
+            );
+        } else {
+            tracing::debug!(%node, %group, %error, "message rejected");
+        }
+    }
+
+    /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
+    /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
+    /// log creates a longer segment if necessary.
+    fn takes_entries(&mut self) -> bool {
+        if self.log.wal.is_full() || self.groups.log_bytes > self.cx.config.follower_log_bytes_max() {
+            self.cx.counters.appends_refused += 1;
+            return false;
+        }
+        true
+    }
+}

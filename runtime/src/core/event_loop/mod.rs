@@ -1,0 +1,334 @@
+//! The event loop of a core. [`Core`] owns all components, dispatches each input to them, and calls them in order at the end of a
+//! turn. An operation that involves several components is written here, so that no component has to call another.
+
+mod connections;
+mod deadlines;
+mod frames;
+mod mail;
+mod moves;
+mod opening;
+mod poll;
+mod recovery;
+mod replacement;
+mod shutdown;
+mod turn;
+
+use crate::core::admission::Admission;
+use crate::core::apply::ApplyWatch;
+use crate::core::apply::deferred::DeferredRequests;
+use crate::core::apply::durability::DurabilityChecks;
+use crate::core::config::CoreConfig;
+use crate::core::consistency::Checks;
+use crate::core::context::{Context, Phase};
+use crate::core::counters::Counters;
+use crate::core::group::Groups;
+use crate::core::group::life::Life;
+use crate::core::host::Host;
+use crate::core::identity::Conflicts;
+use crate::core::leadership::Leadership;
+use crate::core::lifecycle::Lifecycle;
+use crate::core::liveness::Heartbeats;
+use crate::core::log::Log;
+use crate::core::machine::opening::MachineError;
+use crate::core::port::{Input, Output};
+use crate::core::readers::following::Following;
+use crate::core::snapshot::Snapshots;
+use crate::core::status::StatusQueries;
+use crate::core::tracer::Tracer;
+use crate::core::transport::Links;
+use crate::group::{Responses, StateMachineFactory};
+use crate::mail::{Mail, Reply};
+use crate::trace::Trace;
+use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
+use raftyard_storage::wal::{Recovered, Wal, WalError};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The reason why a core cannot be opened.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OpenError {
+    /// The log's records for a group are inconsistent with each other or with the group's state machine.
+    #[error("group {group} can't be restored from the log: {error}")]
+    Restore {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        error: RestoreError,
+    },
+    /// A state machine can't be restored.
+    #[error("group {group} can't be restored: {error}")]
+    Machine {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        error: MachineError,
+    },
+    /// The state machine's snapshot in the log cannot be read.
+    #[error("the snapshot of group {group} can't be read from the log: {error}")]
+    Snapshot {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        error: WalError,
+    },
+}
+
+/// Reads a group's snapshot from a log ([`Wal::load_snapshot`]). It is called only while a core opens.
+pub type LoadSnapshot<'a> = &'a mut dyn FnMut(&Wal, GroupId) -> Result<Vec<u8>, WalError>;
+
+/// One core of a node. See the module's documentation for how to drive it.
+pub struct Core {
+    pub(super) host: Host,
+    pub(super) admission: Admission,
+    pub(super) leadership: Leadership,
+    pub(super) snapshots: Snapshots,
+    pub(super) lifecycle: Lifecycle,
+    conflicts: Conflicts,
+    pub(super) checks: Checks,
+    pub(super) queries: StatusQueries,
+    pub(super) deferred: DeferredRequests,
+    durability: DurabilityChecks,
+    following: Following,
+    shutdowns: Vec<Reply<()>>,
+    pub(super) responses: Responses,
+}
+
+impl Core {
+    /// Opens a core from its recovered log. `load` reads the snapshots of in-memory state machines, one at a time. `seed` is the
+    /// only source of randomness.
+    ///
+    /// # Errors
+    /// Returns an error if a group cannot be restored from the log. The log must not be used after that. If a state machine
+    /// cannot be opened or is missing data, only its own group fails ([`failures`](Core::failures)).
+    pub fn open(
+        config: CoreConfig,
+        wal: Wal,
+        recovered: Recovered,
+        machines: Arc<dyn StateMachineFactory>,
+        load: LoadSnapshot<'_>,
+        now: Instant,
+        seed: u64,
+    ) -> Result<Core, OpenError> {
+        Core::open_observed(config, wal, recovered, machines, (load, &mut |_| ()), now, seed)
+    }
+
+    /// Like [`open`](Core::open), but calls `observe` before it opens each group.
+    pub(crate) fn open_observed(
+        config: CoreConfig,
+        wal: Wal,
+        recovered: Recovered,
+        machines: Arc<dyn StateMachineFactory>,
+        (load, observe): (LoadSnapshot<'_>, &mut dyn FnMut(GroupId)),
+        now: Instant,
+        seed: u64,
+    ) -> Result<Core, OpenError> {
+        assert!(config.core.0 < config.cores, "the core's number is below the number of cores");
+        assert!(
+            !config.raft.leases || wal.promise() >= config.raft.promise_after_restart(),
+            "a promise is durable before peers rely on it"
+        );
+        let mut core = Core {
+            admission: Admission::default(),
+            leadership: Leadership::new(now),
+            snapshots: Snapshots::new(seed),
+            lifecycle: Lifecycle::default(),
+            conflicts: Conflicts::default(),
+            checks: Checks::default(),
+            queries: StatusQueries::default(),
+            deferred: DeferredRequests::default(),
+            durability: DurabilityChecks::default(),
+            following: Following::default(),
+            shutdowns: Vec::new(),
+            responses: Responses::default(),
+            host: Host {
+                groups: Groups::with_capacity(recovered.groups.len()),
+                log: Log::new(wal, now),
+                links: Links::new(&config, &recovered.peers, recovered.first_log_end),
+                heartbeats: Heartbeats::new(config.boot, now),
+                watch: ApplyWatch::default(),
+                cx: Context::new(config, machines, seed, now),
+            },
+        };
+        if recovered.damage.iter().any(|damage| !damage.explained) {
+            core.lifecycle.note_lost_replicas();
+        }
+        for group in recovered.groups {
+            observe(group.group);
+            core.open_group(group, &mut *load, recovered.promise, now)?;
+        }
+        core.host.announce_moved_groups();
+        core.host.links.dial_all(now, &mut core.host.cx.outputs);
+        Ok(core)
+    }
+
+    /// Makes the core behave on the wire like an older release, for tests of mixed-version clusters. Call it before the
+    /// first input.
+    #[doc(hidden)]
+    pub fn limit_wire_version(&mut self, version: u8) {
+        self.host.links.limit_wire_version(version);
+    }
+
+    /// Sets how long work may wait for a state machine before its replica counts as
+    /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
+    pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {
+        self.host.watch.stall_timeout = Some(timeout);
+    }
+
+    /// Sets the approximate total size of the applied entries that all groups of this core retain for lagging followers.
+    /// `u64::MAX` means no limit, which is the default.
+    pub fn set_retention_budget(&mut self, bytes: u64) {
+        self.snapshots.set_retention_budget(bytes);
+    }
+
+    /// Limits the memory that the log's index uses. Above half of the limit, the core compacts its oldest entries, as it
+    /// does for a [budget](Core::set_retention_budget). Call this method before the first turn. Default: no limit.
+    pub fn set_index_limit(&mut self, bytes: u64) {
+        self.snapshots.set_index_limit(bytes);
+    }
+
+    /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another
+    /// leader starts at `now`, so an earlier reading would make the promise expire too soon.
+    pub fn handle(&mut self, now: Instant, input: Input<'_>) {
+        let now = input.came_by(now);
+        self.host.cx.now = now;
+        match input {
+            // A core that is closing, or whose log failed, accepts no connections. It still responds to requests, with an error.
+            Input::LinkUp(link) if self.host.is_over() => {
+                self.host.cx.outputs.push_back(Output::Close(link));
+            }
+            Input::Mail(mail) => self.handle_mail(now, mail),
+            Input::Aggregate(aggregate) => self.host.handle_aggregate(now, aggregate),
+            Input::LinkUp(link) => self.host.links.handle_up(now, link, &mut self.host.cx.outputs),
+            Input::Bytes { link, bytes } => self.handle_bytes(now, link, bytes),
+            Input::Behind => self.host.cx.behind = true,
+            Input::Sent { link, buffer } => self.host.links.handle_sent(link, buffer),
+            Input::LinkDown(link) => {
+                self.snapshots.handle_transfers_down(link);
+                self.host.end_session_over(link);
+                if let Some(node) = self.host.links.handle_down(now, link) {
+                    self.handle_unreachable(node);
+                }
+            }
+            Input::IoDone { id, result } => {
+                self.host.log.wal.handle_io(id, result);
+                self.release(now);
+                self.take_fetched();
+            }
+            Input::Undelivered { core, mail, why } => {
+                self.lifecycle.handle_undelivered(&mut self.host, core, mail, why);
+                self.go_on_moving();
+            }
+            Input::Deadline => self.handle_deadline(now),
+        }
+        self.clean_up_failed();
+    }
+
+    /// Returns the next output. The driver must start outputs in the order in which they are returned.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.host.cx.outputs.pop_front().or_else(|| self.host.cx.jobs.next().map(Output::Job))
+    }
+
+    /// Returns the latest time at which the driver must pass [`Input::Deadline`].
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.host.cx.phase {
+            _ if self.host.is_over() => return None,
+            Phase::Failed | Phase::Closing => return Some(self.host.heartbeats.next),
+            Phase::Running | Phase::Stopping => {}
+        }
+        let next = Some(self.host.heartbeats.next).into_iter().chain(self.host.log.seal_at);
+        let next = next.chain(self.snapshots.next_deadline(&self.host)).chain(self.host.groups.deadlines.next());
+        next.chain(self.host.links.next_deadline()).min()
+    }
+
+    /// Returns whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should
+    /// start another turn soon.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        let wait = !self.host.groups.dirty.is_empty()
+            || self.admission.has_work()
+            || self.lifecycle.has_work(&self.host.groups)
+            || self.snapshots.has_work();
+        let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
+        let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
+        runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.has_readers()
+    }
+
+    /// Returns the core's counters.
+    #[must_use]
+    pub const fn counters(&self) -> Counters {
+        self.host.cx.counters
+    }
+
+    /// Returns the replicas of this core, for tests that check their invariants.
+    pub fn replicas(&self) -> impl Iterator<Item = &Raft> {
+        let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
+        let held = all.map(|(_, slot)| &self.host.groups[slot]);
+        // The replica of a group that is being moved is paused, and its invariants hold too.
+        let whole = held.filter(|held| matches!(held.life, Life::Running | Life::Moving(_) | Life::Stranded(_)));
+        whole.map(|held| &held.raft)
+    }
+
+    /// Returns the replica of a group. Returns `None` if this core doesn't host the group or its replica has failed.
+    #[must_use]
+    pub fn replica(&self, group: GroupId) -> Option<&Raft> {
+        let slot = *self.host.groups.index.get(&group)?;
+        let group = &self.host.groups[slot];
+        group.runs().then_some(&group.raft)
+    }
+
+    /// Returns the groups that have failed on this core, with the cause of each failure.
+    pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
+        let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
+        all.filter_map(|(group, slot)| Some((group, self.host.groups[slot].life.failure()?.into_owned())))
+    }
+
+    /// Lets the core measure how long state machines take to apply entries. The figures appear in
+    /// [`CoreStatus::busiest`](crate::group::CoreStatus::busiest) and influence nothing, so the core's behaviour never
+    /// depends on this clock.
+    pub fn measure_with(&mut self, clock: fn() -> Instant) {
+        self.admission.measure_with(clock);
+    }
+
+    /// Lets the core write timestamps of proposals to `trace`. The core's behaviour never depends on this clock.
+    pub fn trace_with(&mut self, trace: Trace, clock: fn() -> Instant) {
+        self.host.cx.tracer = Some(Box::new(Tracer::new(trace, self.host.cx.config.node, clock)));
+    }
+
+    /// Returns how many more proposals the core can accept now.
+    #[must_use]
+    pub fn free_proposals(&self) -> usize {
+        self.admission.free_places(&self.host)
+    }
+
+    /// Maximum number of groups that one prefetch loads.
+    pub const PREFETCH_MAX: usize = Host::PREFETCH_MAX;
+
+    /// Loads the groups of the next commands into the CPU cache. Pass the commands in the order in which the core will
+    /// handle them.
+    pub fn prefetch_mails<'a>(&self, mails: impl Iterator<Item = &'a Mail>) {
+        self.host.prefetch_groups(mails.take(Self::PREFETCH_MAX).filter_map(|mail| match mail {
+            Mail::Propose { group, .. } | Mail::Read { group, .. } => Some(*group),
+            _ => None,
+        }));
+    }
+
+    /// Returns whether the log lost records without knowing which groups they belonged to. If so, this node may have voted
+    /// in a group that it no longer remembers. It must therefore not create a replica under an old id.
+    #[must_use]
+    pub const fn may_have_lost_replicas(&self) -> bool {
+        self.lifecycle.may_have_lost_replicas()
+    }
+
+    /// Records that another log of this node lost records without knowing which groups they belonged to. The loss may have
+    /// been found at this startup or an earlier one. See [`Core::may_have_lost_replicas`].
+    pub fn forget(&mut self) {
+        self.lifecycle.note_lost_replicas();
+    }
+
+    /// Reports that the node's manifest has durably recorded the losses that the log found. Until this call, the log keeps
+    /// the evidence of those losses. It therefore cannot be compacted and keeps growing.
+    pub fn note_damage(&mut self) {
+        self.host.log.wal.note_loss();
+    }
+}

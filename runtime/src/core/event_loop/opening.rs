@@ -1,0 +1,255 @@
+//! Opens, creates and removes groups, and puts their replicas into slots.
+
+use super::{Core, LoadSnapshot, OpenError};
+use crate::core::group::life::Life;
+use crate::core::group::replica::Replica;
+use crate::core::ids::Slot;
+use crate::core::jobs::OpeningId;
+use crate::core::lifecycle::opening::Purpose;
+use crate::core::log::disk::Loss;
+use crate::core::log::durable::{Creation, Requester};
+use crate::core::machine::engine::EngineCell;
+use crate::core::machine::opening::{MachineError, check_fit, open_machine_with};
+use crate::core::machine::{Contained, Gone, Machine, MachineFailed, OpenedMachine};
+use crate::event::Event;
+use crate::group::Joining;
+use crate::identity::GroupIdentity;
+use crate::mail::{Answer, CreateGroupError, Reply, Unknown};
+use crate::outcome::RemoveError;
+use raftyard_raft::{Base, GroupId, Instant, LogIndex, RestoreError};
+use raftyard_storage::wal::{BatchSeq, RecoveredGroup, WalError};
+use std::sync::Arc;
+use std::time::Duration;
+
+impl Core {
+    /// Opens one group from its recovered log.
+    pub(super) fn open_group(
+        &mut self,
+        mut group: RecoveredGroup,
+        load: LoadSnapshot<'_>,
+        promise: Duration,
+        now: Instant,
+    ) -> Result<(), OpenError> {
+        let id = group.group;
+        // Discard the chunks of any snapshot that was incomplete when the node stopped.
+        self.host.log.wal.abandon_snapshot(id);
+        let machine = Machine::open(&*self.host.cx.machines, id, EngineCell::default());
+        let mut lost = BatchSeq(0);
+        let snapshot = match group.snapshot.map(|_| load(&self.host.log.wal, id)) {
+            None => None,
+            Some(Ok(bytes)) => Some(bytes),
+            // The disk lost the snapshot. The replica keeps only a record of how far it may have acknowledged, and its peers
+            // re-replicate everything else.
+            Some(Err(WalError::Unreadable { .. })) if self.host.log.wal.has_room() => {
+                tracing::error!(group = %id, "the disk lost the state machine's snapshot; the replica will be re-replicated from its peers");
+                (lost, group) = self.host.log.wal.record_loss(id, group.replica, LogIndex(0));
+                None
+            }
+            Some(Err(error)) => return Err(OpenError::Snapshot { group: id, error }),
+        };
+        let opened = machine.map_err(|failed| MachineError::Machine(failed.reason));
+        let opened = match opened.and_then(|machine| open_machine_with(machine, &group, snapshot.as_deref())) {
+            Ok(opened) => opened,
+            Err(MachineError::Machine(reason)) => return self.open_stopped(group, reason, promise, now),
+            // This program does not match the data directory. The error would affect every group, and no restart would fix it.
+            Err(error) => return Err(OpenError::Machine { group: id, error }),
+        };
+        if let Err(misfit) = check_fit(&opened, &group) {
+            drop(opened);
+            return self.open_stopped(group, misfit.to_string(), promise, now);
+        }
+        if opened.members_lost {
+            lost = self.host.record_unknown_members(&mut group);
+        }
+        let slot = self.restore(group, opened, promise, now);
+        let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
+        // The loss must be durable before the replica responds to any peer.
+        self.host.groups[slot].last_batch = lost;
+        let raft = &self.host.groups[slot].raft;
+        if raft.vote() == Some(raft.replica()) {
+            self.leadership.campaign_first(&mut self.host, slot);
+        }
+        Ok(())
+    }
+
+    /// Opens a group in the failed state, because its state machine is unusable. The other groups keep serving.
+    fn open_stopped(
+        &mut self,
+        group: RecoveredGroup,
+        reason: String,
+        promise: Duration,
+        now: Instant,
+    ) -> Result<(), OpenError> {
+        let id = group.group;
+        let holds = Base {
+            position: group.base,
+            configuration: Arc::clone(&group.configuration),
+            configuration_index: group.configuration_index,
+        };
+        let machine = match self.host.cx.has_engines() {
+            true => Machine::Engine(EngineCell::default(), Some(holds.clone())),
+            false => Machine::OnCore(Contained::new(Box::new(Gone))),
+        };
+        let stopped = OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost: false };
+        let slot = self.restore(group, stopped, promise, now);
+        let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
+        self.fail_group(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
+        Ok(())
+    }
+
+    fn restore(
+        &mut self,
+        group: RecoveredGroup,
+        opened: OpenedMachine,
+        promised_for: Duration,
+        now: Instant,
+    ) -> Result<Slot, RestoreError> {
+        let held = self.host.restored(group, opened, promised_for, now)?;
+        let slot = self.host.groups.take_free_slot();
+        self.host.groups.index.insert(held.raft.group(), slot);
+        self.put(slot, held);
+        Ok(slot)
+    }
+
+    /// Opens the replica of a new group, once the record of its creation is durable.
+    pub(super) fn create(&mut self, now: Instant, creation: Creation) {
+        let Creation { group, replica, configuration, identity, preferred, machine, replaces, requester } = creation;
+        self.lifecycle.end_creation(group);
+        if let Some(slot) = replaces {
+            let lost = self.host.groups[slot].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
+            self.host.cx.counters.replicas_renewed += u64::from(lost);
+            // The removal of the old replica was recorded before the creation, so it is durable too.
+            self.host.groups.free.push(slot);
+            // The old replica was stopped in the meantime, so subscribers see this as a restart.
+            self.host.cx.report(Event::GroupRestarted { group });
+        } else if matches!(requester, Requester::Core) {
+            self.host.cx.counters.replicas_remembered += 1;
+        }
+        let configuration = self.host.log.wal.configuration(group).unwrap_or_else(|| Arc::new(configuration));
+        let created = RecoveredGroup { identity, ..RecoveredGroup::created(group, replica, configuration) };
+        // A replica that did not exist before can't have promised anything.
+        let slot = self.restore(created, machine, Duration::ZERO, now);
+        let slot = slot.expect("a fresh replica with a fresh machine fits");
+        if preferred {
+            let held = &mut self.host.groups[slot];
+            held.raft.set_priority(held.election_priority().max(u8::from(!held.is_witness)));
+            self.leadership.campaign_first(&mut self.host, slot);
+        }
+        let alone = self.host.groups[slot].raft.is_alone();
+        if self.lifecycle.may_have_lost_replicas()
+            && !alone
+            && matches!(requester, Requester::Alone(_) | Requester::Call(_))
+        {
+            // The group was created before a peer reported that this node may have lost replicas. An earlier replica
+            // may have voted, so this one counts as lost and is re-created under another id.
+            self.stop_to_reopen(slot, Loss::Everything);
+        }
+        self.lifecycle.answer_creation(&mut self.host, requester, group, Ok(()));
+    }
+
+    /// Creates the replica for an import. If the group exists, the reply indicates whether the import may continue with that
+    /// replica.
+    pub(super) fn handle_join_to_import(
+        &mut self,
+        joining: Joining,
+        identity: GroupIdentity,
+        reply: Reply<Result<(), CreateGroupError>>,
+    ) {
+        let group = joining.group;
+        let Ok(slot) = self.host.available(group) else {
+            return self.lifecycle.handle_join(&mut self.host, joining, identity, reply);
+        };
+        let held = &self.host.groups[slot];
+        let has_state = !held.raft.configuration().is_empty() || held.raft.last().index > LogIndex(0);
+        let error = if held.identity == identity || has_state && !held.identity.is_known() {
+            CreateGroupError::Exists(group)
+        } else if has_state || held.raft.leader().is_some() {
+            CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
+        } else if self.host.set_identity(slot, identity, true) {
+            // A snapshot that is being received belongs to the previous identity.
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+            CreateGroupError::Exists(group)
+        } else {
+            CreateGroupError::Overloaded
+        };
+        self.host.cx.answer(Answer::CreateGroup(reply, Err(error)));
+    }
+
+    /// Puts a replica into a slot, replacing the one that is there.
+    pub(super) fn put(&mut self, slot: Slot, held: Replica) {
+        if slot == self.host.groups.count() {
+            self.host.groups.push(held);
+        } else {
+            self.exchange(slot, held);
+        }
+        self.host.update(slot, |_, _| ());
+        self.lifecycle.check_membership(&mut self.host, slot);
+    }
+
+    /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
+    /// when the record is durable.
+    pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), RemoveError>>) {
+        match self.host.removable(group, anyway) {
+            Ok(slot) => {
+                self.host.groups.index.remove(&group);
+                let failed = !self.host.groups[slot].runs();
+                let has_engine = self.host.groups[slot].engine.is_some();
+                self.host.stop(slot, Life::Vacant, Unknown::GroupRemoved);
+                self.leadership.note_leader(&mut self.host, slot);
+                self.lifecycle.forget_failure(&mut self.host, slot);
+                self.snapshots.drop_snapshots(&mut self.host, slot);
+                // The group may be created again before another group takes this slot, and its new state machine may
+                // need the same files.
+                if has_engine {
+                    return self.lifecycle.destroy_engine(&mut self.host, slot, reply);
+                }
+                let machines = Arc::clone(&self.host.cx.machines);
+                let fresh = (failed && !self.host.groups[slot].is_witness).then_some(|| machines.open(group));
+                if let Err(MachineFailed { reason, .. }) = self.host.groups[slot].destroy_machine(fresh) {
+                    tracing::warn!(%group, %reason, "the removed group's state machine may not have deleted all of its data");
+                }
+                self.lifecycle.enqueue_removal(slot, reply);
+            }
+            Err(error) => self.host.cx.answer(Answer::RemoveGroup(reply, Err(error))),
+        }
+    }
+
+    /// Passes a newly opened engine to the operation that requested it.
+    pub(super) fn take_opened(
+        &mut self,
+        id: OpeningId,
+        recovered: RecoveredGroup,
+        result: Result<OpenedMachine, String>,
+    ) {
+        let group = recovered.group;
+        let cell = match &result {
+            Ok(OpenedMachine { machine: Machine::Engine(cell, _), .. }) => Some(cell.clone()),
+            _ => None,
+        };
+        match self.lifecycle.end_opening(id) {
+            Some(Purpose::Create(wanted, requester)) => {
+                self.lifecycle.take_new_machine(&mut self.host, wanted, requester, result);
+            }
+            Some(Purpose::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
+                self.opened_again(slot, self.host.cx.now, recovered, result);
+            }
+            Some(Purpose::Replace(slot, replica)) if self.lifecycle.takes_place(&self.host, group, slot, replica) => {
+                self.take_replacement(group, slot, replica, result);
+            }
+            // The group was removed or replaced meanwhile.
+            Some(Purpose::Reopen(_) | Purpose::Replace(..)) | None => drop(result),
+        }
+        if let Some(cell) = cell.filter(EngineCell::is_alone) {
+            // No operation took the engine. Close it in a job, because closing can be as slow as any other engine call.
+            self.host.close(group, cell);
+        }
+    }
+
+    /// Puts a replica into an occupied slot and returns the previous replica, which is subtracted from the core's totals.
+    pub(super) fn exchange(&mut self, slot: Slot, held: Replica) -> Replica {
+        let mut before = self.host.groups.exchange(slot, held);
+        self.host.watch.forget(slot);
+        self.leadership.exchange(&mut before.led, &mut self.host.groups[slot].led);
+        before
+    }
+}

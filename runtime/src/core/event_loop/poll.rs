@@ -1,0 +1,222 @@
+//! Polls the replicas that have changed: adds their records to the batch, sends or holds their messages, and applies their
+//! committed entries.
+
+use super::Core;
+use crate::core::group::replica::Replica;
+use crate::core::ids::Slot;
+use crate::core::log::durable::{HeldMessage, Waiting};
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Body, Durability, Entry, Message, NodeId, Outgoing, Persist, ReplicaId, Term};
+use raftyard_storage::wal::StateChange;
+use std::time::Duration;
+
+/// Maximum size of the entries applied per group per turn. The rest follows in the next turn, so that other groups are not
+/// delayed.
+const APPLY_BYTES_MAX: usize = 64 << 10;
+/// The total [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn postpones costly work.
+/// Groups are still polled, because delaying votes and acknowledgements too would depose leaders.
+const COST_MAX: Duration = Duration::from_millis(10);
+/// Maximum number of groups polled per turn. After a restart, or when a peer goes down, all groups change at once. Polling them
+/// all in one turn would delay this core's heartbeats until its peers hold elections, and all groups would change again.
+const POLLED_MAX: usize = 4096;
+
+impl Core {
+    /// Spends the turn's cost budget on the groups that have waited longest. Returns the remaining budget.
+    fn poll_postponed(&mut self) -> Duration {
+        let mut budget = COST_MAX;
+        for _ in 0..POLLED_MAX {
+            if budget.is_zero() || !self.can_poll_postponed() {
+                break;
+            }
+            let slot = self.host.groups.postponed.pop_front().expect("a postponed group exists");
+            self.host.groups[slot].postponed = false;
+            self.poll_group(slot, &mut budget);
+        }
+        budget
+    }
+
+    pub(super) fn can_poll_postponed(&self) -> bool {
+        let wal = &self.host.log.wal;
+        !self.host.groups.postponed.is_empty() && (wal.is_cramped() || wal.has_room())
+    }
+
+    pub(super) fn poll_groups(&mut self) {
+        let (mut polled, mut budget) = (0, self.poll_postponed());
+        let mut dirty = std::mem::take(&mut self.host.groups.dirty);
+        // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
+        let cramped = self.host.log.wal.is_cramped();
+        for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
+            if !cramped && !self.host.log.wal.has_room() {
+                break;
+            }
+            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.prefetches() {
+                let next = dirty[place..].iter().take(Self::PREFETCH_MAX);
+                self.host.log.wal.look_ahead(next.map(|&slot| self.host.groups[slot].raft.group()));
+            }
+            self.host.groups[slot].dirty = false;
+            self.poll_group(slot, &mut budget);
+            polled += 1;
+        }
+        dirty.drain(..polled);
+        // Groups that were not polled go first in the next turn, before the groups that `poll_group` marked again.
+        dirty.append(&mut self.host.groups.dirty);
+        self.host.groups.dirty = dirty;
+    }
+
+    /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
+    fn poll_group(&mut self, slot: Slot, budget: &mut Duration) {
+        let group = &mut self.host.groups[slot];
+        if !group.runs() {
+            return;
+        }
+        group.taken = 0;
+        if group.raft.may_persist() {
+            self.poll_persist(slot);
+        }
+        if self.host.groups[slot].raft.may_send() {
+            self.poll_messages(slot);
+        }
+        let group = &self.host.groups[slot];
+        if group.engine.is_some() {
+            self.host.feed_engine(slot);
+        } else if group.may_apply() {
+            self.apply(slot, budget);
+        }
+        if self.host.groups[slot].runs() {
+            self.host.evict_applied(slot);
+            if self.host.groups[slot].raft.may_fetch() {
+                self.host.poll_fetches(slot);
+            }
+            self.snapshots.check_log_length(&mut self.host, slot);
+            if self.host.groups[slot].kept.queued {
+                self.durability.note_long_log(self.host.cx.now, slot);
+            }
+        }
+        self.host.groups[slot].check_leadership(&mut self.host.cx.outputs);
+        self.host.end_poll(slot);
+        self.leadership.note_leader(&mut self.host, slot);
+        if self.host.groups[slot].is_witness {
+            self.host.hand_over_as_witness(slot);
+        }
+        self.host.resume_takeover(slot);
+        self.host.report_former_member(slot);
+    }
+
+    fn apply(&mut self, slot: Slot, budget: &mut Duration) {
+        let group = &mut self.host.groups[slot];
+        let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
+        let (before, told) = (group.raft.applied(), group.told());
+        let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
+        let began = if applies { self.admission.start_timing(id) } else { None };
+        let applied = group.apply(APPLY_BYTES_MAX, budget, responses, outputs);
+        if let Some(began) = began {
+            self.admission.finish_timing(id, began);
+        }
+        match applied {
+            Ok(answered) => {
+                let raft = &group.raft;
+                let advanced = raft.applied() > before;
+                let has_entries = raft.commit().min(raft.durable()) > raft.applied();
+                if budget.is_zero() && !group.postponed && (has_entries || group.reads.len() > 0) {
+                    group.postponed = true;
+                    self.host.groups.postponed.push_back(slot);
+                }
+                // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
+                // group again.
+                if advanced && has_entries {
+                    self.host.poll_again(slot);
+                }
+                if has_entries {
+                    self.host.watch_replica(slot);
+                }
+                if let Some(expires) = answered {
+                    self.host.note_answered(expires);
+                }
+                if advanced {
+                    self.host.note_applied(slot);
+                    if let Some(tracer) = &self.host.cx.tracer {
+                        tracer.note_applied(&self.host.groups[slot].raft, before);
+                    }
+                }
+                self.host.report_news(slot, told);
+            }
+            Err(failed) => self.fail_group(slot, failed),
+        }
+    }
+
+    fn poll_persist(&mut self, slot: Slot) {
+        if self.host.groups[slot].engine.as_ref().is_some_and(|engine| engine.installing) {
+            // The log must not be reset to a snapshot that the engine does not hold durably yet.
+            return;
+        }
+        while self.host.log.wal.has_room()
+            || self.host.log.wal.has_room_for(self.host.groups[slot].raft.next_to_persist())
+        {
+            let room = self.host.room_in_batch(slot);
+            let group = &mut self.host.groups[slot];
+            let (id, replica) = (group.raft.group(), group.raft.replica());
+            if room == 0 && group.raft.has_to_persist() {
+                return self.admission.wait_for_next_batch(slot);
+            }
+            let Some(persist) = group.raft.poll_persist(self.host.log.wal.room_bytes().min(room)) else { return };
+            let Persist { base, hard_state, limit, entries, receipt } = persist;
+            if base.is_some() || limit.is_some() {
+                let reset = base.is_some();
+                let base = base.map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
+                // An installed snapshot replaced the log and takes effect with this record, so the record refers to it. In all
+                // other cases the log already knows the snapshot.
+                let snapshot = group.kept.snapshot.filter(|_| reset);
+                let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
+                self.host.log.wal.record_state(id, replica, change);
+                group.kept.reset_due &= !reset;
+            }
+            let bytes = entries.0.iter().chain(entries.1).map(Entry::cost).sum::<usize>() as u64;
+            group.kept.entry_bytes += bytes;
+            self.admission.note_bytes(id, bytes);
+            self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
+            let seq = self.host.log.wal.record_group(id, replica, hard_state, entries);
+            if let Some(tracer) = &mut self.host.cx.tracer {
+                tracer.note_recorded(seq, id, entries);
+            }
+            self.host.log.durable.push(seq, Waiting::Receipt(slot, receipt));
+            self.host.note_recorded(slot, seq, bytes as usize);
+            if !self.host.groups[slot].raft.may_persist() {
+                return;
+            }
+        }
+        // The batch is full. The rest goes into the next one.
+        self.host.poll_again(slot);
+    }
+
+    fn poll_messages(&mut self, slot: Slot) {
+        let released = self.host.log.wal.released();
+        let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
+        let Replica { raft, identity, last_batch, .. } = &mut self.host.groups[slot];
+        let held_until = (*last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(*last_batch);
+        while let Some(outgoing) = raft.poll_message() {
+            let Outgoing { message, node, durability } = outgoing;
+            if let Body::Snapshot { .. } = message.body {
+                need_snapshot.push((node, message.to, message.term));
+                continue;
+            }
+            if let (Durability::AfterPersist, Some(seq)) = (durability, held_until) {
+                let Message { group, from, to, term, body } = message;
+                let body = body.detached().expect("appends are never held");
+                self.host
+                    .log
+                    .durable
+                    .push(seq, Waiting::Message(slot, HeldMessage { group, from, to, term, body, node }));
+                continue;
+            }
+            let to = message.to;
+            if !self.host.links.send(node, *identity, &message) {
+                // The message is lost. Mark the peer, so that only one append at a time is sent until a response shows its
+                // progress.
+                raft.handle_unreachable(to);
+            }
+        }
+        for (node, to, term) in need_snapshot {
+            self.snapshots.want_snapshot(&mut self.host, slot, node, to, term);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Creates a new replica in place of a replica that this node's disk has lost.
+
+use super::Core;
+use crate::core::group::life::Life;
+use crate::core::ids::Slot;
+use crate::core::lifecycle::opening::Purpose;
+use crate::core::log::disk::Loss;
+use crate::core::log::durable::{Creation, Requester};
+use crate::core::machine::engine::EngineCell;
+use crate::core::machine::opening::{check_fit, open_machine_with};
+use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
+use crate::mail::Unknown;
+use crate::outcome::RestartError;
+use crate::wire::ReplacementAnswer;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId};
+use raftyard_storage::wal::RecoveredGroup;
+use std::sync::Arc;
+
+impl Core {
+    /// Handles a peer that knows this node by another data directory. That directory's replicas and votes are unknown here. The
+    /// node therefore stops creating groups, and treats the replicas that it created before this discovery as lost, unless they
+    /// contain commands. Their leaders then assign new replicas to this node.
+    pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
+        self.lifecycle.note_lost_replicas();
+        let suspects: Vec<Slot> =
+            self.host.groups.slots().filter(|slot| self.host.may_be_elsewhere(*slot, peer)).collect();
+        suspects.into_iter().for_each(|slot| self.handle_loss(slot, Loss::Everything));
+    }
+
+    /// Handles a leader's report of the highest replica id in use.
+    pub(super) fn handle_replacement_answer(&mut self, answer: &ReplacementAnswer) {
+        if let Some((slot, replica)) = self.lifecycle.next_replica(&self.host, answer) {
+            self.replace(answer.group, slot, replica);
+        }
+    }
+
+    /// Creates a new replica that replaces the one in `slot`, if there is one.
+    fn replace(&mut self, group: GroupId, slot: Option<Slot>, replica: ReplicaId) {
+        let created = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
+        if let Some(slot) = slot.filter(|_| !planted(Bug::OpenedTwice)) {
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+            self.host.groups[slot].discard_machine();
+        }
+        if self.host.cx.has_engines() {
+            if self.lifecycle.is_opening(group) {
+                return;
+            }
+            let engine = slot.and_then(|slot| self.host.groups[slot].engine.as_ref());
+            let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
+            if let Some(slot) = slot {
+                // The next engine opens in the same cell, so the current engine must receive no further work.
+                self.host.stop(slot, Life::Reopening, Unknown::GroupFailed);
+                self.lifecycle.expect_restart(slot);
+            }
+            return self.lifecycle.open_engine(&self.host, Purpose::Replace(slot, replica), cell, created, None);
+        }
+        let machine = Machine::open(&*self.host.cx.machines, group, EngineCell::default());
+        let opened = machine
+            .map_err(|failed| failed.reason)
+            .and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
+        self.take_replacement(group, slot, replica, opened);
+    }
+
+    /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `slot`. A
+    /// state machine with its own durable storage has lost nothing, so the new replica continues from its state.
+    pub(super) fn take_replacement(
+        &mut self,
+        group: GroupId,
+        slot: Option<Slot>,
+        replica: ReplicaId,
+        opened: Result<OpenedMachine, String>,
+    ) {
+        let configuration = Configuration::joining();
+        let created = RecoveredGroup::created(group, replica, Arc::new(configuration.clone()));
+        let machine = opened
+            .and_then(|opened| check_fit(&opened, &created).map(|()| opened).map_err(|misfit| misfit.to_string()));
+        let machine = match machine {
+            Ok(machine) => machine,
+            Err(reason) => {
+                tracing::error!(%group, %reason, "cannot replace the replica that the disk lost");
+                // The old state machine is gone already. Restarting the group tries again.
+                match slot {
+                    Some(slot) if self.host.groups[slot].runs() => {
+                        self.fail_group(slot, MachineFailed { reason, at: None });
+                    }
+                    Some(slot) => {
+                        self.host.groups[slot].life = Life::Failed(reason);
+                        self.lifecycle.finish_restart(&mut self.host, slot, Err(RestartError::NotOpened));
+                    }
+                    None => {}
+                }
+                return;
+            }
+        };
+        tracing::warn!(%group, %replica, "the disk lost this node's replica; replacing it with a new replica");
+        if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
+            tracing::warn!(
+                %group,
+                "the state machine has existing data, but the log has no record of this group. The node therefore \
+                 cannot check that the data belongs to the group. If the group was re-created while this node was \
+                 down, check the group's consistency with GroupHandle::verify"
+            );
+        }
+        self.lifecycle.forget_request(group);
+        if let Some(slot) = slot {
+            self.host.groups.index.remove(&group);
+            self.host.stop(slot, Life::Vacant, Unknown::GroupRemoved);
+            self.lifecycle.forget_failure(&mut self.host, slot);
+            self.snapshots.drop_snapshots(&mut self.host, slot);
+        }
+        let (preferred, requester) = (false, Requester::Core);
+        // The new replica may continue with the state machine of the old one, so it belongs to the same history.
+        let identity = slot.map_or(0, |slot| self.host.groups[slot].identity.stored(false));
+        let creation =
+            Creation { group, replica, configuration, identity, preferred, machine, replaces: slot, requester };
+        self.lifecycle.enqueue_creation(creation);
+    }
+}

@@ -1,0 +1,105 @@
+//! Stops a core, either on request or because its log has failed.
+
+use super::Core;
+use crate::core::context::Phase;
+use crate::core::log::durable::Waiting;
+use crate::core::machine::Machine;
+use crate::core::port::{Notice, Output};
+use crate::event::Event;
+use crate::mail::{Answer, CreateGroupError, RemoveError, Unavailable, Unknown};
+use raftyard_raft::Instant;
+
+impl Core {
+    /// Handles a log failure. Nothing can be acknowledged from now on, so every leader steps down, the connections to peers are
+    /// closed, and all pending requests fail.
+    pub(super) fn fail_log(&mut self, now: Instant, notice: Notice) {
+        self.host.cx.failed_closing |= self.host.cx.phase == Phase::Closing;
+        self.host.cx.phase = Phase::Failed;
+        self.host.cx.outputs.push_back(Output::Notice(notice));
+        self.host.cx.report(Event::CoreFailed { core: self.host.cx.config.core });
+        if self.host.is_over() {
+            self.host.links.close_all(&mut self.host.cx.outputs);
+        } else {
+            self.host.links.close_all_but_heartbeats(&mut self.host.cx.outputs);
+        }
+        for group in self.host.groups.iter_mut() {
+            group.raft.step_down(now);
+            group.give_up(Unknown::WalFailed, &mut self.host.cx.outputs);
+        }
+        for slot in self.host.groups.slots() {
+            self.host.groups.count_waiting(slot);
+            self.leadership.note_leader(&mut self.host, slot);
+        }
+        self.host.fail_readers();
+        self.snapshots.drop_all_snapshots(&mut self.host, Unavailable::WalFailed);
+        self.lifecycle.give_up_restarts(&mut self.host, Unavailable::WalFailed);
+        self.give_up_records(Unavailable::WalFailed, CreateGroupError::WalFailed);
+        self.lifecycle.fail_openings(&mut self.host);
+        self.lifecycle.fail_bulk_creation(&mut self.host);
+        self.lifecycle.fail_moves(&mut self.host);
+        if !self.shutdowns.is_empty() {
+            self.host.close_engines();
+        }
+    }
+
+    /// Fails the requests whose records will never become durable, whether or not those records are in a batch yet.
+    fn give_up_records(&mut self, reason: Unavailable, not_created: CreateGroupError) {
+        let waiting: Vec<Waiting> = self.lifecycle.take_unrecorded().chain(self.host.log.durable.drain()).collect();
+        for waiting in waiting {
+            match waiting {
+                Waiting::Creation(creation) => {
+                    if let Machine::Engine(cell, _) = &creation.machine.machine {
+                        self.host.close(creation.group, cell.clone());
+                    }
+                    let (requester, group) = (creation.requester, creation.group);
+                    self.lifecycle.answer_creation(&mut self.host, requester, group, Err(not_created));
+                }
+                Waiting::Removal(_, reply) => {
+                    let error = RemoveError::Unavailable(reason);
+                    self.host.cx.outputs.extend([Answer::RemoveGroup(reply, Err(error))]);
+                }
+                Waiting::Compacted(reply) => {
+                    self.host.cx.outputs.extend([Answer::Compact(reply, Err(reason.into()))]);
+                }
+                Waiting::Receipt(..) | Waiting::Message(..) | Waiting::Reopening(..) | Waiting::Peer(_) => {}
+                Waiting::Arrival(_) | Waiting::MovedIn(_) | Waiting::MovedOut(_) => {}
+            }
+        }
+    }
+
+    /// Completes a shutdown once every caller has a response, that is, once the proposals in flight are applied or have expired.
+    /// Appends from other leaders may still be in flight. They were not acknowledged, so those leaders send them again.
+    ///
+    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash.
+    pub(super) fn end_shutdown(&mut self) {
+        let cramped = self.host.log.wal.is_cramped();
+        if cramped && self.host.cx.phase == Phase::Stopping {
+            for group in self.host.groups.iter_mut().filter(|group| group.raft.has_to_persist()) {
+                group.give_up(Unknown::Stopped, &mut self.host.cx.outputs);
+            }
+        }
+        let created = self.lifecycle.is_idle(&self.host.groups) || cramped;
+        let finished = || created && self.host.groups.iter().all(|group| group.next_expiry().is_none());
+        if self.host.cx.phase == Phase::Stopping
+            && finished()
+            && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room())
+        {
+            self.host.cx.phase = Phase::Closing;
+            self.snapshots.drop_all_snapshots(&mut self.host, Unavailable::Stopped);
+            self.lifecycle.give_up_restarts(&mut self.host, Unavailable::Stopped);
+            self.host.links.close_all(&mut self.host.cx.outputs);
+            self.host.close_engines();
+            self.host.log.wal.close();
+            self.host.log.wal.submit();
+            self.host.poll_disk();
+        }
+        if self.host.log.wal.is_closed() && self.host.cx.jobs.is_idle() && !self.shutdowns.is_empty() {
+            // On a full disk the shutdown has not waited for creations and restarts, so their engines may be open.
+            self.host.close_remaining_engines();
+            self.give_up_records(Unavailable::Stopped, CreateGroupError::Stopped);
+            if self.host.cx.jobs.is_idle() {
+                self.host.cx.outputs.extend(self.shutdowns.drain(..).map(Answer::Shutdown));
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! A replica's record of whether the heartbeats between cores replace its individual heartbeats. `liveness` maintains this
+//! record.
+
+use super::Replica;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Configuration, DiskLoss, Instant, LogIndex, Role, Term};
+use std::sync::Arc;
+
+/// Whether a group is on one of the lists that the core checks with its heartbeats.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::core) enum Listed {
+    #[default]
+    No,
+    /// On the list of coalesced groups. The group is checked when it has not changed for one heartbeat interval.
+    Later,
+    /// On the list of active groups, which are checked with the next heartbeat.
+    Next,
+}
+
+/// How the heartbeats of a group are coalesced. Some fields are for a leader, the others for a follower.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Coalescing {
+    /// The term in which the group was coalesced.
+    pub(in crate::core) term: Term,
+    /// Leader: the configuration that the bits below refer to, by member index.
+    pub(in crate::core) members: Option<Arc<Configuration>>,
+    /// Leader: the members that were asked to coalesce and may consider themselves coalesced (`asked`), and the members that have
+    /// agreed (`seats`).
+    pub(in crate::core) asked: u32,
+    pub(in crate::core) seats: u32,
+    /// Leader: the members that know that everything up to `last` is committed.
+    pub(in crate::core) commit_known: u32,
+    pub(in crate::core) last: LogIndex,
+    /// Leader: only responses to heartbeats sent after this time count as acknowledgements.
+    pub(in crate::core) since: Instant,
+    /// Leader: only agreements to requests with a higher number than this count.
+    pub(in crate::core) after: u64,
+    /// Follower: the heartbeats of the leader's core count for this group.
+    pub(in crate::core) follows: bool,
+    /// Follower: the session with the leader's core, and the number of the request that was agreed to.
+    pub(in crate::core) session: usize,
+    pub(in crate::core) number: u64,
+    /// The value of `Heartbeats::news` when heartbeats were last applied to the replica.
+    pub(in crate::core) told: u64,
+    pub(in crate::core) listed: Listed,
+}
+
+impl Replica {
+    /// Whether the replica is still in the state in which it was coalesced, or is not coalesced.
+    #[inline]
+    pub(in crate::core) fn is_coalescing_valid(&self) -> bool {
+        let Replica { raft, coalescing, life, .. } = self;
+        let same = life.runs() && raft.term() == coalescing.term;
+        if coalescing.follows {
+            return same && raft.role() == Role::Follower && raft.has_leader() && raft.limit() == DiskLoss::None;
+        }
+        let members = || coalescing.members.as_ref().is_some_and(|members| Arc::ptr_eq(members, raft.configuration()));
+        coalescing.asked == 0 || (same && raft.role() == Role::Leader && members())
+    }
+
+    /// Whether this replica leads, and has replicated entries after `last` to all of its followers, which are coalesced. Those
+    /// appends have told the followers that the leader is alive, and have carried the commit index.
+    pub(in crate::core) fn is_replicating_since(&self, last: LogIndex) -> bool {
+        let followers = self.raft.configuration().members().len().saturating_sub(1);
+        let coalesced = self.coalescing.seats.count_ones() as usize >= followers;
+        self.runs() && self.raft.role() == Role::Leader && coalesced && self.raft.needed_by_none() > last
+    }
+
+    /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
+    pub(in crate::core) fn commit_known(&self) -> u32 {
+        let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);
+        if current { self.coalescing.seats & self.coalescing.commit_known } else { 0 }
+    }
+
+    /// Notes that a follower knows all entries up to `last` to be committed.
+    pub(in crate::core) fn note_commit_known(&mut self, bit: u32, last: LogIndex) {
+        let before = if self.coalescing.last == last { self.coalescing.commit_known } else { 0 };
+        // A response for a shorter log does not cover the entries appended since.
+        if last >= self.coalescing.last {
+            (self.coalescing.commit_known, self.coalescing.last) = (before | bit, last);
+        }
+    }
+}

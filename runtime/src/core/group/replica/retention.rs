@@ -1,0 +1,132 @@
+//! The size of a replica's log on disk, and when that log is due for compaction.
+
+use super::Replica;
+use crate::core::config::CoreConfig;
+use crate::group::GroupOptions;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{LogIndex, LogPosition};
+
+/// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
+const HELD_BYTES_MIN: u64 = 1 << 20;
+
+/// The state of a group in the on-disk log.
+#[derive(Debug, Default)]
+pub(in crate::core) struct Kept {
+    /// The index that precedes the first entry of the log.
+    pub(in crate::core) base: LogIndex,
+    /// Approximate bytes of its entries in the log.
+    pub(in crate::core) entry_bytes: u64,
+    /// Position and size in bytes of the current snapshot of its state machine. Only in-memory state machines have a
+    /// snapshot in the log.
+    pub(in crate::core) snapshot: Option<(LogPosition, u64)>,
+    /// The state machine holds a snapshot that replaces the log, and this is not recorded yet. Until it is, the log
+    /// must not be compacted.
+    pub(in crate::core) reset_due: bool,
+    /// Whether the group is on the list of logs to compact.
+    pub(in crate::core) queued: bool,
+    /// Whether the log is due for compaction because it has entries that the core's budget no longer covers.
+    pub(in crate::core) has_expired: bool,
+    /// The applied index at which the state machine last declined to produce a snapshot, or zero if it produced one. It is asked
+    /// again once the log has grown by the number of entries that are retained for lagging peers.
+    pub(in crate::core) refused_at: LogIndex,
+}
+
+impl Kept {
+    /// Advances the base of a log that ends at `last`, and scales `entry_bytes` accordingly.
+    pub(in crate::core) fn begin(&mut self, base: LogIndex, last: LogIndex) {
+        let (before, after) = (last.0 - self.base.0, last.0 - base.0);
+        let bytes = u128::from(self.entry_bytes) * u128::from(after) / u128::from(before.max(1));
+        self.entry_bytes = u64::try_from(bytes).expect("the log does not grow by compaction");
+        self.base = base;
+    }
+}
+
+/// How much of a log is retained for lagging peers.
+struct Retention {
+    bytes: u64,
+    pub(in crate::core) entries: u64,
+}
+
+impl Retention {
+    /// The size above which a log is compacted, given the size of the snapshot that compaction has to write.
+    fn threshold_bytes(&self, snapshot_bytes: u64) -> u64 {
+        self.bytes.saturating_add(self.bytes.max(snapshot_bytes))
+    }
+}
+
+impl Replica {
+    /// Maximum size of the log while it is held for a peer whose snapshot transfer has earned `allowance` bytes.
+    pub(in crate::core) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
+        let retention = self.retention(config);
+        let threshold = retention.threshold_bytes(self.kept.snapshot.map_or(0, |(_, bytes)| bytes));
+        threshold.saturating_add(allowance.max(self.allowance_min(config)))
+    }
+
+    /// How far a held log may always exceed its compaction threshold.
+    pub(in crate::core) fn allowance_min(&self, config: &CoreConfig) -> u64 {
+        self.retention(config).bytes.max(HELD_BYTES_MIN)
+    }
+
+    fn retention(&self, config: &CoreConfig) -> Retention {
+        let of =
+            |own: fn(&GroupOptions) -> Option<u64>, else_: u64| self.options.as_deref().and_then(own).unwrap_or(else_);
+        Retention {
+            bytes: of(|options| options.retain_bytes, config.retain_bytes),
+            entries: of(|options| options.retain_entries, config.retain_entries),
+        }
+    }
+
+    /// Whether the log is due for compaction. On a full disk, any net gain is enough.
+    #[inline]
+    pub(in crate::core) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
+        let kept = &self.kept;
+        let entries = self.raft.applied().0 - kept.base.0;
+        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
+        if entries == 0 || self.is_refused(config) {
+            return false;
+        }
+        if full {
+            return kept.entry_bytes > snapshot_bytes;
+        }
+        if self.options.as_ref().is_some_and(|options| options.compact_by_hand) {
+            return false;
+        }
+        kept.has_expired || self.exceeds_retention(config)
+    }
+
+    /// Whether the log holds more than twice the amount retained for lagging peers, and the gain of a compaction exceeds the
+    /// size of the snapshot that has to be written.
+    #[inline]
+    pub(in crate::core) fn exceeds_retention(&self, config: &CoreConfig) -> bool {
+        let (kept, retention) = (&self.kept, self.retention(config));
+        let entries = self.raft.applied().0 - kept.base.0;
+        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
+        kept.entry_bytes > retention.threshold_bytes(snapshot_bytes)
+            || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
+    }
+
+    /// Whether the state machine recently declined to produce a snapshot.
+    fn is_refused(&self, config: &CoreConfig) -> bool {
+        if self.kept.refused_at == LogIndex(0) {
+            return false;
+        }
+        let since = self.raft.applied().0.saturating_sub(self.kept.refused_at.0);
+        since < self.retained(config, false).max(1) || planted(Bug::NoneForEver)
+    }
+
+    /// How many entries are kept for lagging peers.
+    pub(in crate::core) fn retained(&self, config: &CoreConfig, full: bool) -> u64 {
+        if full {
+            return 0;
+        }
+        let (retention, last) = (self.retention(config), self.raft.last().index);
+        let average = self.kept.entry_bytes / (last.0 - self.kept.base.0).max(1);
+        retention.entries.min(retention.bytes / average.max(1))
+    }
+
+    /// Whether the group's options determine when its log is compacted.
+    pub(in crate::core) fn has_own_retention(&self) -> bool {
+        let options = self.options.as_deref();
+        options.is_some_and(|it| it.compact_by_hand || it.retain_bytes.is_some() || it.retain_entries.is_some())
+    }
+}

@@ -1,0 +1,109 @@
+//! Reads a state machine's snapshot from the log, so that its replica can be reopened.
+
+use crate::core::context::Phase;
+use crate::core::group::life::Life;
+use crate::core::host::Host;
+use crate::core::ids::Slot;
+use crate::core::log::disk::{Loss, RETRY_INTERVAL};
+use crate::core::snapshot::Snapshots;
+use raftyard_raft::{Instant, LogIndex};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
+
+/// Maximum number of retries of a failed read, which take about five seconds. After that the group stays stopped.
+const REFUSALS_MAX: u32 = 50;
+
+/// A replica whose snapshot is being read from the log.
+#[derive(Debug)]
+pub(in crate::core) struct Restoring {
+    slot: Slot,
+    recovered: RecoveredGroup,
+    pub(in crate::core) bytes: Vec<u8>,
+    /// The number of failed reads so far.
+    refusals: u32,
+}
+
+/// What to do after a chunk was read.
+pub(in crate::core) enum ChunkOutcome {
+    /// More chunks are being read, or the replica is gone.
+    Taken,
+    /// The last chunk was read. The caller opens the replica with the complete snapshot.
+    Last(Slot, Box<RecoveredGroup>, Vec<u8>),
+    /// The snapshot cannot be read from disk, so the replica stays stopped.
+    Refused(Slot),
+}
+
+impl Snapshots {
+    /// Starts reading a snapshot from the log, in order to reopen the replica with it.
+    pub(in crate::core) fn begin_restoring(&mut self, host: &mut Host, slot: Slot, recovered: RecoveredGroup) {
+        self.read_on(host, Restoring { slot, recovered, bytes: Vec::new(), refusals: 0 });
+    }
+
+    /// Reads the next chunk.
+    fn read_on(&mut self, host: &mut Host, restoring: Restoring) {
+        let id = host.log.wal.fetch_chunk(restoring.recovered.group, restoring.bytes.len() as u64);
+        self.restoring.insert(id, restoring);
+    }
+
+    /// Takes the next chunk of a snapshot that is being read from the log.
+    pub(in crate::core) fn take_chunk(
+        &mut self,
+        host: &mut Host,
+        id: FetchId,
+        result: Result<FetchedData, FetchError>,
+    ) -> ChunkOutcome {
+        let Some(mut restoring) = self.restoring.remove(&id) else { return ChunkOutcome::Taken };
+        let slot = restoring.slot;
+        let (group, replica) = (restoring.recovered.group, restoring.recovered.replica);
+        let held = &host.groups[slot].raft;
+        if host.groups.index.get(&group) != Some(&slot) || held.replica() != replica {
+            return ChunkOutcome::Taken;
+        }
+        let total = restoring.recovered.snapshot.map_or(0, |(_, bytes)| bytes);
+        match result {
+            Ok(FetchedData::Chunk(chunk)) if !chunk.is_empty() => restoring.bytes.extend_from_slice(&chunk),
+            Err(FetchError::Io(_)) if restoring.refusals < REFUSALS_MAX => {
+                restoring.refusals += 1;
+                self.refused.push(restoring);
+                host.retry_later();
+                return ChunkOutcome::Taken;
+            }
+            Err(FetchError::Io(error)) => {
+                tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
+                host.groups[slot].life = Life::Failed(error.to_string());
+                return ChunkOutcome::Refused(slot);
+            }
+            // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
+            _ => {
+                host.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+                return ChunkOutcome::Taken;
+            }
+        }
+        let read = restoring.bytes.len() as u64;
+        if read < total {
+            self.read_on(host, restoring);
+            return ChunkOutcome::Taken;
+        }
+        ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)
+    }
+
+    pub(in crate::core) fn retry_disk(&mut self, host: &mut Host, now: Instant) {
+        let full = host.log.wal.is_full();
+        if host.log.retry_at > now || (!full && host.log.refused.is_empty() && self.refused.is_empty()) {
+            return;
+        }
+        host.log.retry_at = now.after(RETRY_INTERVAL);
+        if full {
+            host.log.wal.retry();
+        }
+        host.fetch_again();
+        std::mem::take(&mut self.refused).into_iter().for_each(|restoring| self.read_on(host, restoring));
+    }
+
+    /// When to retry after a full disk or a failed read.
+    pub(in crate::core) fn next_retry(&self, host: &Host) -> Option<Instant> {
+        let full = host.cx.phase == Phase::Running && host.log.wal.is_full();
+        let refused = matches!(host.cx.phase, Phase::Running | Phase::Stopping)
+            && !(host.log.refused.is_empty() && self.refused.is_empty());
+        (full || refused).then_some(host.log.retry_at)
+    }
+}

@@ -1,0 +1,209 @@
+//! Calls into the application's state machines and engines. A panic in a call stops only the state machine's own group. This
+//! folder knows nothing about replicas or about the rest of the core.
+
+pub(super) mod checksum;
+pub(super) mod engine;
+pub(super) mod envelope;
+pub(super) mod feed;
+pub(super) mod opening;
+pub(super) mod witness;
+
+use crate::group::{Commands, GroupOptions, Responses, StateMachine, StateMachineFactory};
+use engine::EngineCell;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Base, GroupId, LogIndex, Term};
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// A state machine panicked or returned an error, and can no longer be used.
+#[derive(Debug)]
+pub(super) struct MachineFailed {
+    pub(super) reason: String,
+    /// The last entry passed to it, if it failed while applying entries.
+    pub(super) at: Option<LogIndex>,
+}
+
+/// An object made by the application: a state machine, a snapshot of one, or the sink for a snapshot. Dropping it may
+/// panic like any call to it, and that panic is contained too.
+pub(super) struct Contained<T: ?Sized>(Option<Box<T>>);
+
+impl<T: ?Sized> Contained<T> {
+    pub(super) fn new(held: Box<T>) -> Contained<T> {
+        Contained(Some(held))
+    }
+
+    /// Takes the object out, for a call that consumes it.
+    pub(super) fn release(mut self) -> Box<T> {
+        self.0.take().expect("it is held until it is released")
+    }
+}
+
+impl<T: ?Sized> Deref for Contained<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.0.as_deref().expect("it is held until it is released")
+    }
+}
+
+impl<T: ?Sized> DerefMut for Contained<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.0.as_deref_mut().expect("it is held until it is released")
+    }
+}
+
+impl<T: ?Sized> Drop for Contained<T> {
+    fn drop(&mut self) {
+        let held = self.0.take();
+        if planted(Bug::EndNotContained) {
+            return drop(held);
+        }
+        let ended = contain(|| {
+            drop(held);
+            Ok(())
+        });
+        if let Err(failed) = ended {
+            tracing::warn!(reason = failed.reason, "a state machine panicked while it was being closed");
+        }
+    }
+}
+
+/// A placeholder for a dropped state machine, until another is opened. It is never called.
+pub(super) struct Gone;
+
+impl StateMachine for Gone {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {
+        unreachable!("a group without a machine is not fed");
+    }
+}
+
+/// A group's state machine. It either runs on the group's core, or is an engine together with its durable position (`None` for an
+/// in-memory engine).
+pub(super) enum Machine {
+    OnCore(Contained<dyn StateMachine>),
+    Engine(EngineCell, Option<Base>),
+    /// This node is a witness of the group, and has no data.
+    None,
+}
+
+/// The options of a group, if it has any.
+pub(super) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> Option<Box<GroupOptions>> {
+    let options = contain(|| Ok(machines.options(group))).unwrap_or_else(|failed| {
+        tracing::error!(%group, reason = failed.reason, "the state machine factory failed to return the group's options; using the node's defaults");
+        GroupOptions::default()
+    });
+    (options != GroupOptions::default()).then(|| Box::new(options))
+}
+
+impl Machine {
+    /// Opens the state machine of a group. An engine is stored in `cell`. The previous engine in the cell is closed first,
+    /// because both may use the same files.
+    pub(super) fn open(
+        machines: &dyn StateMachineFactory,
+        group: GroupId,
+        cell: EngineCell,
+    ) -> Result<Machine, MachineFailed> {
+        if options_of(machines, group).is_some_and(|options| options.witness) {
+            drop(cell.open().take());
+            return Ok(Machine::None);
+        }
+        let Some(threads) = machines.apply_threads() else {
+            return Ok(Machine::OnCore(Contained::new(contain(|| Ok(machines.open(group)))?)));
+        };
+        let mut place = cell.open();
+        drop(place.take());
+        *place = Some(Contained::new(contain(|| threads.engines().open(group))?));
+        drop(place);
+        Ok(Machine::Engine(cell, None))
+    }
+
+    /// The state machine's durable position, or `None` if it is in memory.
+    pub(super) fn durable(&mut self) -> Result<Option<Base>, MachineFailed> {
+        match self {
+            Machine::OnCore(machine) => contain(|| Ok(machine.durable())),
+            Machine::Engine(cell, durable) => {
+                *durable = cell.call(|engine| contain(|| engine.durable()))?;
+                Ok(durable.clone())
+            }
+            Machine::None => Ok(None),
+        }
+    }
+
+    /// Whether the state machine reports that it holds no data.
+    pub(super) fn is_empty(&self) -> Result<bool, MachineFailed> {
+        match self {
+            Machine::OnCore(machine) => contain(|| Ok(machine.is_empty())),
+            Machine::Engine(cell, _) => cell.call(|engine| contain(|| engine.is_empty())),
+            Machine::None => Ok(true),
+        }
+    }
+
+    /// Notifies the state machine of the base and term with which its replica starts.
+    fn on_open(&mut self, base: &Base, term: Term) -> Result<(), MachineFailed> {
+        match self {
+            Machine::OnCore(machine) => contain(|| {
+                machine.on_open(base, term);
+                Ok(())
+            }),
+            Machine::Engine(cell, _) => cell.call(|engine| contain(|| engine.on_open(base, term))),
+            Machine::None => Ok(()),
+        }
+    }
+
+    /// Restores the state machine from a complete snapshot. Returns `None` if it does not support snapshots.
+    pub(super) fn restored(self, base: &Base, bytes: &[u8]) -> Result<Option<Machine>, MachineFailed> {
+        match self {
+            Machine::OnCore(mut machine) => {
+                let Some(mut sink) = contain(|| Ok(machine.restore().map(Contained::new)))? else { return Ok(None) };
+                let restored = contain(|| {
+                    sink.write(bytes)?;
+                    sink.release().finish(base)
+                });
+                Ok(Some(Machine::OnCore(Contained::new(restored?))))
+            }
+            Machine::Engine(cell, durable) => {
+                let restored = cell.call(|engine| {
+                    let Some(mut sink) = contain(|| Ok(engine.restore()?.map(Contained::new)))? else {
+                        return Ok(None);
+                    };
+                    contain(|| {
+                        sink.write(bytes)?;
+                        sink.release().finish(base).map(Some)
+                    })
+                })?;
+                Ok(restored.map(|restored| {
+                    *cell.open() = Some(Contained::new(restored));
+                    Machine::Engine(cell, durable)
+                }))
+            }
+            Machine::None => Ok(Some(Machine::None)),
+        }
+    }
+}
+
+/// A state machine and the position of its state. `holds` is `None` if it has no durable state.
+pub(super) struct OpenedMachine {
+    pub(super) machine: Machine,
+    pub(super) holds: Option<Base>,
+    /// Whether the state machine contains data although it has applied no entries.
+    pub(super) preloaded: bool,
+    /// Set if the disk lost part of the log, the state machine is ahead of the remaining log, and neither contains the members at
+    /// the state machine's position. The replica would act on an outdated configuration, so it counts as completely lost. Its
+    /// replacement learns the members from the leader.
+    pub(super) members_lost: bool,
+}
+
+/// Calls a state machine, and converts an error or a panic into `MachineFailed`.
+pub(super) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(error)) => Err(MachineFailed { reason: error.to_string(), at: None }),
+        Err(panic) => Err(MachineFailed { reason: panic_text(panic.as_ref()), at: None }),
+    }
+}
+
+pub(super) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
+    let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    text.unwrap_or("a panic without a message").to_owned()
+}

@@ -1,0 +1,92 @@
+//! The connections that this core has accepted: which cores they come from, and how many bytes they have delivered.
+
+use super::{Accepted, Links};
+use crate::core::ids::{CoreId, LinkId};
+use crate::wire::Purpose;
+use raftyard_raft::{Instant, NodeId, Sender};
+
+/// The core of another node that sent a frame.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct Speaker {
+    pub(in crate::core) from: Sender,
+    pub(in crate::core) core: CoreId,
+    /// How many cores its node has; 0 if not known.
+    pub(in crate::core) cores: u16,
+}
+
+/// Bytes received over a connection.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct Received {
+    pub(in crate::core) bytes: u64,
+    /// When the last of them were received.
+    pub(in crate::core) at: Instant,
+}
+
+impl Links {
+    /// Whether this core has an accepted connection for messages from that core.
+    pub(in crate::core) fn receives_from(&self, node: NodeId, core: CoreId) -> bool {
+        self.accepted.keys().any(|&link| self.message_sender(link) == Some((node, core)))
+    }
+
+    /// The bytes received over the newest message connection from that core.
+    pub(in crate::core) fn received_from(&self, node: NodeId, core: CoreId) -> Option<Received> {
+        let newest = self.accepted.iter().rev().find(|&(&link, _)| self.message_sender(link) == Some((node, core)));
+        newest.map(|(_, accepted)| accepted.received)
+    }
+
+    /// Counts bytes received over a connection.
+    pub(in crate::core) fn note_received(&mut self, now: Instant, link: LinkId, bytes: usize) {
+        if let Some(accepted) = self.accepted.get_mut(&link) {
+            accepted.received = Received { bytes: accepted.received.bytes + bytes as u64, at: now };
+        }
+    }
+
+    /// Bytes handed to the driver so far on the connection for messages to that core.
+    pub(in crate::core) fn sent_to(&self, node: NodeId, core: CoreId) -> u64 {
+        self.out_by_place.get(&(node, core, Purpose::Messages)).map_or(0, |&place| self.out[place].sent_bytes)
+    }
+
+    /// The core that dialled an accepted connection.
+    pub(in crate::core) fn speaker(&self, link: LinkId, from: Sender) -> Speaker {
+        let core = self.accepted.get(&link).map_or(CoreId(0), |accepted| accepted.core);
+        let cores = self.peers.get(&from.node).and_then(|peer| peer.cores);
+        Speaker { from, core, cores: cores.unwrap_or(0) }
+    }
+
+    /// The core that sends messages over an accepted connection; `None` if the connection is for something else, or is
+    /// not up.
+    pub(in crate::core) fn message_sender(&self, link: LinkId) -> Option<(NodeId, CoreId)> {
+        let accepted = self.accepted.get(&link).filter(|accepted| accepted.purpose == Purpose::Messages)?;
+        match accepted.state {
+            Accepted::Up { from } => Some((from.node, accepted.core)),
+            _ => None,
+        }
+    }
+
+    /// Notes which core dialled an accepted connection, and for what purpose.
+    pub(in crate::core) fn introduce(&mut self, link: LinkId, core: CoreId, purpose: Purpose) {
+        if let Some(accepted) = self.accepted.get_mut(&link) {
+            (accepted.core, accepted.purpose) = (core, purpose);
+        }
+    }
+
+    /// Whether a node with `cores` cores may open another connection. Each of its cores needs two connections, and one core needs
+    /// a third. Twice that number is allowed, because replaced connections may not have closed yet.
+    pub(in crate::core) fn has_place_for(&self, node: NodeId, cores: u16) -> bool {
+        let known = self.accepted.values().filter(|accepted| match accepted.state {
+            Accepted::Silent { .. } => false,
+            Accepted::Recording { from } | Accepted::Up { from } => from.node == node,
+        });
+        known.count() < 4 * (usize::from(cores) + 1)
+    }
+
+    pub(in crate::core) fn accepted_state(&self, link: LinkId) -> Option<Accepted> {
+        self.accepted.get(&link).map(|accepted| accepted.state)
+    }
+
+    pub(in crate::core) fn set_accepted_state(&mut self, link: LinkId, state: Accepted) {
+        if let Some(accepted) = self.accepted.get_mut(&link) {
+            accepted.state = state;
+        }
+    }
+}

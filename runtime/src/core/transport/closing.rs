@@ -1,0 +1,74 @@
+//! Closes connections without dialling them again.
+
+use super::{Accepted, Dialled, Links, OutLink};
+use crate::core::ids::LinkId;
+use crate::core::port::Output;
+use crate::wire::Purpose;
+use raftyard_raft::NodeId;
+use std::collections::{BTreeSet, VecDeque};
+
+impl Links {
+    /// Closes all connections and dials none again: the core's log has failed, or the core shuts down.
+    pub(in crate::core) fn close_all(&mut self, outputs: &mut VecDeque<Output>) {
+        self.close_but(None, outputs);
+        self.peers.clear();
+    }
+
+    /// Closes all connections except heartbeat connections, which are still dialled again if they break.
+    pub(in crate::core) fn close_all_but_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
+        self.close_but(Some(Purpose::Heartbeats), outputs);
+    }
+
+    /// The peers and wanted nodes with which no connection is established in either direction.
+    pub(super) fn absent(&self) -> BTreeSet<NodeId> {
+        let mut absent: BTreeSet<NodeId> = self.peers.keys().copied().chain(self.wanted.nodes()).collect();
+        for out in self.out.iter().filter(|out| matches!(out.state, Dialled::Up { .. })) {
+            absent.remove(&out.node);
+        }
+        for accepted in self.accepted.values() {
+            if let Accepted::Recording { from } | Accepted::Up { from } = accepted.state {
+                absent.remove(&from.node);
+            }
+        }
+        absent
+    }
+
+    /// The connections with a node, in both directions.
+    pub(in crate::core) fn with(&self, node: NodeId) -> Vec<LinkId> {
+        let dialled = self.out.iter().filter(|out| out.node == node && self.out_by_link.contains_key(&out.link));
+        let accepted = self.accepted.iter().filter(|(_, accepted)| {
+            matches!(accepted.state, Accepted::Recording { from } | Accepted::Up { from } if from.node == node)
+        });
+        dialled.map(|out| out.link).chain(accepted.map(|(link, _)| *link)).collect()
+    }
+
+    /// Stops dialling an absent node. Unless the node is retired, its store id and last incarnation are remembered, so that no
+    /// other node can connect under its id.
+    pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {
+        self.wanted.remove(node);
+        self.remembered.extend(self.peers.remove_entry(&node));
+        self.remembered.retain(|node, _| !self.retired.contains(*node));
+        self.moved.retain(|(of, _), _| *of != node);
+        self.retain_dialled(|out| out.node != node, outputs);
+    }
+
+    fn close_but(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
+        self.retain_dialled(|out| Some(out.purpose) == kept, outputs);
+        let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
+        outputs.extend(closed.map(|(link, _)| Output::Close(link)));
+    }
+
+    fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {
+        let closed = self.out_by_link.extract_if(|_, place| !stays(&self.out[*place]));
+        outputs.extend(closed.map(|(link, _)| Output::Close(link)));
+        self.out.retain(stays);
+        self.out_by_place.clear();
+        self.routes.clear();
+        for (place, out) in self.out.iter().enumerate() {
+            self.out_by_place.insert((out.node, out.core, out.purpose), place);
+            if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
+                *by_link = place;
+            }
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
+
+use super::peers::Peer;
+use super::{BACKOFF_MAX, BACKOFF_MIN, Dialled, HANDSHAKE_TIMEOUT, Links, OutLink};
+use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
+use crate::core::port::Output;
+use crate::wire::{BatchWriter, Decoder, Purpose};
+use raftyard_raft::{GroupId, Instant, NodeId};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+impl Links {
+    /// Dials the first core of every peer, whose handshake reports how many cores that node has. The core that multiplexes
+    /// heartbeats dials a second connection for them.
+    pub(in crate::core) fn dial_all(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
+        let nodes: Vec<NodeId> = self.peers.keys().copied().collect();
+        nodes.into_iter().for_each(|node| self.dial_node(node, now, outputs));
+    }
+
+    fn dial_node(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
+        let carries = self.hello.core == MULTIPLEXER;
+        let purposes: &[Purpose] =
+            if carries { &[Purpose::Messages, Purpose::Heartbeats] } else { &[Purpose::Messages] };
+        for &purpose in purposes {
+            let place = self.out_link(node, CoreId(0), purpose);
+            self.dial(place, now, outputs);
+        }
+    }
+
+    /// Adds a node to the peers, with its recorded identity, and dials it.
+    pub(super) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
+        let peer = self.remembered.remove(&node).unwrap_or_default();
+        self.peers.insert(node, Peer { cores: None, ..peer });
+        self.routes.remove(&node);
+        self.swept.1.remove(&node);
+        self.dial_node(node, now, outputs);
+    }
+
+    /// A node has just connected to this one, so it is up: connections to it that wait in back-off are dialled at the
+    /// next deadline.
+    pub(in crate::core) fn reset_backoff(&mut self, now: Instant, node: NodeId) {
+        for out in self.out.iter_mut().filter(|out| out.node == node) {
+            if let Dialled::Resting { until } = &mut out.state {
+                *until = now.min(*until);
+                out.backoff = BACKOFF_MIN;
+            }
+        }
+    }
+
+    /// Makes sure that the core of a node that hosts a group is dialled.
+    pub(in crate::core) fn connect(&mut self, node: NodeId, group: GroupId) {
+        self.route(node, group, Purpose::Messages);
+    }
+
+    /// Dials the core at the other end of an accepted connection, so that this core can respond to it.
+    pub(in crate::core) fn connect_back(&mut self, link: LinkId) {
+        if let Some((node, core)) = self.message_sender(link) {
+            self.link_to(node, core, Purpose::Messages);
+        }
+    }
+
+    /// The identity of a dialled peer is verified and durable, so messages can be sent.
+    pub(in crate::core) fn dialled_up(&mut self, now: Instant, link: LinkId) {
+        if let Some(&place) = self.out_by_link.get(&link) {
+            self.out[place].state = Dialled::Up { since: now };
+            self.out[place].sends_identities = self.supports(self.out[place].node, 7);
+        }
+    }
+
+    /// The peer and the state of a dialled connection, while it is in use.
+    pub(in crate::core) fn dialled_peer(&self, link: LinkId) -> Option<(NodeId, CoreId, Dialled)> {
+        let out = &self.out[*self.out_by_link.get(&link)?];
+        Some((out.node, out.core, out.state))
+    }
+
+    /// Whether this core has a connection for messages to a core, up or not.
+    pub(in crate::core) fn knows(&self, node: NodeId, core: CoreId) -> bool {
+        self.out_by_place.contains_key(&(node, core, Purpose::Messages))
+    }
+
+    /// The cores that messages can be sent to now.
+    pub(in crate::core) fn up(&self) -> Vec<(NodeId, CoreId)> {
+        let up = |out: &&OutLink| out.purpose == Purpose::Messages && matches!(out.state, Dialled::Up { .. });
+        self.out.iter().filter(up).map(|out| (out.node, out.core)).collect()
+    }
+
+    /// Whether messages can be sent to the core of a node that hosts a group.
+    pub(in crate::core) fn reaches(&self, node: NodeId, group: GroupId) -> bool {
+        let Some(core) = self.core_hosting(node, group) else { return false };
+        let place = self.out_by_place.get(&(node, core, Purpose::Messages));
+        // A core that was never dialled is dialled with the first message.
+        place.is_none_or(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
+    }
+
+    pub(super) fn out_link(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
+        let place = self.out.len();
+        self.out.push(OutLink {
+            node,
+            core,
+            purpose,
+            link: LinkId::dialled(0),
+            state: Dialled::Resting { until: Instant(0) },
+            backoff: BACKOFF_MIN,
+            decoder: Decoder::default(),
+            writer: BatchWriter::default(),
+            sends_identities: false,
+            buffer: Vec::new(),
+            spare: None,
+            sent_bytes: 0,
+        });
+        self.out_by_place.insert((node, core, purpose), place);
+        place
+    }
+
+    pub(super) fn dial(&mut self, place: usize, now: Instant, outputs: &mut VecDeque<Output>) {
+        self.dialled += 1;
+        let link = LinkId::dialled(self.dialled);
+        let out = &mut self.out[place];
+        out.link = link;
+        out.state = Dialled::Greeting { until: now.after(HANDSHAKE_TIMEOUT) };
+        (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
+        self.out_by_link.insert(link, place);
+        outputs.push_back(Output::Dial { link, node: out.node, core: out.core });
+    }
+
+    /// Resets a connection that has ended, drops what it had to send, and schedules the next dial.
+    pub(super) fn back_off(&mut self, place: usize, now: Instant, pause: Option<Duration>) -> Option<NodeId> {
+        let out = &mut self.out[place];
+        self.out_by_link.remove(&out.link);
+        // Only a long-lived connection resets the backoff. If the peer closes the connection after each handshake, this core must
+        // not dial in a tight loop.
+        let was_up = match out.state {
+            Dialled::Up { since } => {
+                if now.since(since) >= BACKOFF_MAX {
+                    out.backoff = BACKOFF_MIN;
+                }
+                true
+            }
+            _ => false,
+        };
+        out.state = Dialled::Resting { until: now.after(pause.unwrap_or(out.backoff)) };
+        out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
+        out.decoder = Decoder::default();
+        out.writer.abandon();
+        out.buffer = Vec::new();
+        out.spare = None;
+        (was_up && out.purpose == Purpose::Messages).then_some(out.node)
+    }
+}

@@ -1,0 +1,171 @@
+//! Verifies a peer's identity before any of its messages are accepted.
+
+use crate::core::host::Host;
+use crate::core::ids::LinkId;
+use crate::core::log::durable::Waiting;
+use crate::core::port::Output;
+use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
+use raftyard_raft::NodeId;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_storage::starts::Lineage;
+use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
+
+/// Maximum size of a handshake frame.
+pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
+
+/// Maximum size of a frame from an accepted peer. It fits the largest entry that any node can be configured for. A log may
+/// contain entries from another node, or from a time when the limit was higher, and every member needs those entries.
+pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
+
+/// The result of comparing a peer's identity with the record in this core's log.
+pub(in crate::core) enum Identity {
+    Known,
+    Recording,
+    Foreign,
+    /// The peer runs on an older copy of its data directory. That applies to all its incarnations up to this number.
+    Outdated(u64),
+    /// The current batch has no space to record the identity.
+    Busy,
+}
+
+impl Host {
+    pub(in crate::core) fn check_hello(&self, hello: &Hello) -> Result<(), Refusal> {
+        let config = &self.cx.config;
+        if hello.format != self.links.format {
+            return Err(Refusal::Format);
+        }
+        if hello.cluster != config.cluster {
+            return Err(Refusal::Cluster(config.cluster));
+        }
+        if hello.to_node != config.node {
+            return Err(Refusal::Node(config.node));
+        }
+        if hello.to_core != config.core {
+            return Err(Refusal::Core(config.core.0));
+        }
+        if self.links.retired.contains(hello.node) {
+            return Err(Refusal::Retired);
+        }
+        if !self.can_reach(hello.node) {
+            return Err(Refusal::Stranger);
+        }
+        Ok(())
+    }
+
+    /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
+    /// seen. Both are recorded durably before this core responds to the peer or accepts its messages. Neither a wiped disk nor an
+    /// older copy of the disk can therefore rejoin as the original node.
+    pub(super) fn identify(&mut self, node: NodeId, store: StoreId, start: Option<Lineage>, link: LinkId) -> Identity {
+        let Some(peer) = self.links.peers.get(&node) else { return Identity::Foreign };
+        if peer.store.is_some_and(|(known, _)| known != store) && !planted(Bug::StoreNotCompared) {
+            return Identity::Foreign;
+        }
+        if let Some(met) = self.outdated(node, start) {
+            return Identity::Outdated(met);
+        }
+        let met = peer.start.map(|(met, _)| met);
+        let stored = self.record_store(node, store);
+        let Some(seq) = stored.and_then(|stored| match start {
+            Some(lineage) => Some(stored.max(self.record_start(node, lineage.start)?)),
+            None => Some(stored),
+        }) else {
+            return Identity::Busy;
+        };
+        if let Some(lineage) = start.filter(|lineage| Some(lineage.start) != met) {
+            self.share_start(node, lineage);
+        }
+        if seq <= self.log.wal.released() {
+            return Identity::Known;
+        }
+        self.log.durable.push(seq, Waiting::Peer(link));
+        Identity::Recording
+    }
+
+    /// Records a node's data directory unless it is already recorded. Returns the batch that holds the record, or `None` if the
+    /// current batch has no space.
+    fn record_store(&mut self, node: NodeId, store: StoreId) -> Option<BatchSeq> {
+        let peer = self.links.peers.get_mut(&node)?;
+        if let Some((_, seq)) = peer.store {
+            return Some(seq);
+        }
+        if !self.log.wal.has_room_for(0) {
+            return None;
+        }
+        let seq = self.log.wal.record_peer(node, store);
+        peer.store = Some((store, seq));
+        Some(seq)
+    }
+
+    /// Responds to a handshake. No other frame is ever sent over an accepted connection.
+    pub(in crate::core) fn reply(&mut self, link: LinkId, kind: FrameKind, write: impl FnOnce(&mut Vec<u8>)) {
+        let mut body = Vec::new();
+        write(&mut body);
+        let mut buffer = Vec::new();
+        let start = start_frame(&mut buffer);
+        if kind == FrameKind::Welcome {
+            buffer.extend_from_slice(self.links.introduction());
+        }
+        finish_frame(&mut buffer, start, kind, &body);
+        self.cx.outputs.push_back(Output::Send { link, buffer });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::ids::CoreId;
+    use crate::core::testing::TestHost;
+    use crate::wire::Purpose;
+
+    const LINK: LinkId = LinkId::accepted(1);
+
+    #[test]
+    fn peer_is_accepted_once_its_store_id_is_durable_and_other_ids_are_rejected() {
+        let mut host = TestHost::new();
+        let mut identify = |store, written: bool| {
+            if written {
+                host.write();
+            }
+            host.identify(NodeId(2), StoreId(store), None, LINK)
+        };
+        assert!(matches!(identify(5, false), Identity::Recording));
+        assert!(matches!(identify(5, false), Identity::Recording), "not even for another connection");
+        assert!(matches!(identify(6, false), Identity::Foreign));
+        assert!(matches!(identify(5, true), Identity::Known));
+        assert!(matches!(identify(6, false), Identity::Foreign));
+    }
+
+    #[test]
+    fn each_handshake_mismatch_has_a_distinct_reason() {
+        let host = TestHost::new();
+        let right = Hello {
+            format: host.links.format,
+            cluster: 1,
+            node: NodeId(2),
+            core: CoreId(0),
+            cores: 1,
+            store: StoreId(5),
+            boot: 1,
+            to_node: NodeId(1),
+            to_core: CoreId(0),
+            entry_bytes_max: 1,
+            frame_bytes_max: 1,
+            promise_nanos: 0,
+            purpose: Purpose::Messages,
+        };
+        assert!(host.check_hello(&right).is_ok());
+        assert!(host.check_hello(&Hello { entry_bytes_max: u32::MAX, frame_bytes_max: u32::MAX, ..right }).is_ok());
+        let refused = |hello: Hello| host.check_hello(&hello).expect_err("the handshake is rejected").to_string();
+        let wrong = [
+            Hello { cluster: 2, ..right },
+            Hello { node: NodeId(9), ..right },
+            Hello { to_node: NodeId(3), ..right },
+            Hello { to_core: CoreId(1), ..right },
+            Hello { format: 0, ..right },
+        ];
+        let mut reasons: Vec<String> = wrong.map(refused).into();
+        reasons.sort_unstable();
+        reasons.dedup();
+        assert_eq!(reasons.len(), wrong.len(), "the reasons must be distinct: {reasons:?}");
+    }
+}

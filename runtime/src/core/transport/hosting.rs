@@ -1,0 +1,89 @@
+//! Tracks which core of another node hosts a group, and finds the connection to that core.
+//! The group id determines the core, unless the group was moved.
+
+use super::{Dialled, Links};
+use crate::core::ids::CoreId;
+use crate::core::placement::core_of;
+use crate::wire::Purpose;
+use raftyard_raft::{GroupId, NodeId};
+
+impl Links {
+    /// The core of another node that hosts a group, as far as this core knows.
+    pub(in crate::core) fn core_hosting(&self, node: NodeId, group: GroupId) -> Option<CoreId> {
+        let cores = self.peers.get(&node)?.cores?;
+        Some(self.core_among(node, group, cores))
+    }
+
+    #[inline]
+    fn core_among(&self, node: NodeId, group: GroupId, cores: u16) -> CoreId {
+        let moved = if self.moved.is_empty() { None } else { self.moved.get(&(node, group)).copied() };
+        moved.unwrap_or_else(|| core_of(group, cores))
+    }
+
+    /// Whether the connection to the first core of a node is up. Unlike the others, that connection is always dialled.
+    pub(in crate::core) fn is_connected(&self, node: NodeId) -> bool {
+        let place = self.out_by_place.get(&(node, CoreId(0), Purpose::Messages));
+        place.is_some_and(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
+    }
+
+    /// The connection for a group's messages to a node.
+    #[inline]
+    pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
+        let cached = self.routes.get(&node).and_then(|by_core| {
+            let core = self.core_among(node, group, by_core.len() as u16);
+            *by_core.get(usize::from(core.0))?
+        });
+        cached.or_else(|| self.cache_route(node, group))
+    }
+
+    #[cold]
+    fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
+        let place = self.route(node, group, Purpose::Messages)?;
+        let cores = self.peers.get(&node)?.cores?;
+        let by_core = self.routes.entry(node).or_insert_with(|| vec![None; usize::from(cores)].into());
+        if let Some(cached) = by_core.get_mut(usize::from(self.out[place].core.0)) {
+            *cached = Some(place);
+        }
+        Some(place)
+    }
+
+    pub(super) fn route(&mut self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<usize> {
+        let Some(core) = self.core_hosting(node, group) else {
+            if node != self.hello.node && !self.peers.contains_key(&node) {
+                self.wanted.add(node);
+            }
+            return None;
+        };
+        Some(self.link_to(node, core, purpose))
+    }
+
+    pub(super) fn link_to(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
+        match self.out_by_place.get(&(node, core, purpose)) {
+            Some(&place) => place,
+            // Dialled at the next deadline.
+            None => self.out_link(node, core, purpose),
+        }
+    }
+
+    /// Notes which core of another node hosts a group.
+    pub(in crate::core) fn learn_core_of(&mut self, node: NodeId, cores: u16, group: GroupId, core: CoreId) {
+        if core_of(group, cores) == core {
+            if !self.moved.is_empty() {
+                self.moved.remove(&(node, group));
+            }
+        } else if core.0 < cores {
+            self.moved.insert((node, group), core);
+        }
+    }
+
+    /// Notes the number of cores from a node's `Welcome` frame. If the number has changed, the node's groups are on other cores
+    /// now.
+    pub(in crate::core) fn set_cores(&mut self, node: NodeId, cores: u16) {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        peer.has_welcomed = true;
+        if peer.cores.replace(cores) != Some(cores) {
+            self.moved.retain(|(of, _), _| *of != node);
+            self.routes.remove(&node);
+        }
+    }
+}

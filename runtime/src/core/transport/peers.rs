@@ -1,0 +1,179 @@
+//! The other nodes that this core knows: when a node becomes a peer, and when it is forgotten.
+
+use crate::core::context::Phase;
+use crate::core::group::life::Life;
+use crate::core::host::Host;
+use crate::core::ids::CoreId;
+use crate::core::port::Output;
+use crate::mail::Mail;
+use raftyard_raft::NodeId;
+use raftyard_storage::starts::{LogMark, PeerStart};
+use raftyard_storage::wal::{BatchSeq, StoreId};
+
+/// The number of election timeouts between two sweeps for nodes to forget.
+const SWEEP_TIMEOUTS: u32 = 5;
+
+/// This core's knowledge of another node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::core) struct Peer {
+    /// How many cores it has, from its handshake.
+    pub(in crate::core) cores: Option<u16>,
+    /// The random name of the process that last connected.
+    pub(in crate::core) boot: u64,
+    /// Its data directory, and the batch of this core's log that records it.
+    pub(in crate::core) store: Option<(StoreId, BatchSeq)>,
+    /// Its last known incarnation, and the batch that records that.
+    pub(in crate::core) start: Option<(PeerStart, BatchSeq)>,
+    /// The progress of its first core's log, according to its heartbeats. This is not persisted.
+    pub(in crate::core) mark: LogMark,
+    /// Whether the peer has accepted this process. If so, it knows no other data directory or later incarnation of this node.
+    pub(super) has_welcomed: bool,
+    /// The newest wire version that the peer announced in its last handshake; 0 before the first handshake.
+    pub(super) wire_version: u8,
+}
+
+impl Host {
+    /// Whether a node is a peer, or could be added as one.
+    pub(in crate::core) fn can_reach(&self, node: NodeId) -> bool {
+        let can_meet =
+            self.cx.phase == Phase::Running && node != self.cx.config.node && !self.links.retired.contains(node);
+        self.links.peers.contains_key(&node)
+            || can_meet && (self.cx.config.peers.contains(&node) || self.cx.config.directory.has(node))
+    }
+
+    /// Adds the nodes that groups have tried to reach as peers of all cores, if the nodes can be resolved.
+    pub(in crate::core) fn meet_wanted(&mut self) {
+        for node in self.links.wanted.take() {
+            if self.meet(node) {
+                self.introduce(node);
+            } else if !self.links.peers.contains_key(&node) {
+                self.links.wanted.keep(node);
+            }
+        }
+    }
+
+    /// Forgets the nodes that were absent in this sweep and the previous sweep, and that are not members of any group on this
+    /// core. Each core decides independently. A core that still needs another node dials that node's first core, which dials
+    /// back, so heartbeats are re-established.
+    ///
+    /// A configured peer is kept until it has accepted this process once. Only a peer's rejection shows a node that it runs on an
+    /// empty data directory or an older copy, and the groups that contain that peer may be exactly the groups that were lost.
+    pub(in crate::core) fn forget_unnamed(&mut self) {
+        let now = self.cx.now;
+        if now.since(self.links.swept.0) < self.cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
+            return;
+        }
+        let absent = self.links.absent();
+        let mut unnamed = &absent & &self.links.swept.1;
+        self.links.swept = (now, absent);
+        let has_welcomed = |node: &NodeId| self.links.peers.get(node).is_some_and(|peer| peer.has_welcomed);
+        unnamed.retain(|node| !self.cx.config.peers.contains(node) || has_welcomed(node));
+        for held in self.groups.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
+            if unnamed.is_empty() {
+                return;
+            }
+            for member in
+                held.raft.configuration().members().iter().chain(held.raft.committed_configuration().0.members())
+            {
+                unnamed.remove(&member.node);
+            }
+        }
+        for node in unnamed {
+            self.cx.counters.nodes_forgotten += 1;
+            self.links.forget(node, &mut self.cx.outputs);
+        }
+    }
+
+    /// Asks the other cores of this node to add a peer. The first core needs it too, because it carries all cores' heartbeats.
+    pub(in crate::core) fn introduce(&mut self, node: NodeId) {
+        for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
+            self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Named { node } });
+        }
+    }
+
+    /// Adds a node to the peers if it can be resolved. Returns false if it cannot be resolved or is already a peer.
+    pub(in crate::core) fn meet(&mut self, node: NodeId) -> bool {
+        let meets = !self.links.peers.contains_key(&node) && self.can_reach(node);
+        if meets {
+            self.links.add_peer(node, self.cx.now, &mut self.cx.outputs);
+        }
+        meets
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::core::config::{CoreConfig, Directory};
+    use crate::core::ids::{CoreId, LinkId};
+    use crate::core::port::Output;
+    use crate::core::testing::TestHost;
+    use crate::core::transport::Links;
+    use crate::core::transport::handshake::Identity;
+    use crate::mail::Mail;
+    use raftyard_raft::{GroupId, NodeId};
+    use raftyard_storage::wal::StoreId;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    #[test]
+    fn group_member_is_dialled_once_it_can_be_resolved() {
+        let found = Arc::new(AtomicBool::new(false));
+        let is_found = Arc::clone(&found);
+        let has = move |node| node == NodeId(9) && is_found.load(Ordering::Relaxed);
+        let mut host = TestHost::with(|config| {
+            config.cores = 2;
+            config.directory = Directory(Some(Arc::new(has)));
+        });
+        host.deliver();
+        host.links.connect(NodeId(9), GroupId(1));
+        host.meet_wanted();
+        assert!(host.deliver().is_empty() && !host.links.wanted.has_new());
+        found.store(true, Ordering::Relaxed);
+        host.meet_wanted();
+        let told = host.deliver().into_iter().map(|output| match output {
+            Output::Dial { node, .. } => (node, None),
+            Output::ToCore { core, mail: Mail::Named { node } } => (node, Some(core)),
+            other => panic!("{other:?}"),
+        });
+        // One connection is for messages, the other for heartbeats.
+        assert!(told.eq([(NodeId(9), None), (NodeId(9), None), (NodeId(9), Some(CoreId(1)))]));
+    }
+
+    #[test]
+    fn absent_node_that_is_in_no_group_is_no_longer_dialled() {
+        let mut host = TestHost::with(|config| config.directory = Directory(Some(Arc::new(|_| true))));
+        assert!([7, 8, 9].into_iter().all(|node| host.meet(NodeId(node))));
+        host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(1));
+        host.add_group(1, &[1, 8], &[]);
+        host.connect(7);
+        // Nodes 2 and 3 are configured peers. Node 2 accepted a handshake before it went down.
+        host.links.set_cores(NodeId(2), 1);
+        let mut dialled = Vec::new();
+        for round in 0..6 {
+            let now = host.pass(std::time::Duration::from_secs(10));
+            host.forget_unnamed();
+            let mut outputs = std::collections::VecDeque::new();
+            host.links.handle_deadline(now, &mut outputs);
+            dialled.extend(outputs.into_iter().filter_map(|output| match output {
+                Output::Dial { node, .. } if round > 1 => Some(node.0),
+                _ => None,
+            }));
+        }
+        assert!(dialled.contains(&8) && !dialled.contains(&9), "{dialled:?}");
+        assert!(host.links.peers.keys().map(|node| node.0).eq([3, 7, 8]));
+        assert!(host.meet(NodeId(9)));
+        assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(2)), Identity::Foreign));
+    }
+
+    #[test]
+    fn former_peer_is_still_checked_against_its_recorded_store_id() {
+        let has = |node| node == NodeId(9);
+        let config = CoreConfig { directory: Directory(Some(Arc::new(has))), ..CoreConfig::default() };
+        let mut host = TestHost::new();
+        host.links = Links::new(&config, &[(NodeId(9), StoreId(5))], Default::default());
+        host.cx.config.directory = config.directory;
+        assert!(host.meet(NodeId(9)) && !host.meet(NodeId(8)));
+        assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(1)), Identity::Foreign));
+        assert!(matches!(host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(2)), Identity::Known));
+    }
+}

@@ -1,0 +1,149 @@
+//! Puts messages and frames into the send buffers, and passes the buffers to the driver.
+
+use super::{Dialled, Links, OutLink};
+use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
+use crate::core::port::Output;
+use crate::identity::GroupIdentity;
+use crate::wire::{BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, finish_frame, start_frame};
+use raftyard_raft::{GroupId, Message, NodeId};
+use raftyard_storage::starts::LogMark;
+use std::collections::VecDeque;
+
+/// A send buffer that a burst has grown beyond this is freed.
+const BUFFER_KEPT_BYTES: usize = 4 << 20;
+
+impl Links {
+    /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
+    /// because that core is unreachable or the buffer is full.
+    pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        let Some(place) = self.message_route(node, message.group) else { return false };
+        let out = &mut self.out[place];
+        if !matches!(out.state, Dialled::Up { .. }) {
+            return false;
+        }
+        let bytes = BatchWriter::bytes_of(message);
+        let open = out.writer.open_bytes(&out.buffer);
+        let waiting = out.buffer.len() + open;
+        // An entry from a node with higher limits may be larger than the whole buffer. One such message is allowed at a time.
+        if waiting + bytes > self.send_buffer_bytes_max
+            && (bytes <= self.send_buffer_bytes_max || waiting > self.send_buffer_bytes_max)
+        {
+            return false;
+        }
+        if open > 0 && open + bytes > self.frame_bytes_max {
+            out.writer.finish(&mut out.buffer);
+        }
+        out.writer.push(&mut out.buffer, message);
+        if out.sends_identities {
+            out.writer.push_identity(identity);
+        }
+        true
+    }
+
+    /// The connection for snapshots to the core that hosts a group, if it is up. It is dialled if there was none yet.
+    pub(in crate::core) fn snapshot_link(&mut self, node: NodeId, group: GroupId) -> Option<LinkId> {
+        let place = self.route(node, group, Purpose::Snapshots)?;
+        let out = &self.out[place];
+        matches!(out.state, Dialled::Up { .. }).then_some(out.link)
+    }
+
+    /// Puts a frame of a snapshot into the send buffer. A transfer limits its own bytes in flight, so the buffer's
+    /// limit doesn't apply.
+    pub(in crate::core) fn send_snapshot(&mut self, link: LinkId, kind: FrameKind, payload: &[u8], body: &[u8]) {
+        if let Some(&place) = self.out_by_link.get(&link) {
+            put_frame(&mut self.out[place], kind, payload, body);
+        }
+    }
+
+    /// Sends a frame that is not a batch of messages to the core that hosts a group, in order with the messages.
+    /// Returns false if it was dropped.
+    pub(in crate::core) fn send_apart(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
+        self.send_with_payload(node, group, kind, &[], body)
+    }
+
+    /// Like [`send_apart`](Links::send_apart), for a frame with a payload.
+    pub(in crate::core) fn send_with_payload(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
+        let Some(place) = self.route(node, group, Purpose::Messages) else { return false };
+        self.put_apart(place, kind, payload, body)
+    }
+
+    /// Like `send_with_payload`, but to a specific core.
+    pub(in crate::core) fn send_to_core(
+        &mut self,
+        node: NodeId,
+        core: CoreId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
+        let known = self.peers.get(&node).and_then(|peer| peer.cores).is_some_and(|cores| core.0 < cores);
+        let place = known.then(|| self.link_to(node, core, Purpose::Messages));
+        place.is_some_and(|place| self.put_apart(place, kind, payload, body))
+    }
+
+    /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped if the previous
+    /// heartbeats are still in the send buffer, because the next interval repeats them.
+    pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
+        let Some(&place) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
+        let out = &mut self.out[place];
+        if !matches!(out.state, Dialled::Up { .. }) || !out.buffer.is_empty() {
+            return;
+        }
+        let (mark, mut body) = (mark.encode(), Vec::new());
+        for part in parts {
+            if !body.is_empty() && HEADER_BYTES + mark.len() + body.len() + part.bytes() > self.frame_bytes_max {
+                put_frame(out, FrameKind::Heartbeats, &mark, &body);
+                body.clear();
+            }
+            part.write(&mut body);
+        }
+        put_frame(out, FrameKind::Heartbeats, &mark, &body);
+    }
+
+    fn put_apart(&mut self, place: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
+        let out = &mut self.out[place];
+        let bytes = payload.len() + body.len();
+        let room = out.buffer.len() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
+        if !matches!(out.state, Dialled::Up { .. }) || !room {
+            return false;
+        }
+        out.writer.finish(&mut out.buffer);
+        put_frame(out, kind, payload, body);
+        true
+    }
+
+    /// Hands the send buffers to the driver, one at a time for each connection.
+    pub(in crate::core) fn flush(&mut self, outputs: &mut VecDeque<Output>) {
+        for out in &mut self.out {
+            if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
+                out.writer.finish(&mut out.buffer);
+                spare.clear();
+                let buffer = std::mem::replace(&mut out.buffer, spare);
+                out.sent_bytes += buffer.len() as u64;
+                outputs.push_back(Output::Send { link: out.link, buffer });
+            }
+        }
+    }
+
+    /// The driver returns a buffer that was sent.
+    pub(in crate::core) fn handle_sent(&mut self, link: LinkId, mut buffer: Vec<u8>) {
+        let Some(&place) = self.out_by_link.get(&link) else { return };
+        if buffer.capacity() > BUFFER_KEPT_BYTES {
+            buffer = Vec::new();
+        }
+        self.out[place].spare = Some(buffer);
+    }
+}
+
+pub(super) fn put_frame(out: &mut OutLink, kind: FrameKind, payload: &[u8], body: &[u8]) {
+    let start = start_frame(&mut out.buffer);
+    out.buffer.extend_from_slice(payload);
+    finish_frame(&mut out.buffer, start, kind, body);
+}

@@ -1,0 +1,217 @@
+//! Detects peers that run on an older copy of their data directory, such as a virtual machine that was restored from
+//! last week's backup.
+//!
+//! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
+//! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
+//! before the node contacts a peer ([`raftyard_storage::starts`]). A core records the name and the number, as it does the store
+//! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node.
+//!
+//! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
+//! reason. The peer records the rejection and stops. On its next start it discards all replicas that it shares with other nodes
+//! ([`raftyard_storage::redistribute::forget`]), and their leaders replace them (`recreation`).
+//!
+//! A copy of a running node contains that node's latest incarnation, so it is detected through the first core's log instead
+//! ([`LogMark`]). Heartbeats report how far that log is durable, and the handshake reports where the log ended at startup. A
+//! durable batch survives every crash, so this check rejects only nodes that have lost writes. While only other cores are
+//! writing, the first core writes a small batch with each heartbeat.
+//!
+//! **The following cases are not detected:**
+//!
+//! - A copy of a running node, if the node has written only a few batches since the copy, or wrote only during its last second,
+//!   or if all its peers restarted after their last contact with it.
+//! - Starts on a full disk on which every write needs new space (btrfs, or ext4 with data journaling). Such starts have no
+//!   number.
+//! - A copy that was started [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a
+//!   later incarnation.
+//!
+//! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
+//! data may exist on no other node.
+
+use super::handshake::Identity;
+use super::peers::Peer;
+use crate::core::context::Phase;
+use crate::core::host::Host;
+use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
+use crate::core::port::{Aggregate, Output};
+use crate::mail::Mail;
+use crate::wire::Introduction;
+use raftyard_raft::NodeId;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_storage::io::WriteMode;
+use raftyard_storage::starts::{Lineage, LogMark, PeerStart};
+use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
+
+/// The number of batches by which a mark lags behind the durable position. Corruption of the newest batches looks like a torn
+/// write, and must not cost a node all its replicas.
+const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
+
+/// How the logs of a node have grown since the last heartbeat.
+#[derive(Debug, Default)]
+pub(in crate::core) struct LogGrowth {
+    /// The durable position of this core's log at the last heartbeat.
+    released: Option<BatchSeq>,
+    /// On the first core only: the number of batches in other logs that the first core's log has not yet matched.
+    behind: u64,
+}
+
+impl Host {
+    pub(in crate::core) fn note_other_log(&mut self, batches: u64) {
+        let growth = &mut self.heartbeats.growth;
+        growth.behind = (growth.behind + batches).min(MARK_LAG + 1);
+    }
+
+    /// Keeps the first core's log growing while any log of the node grows. Runs with each heartbeat.
+    pub(in crate::core) fn advance_mark(&mut self) {
+        let (wal, growth) = (&mut self.log.wal, &mut self.heartbeats.growth);
+        let grown = growth.released.replace(wal.released()).map_or(0, |before| wal.released().0 - before.0);
+        if self.cx.config.core != MULTIPLEXER && grown > 0 {
+            self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Wrote(grown) });
+        }
+        growth.behind = growth.behind.saturating_sub(grown);
+        if growth.behind > 0 && self.cx.phase == Phase::Running && !wal.is_cramped() && wal.has_room_for(0) {
+            wal.record_noop();
+        }
+    }
+
+    /// The mark that the first core sends with its node's heartbeats.
+    pub(in crate::core) fn log_mark(&self) -> LogMark {
+        let wal = &self.log.wal;
+        let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.released().0 };
+        LogMark { start: self.cx.config.start, batch: BatchSeq(durable.saturating_sub(MARK_LAG)) }
+    }
+
+    pub(in crate::core) fn note_mark(&mut self, node: NodeId, mark: LogMark) {
+        if let Some(peer) = self.links.peers.get_mut(&node) {
+            peer.mark = peer.mark.max(mark);
+        }
+    }
+
+    /// Like [`identify`](Host::identify), but first checks that the peer's log has not been rolled back.
+    pub(in crate::core) fn check_peer(
+        &mut self,
+        node: NodeId,
+        store: StoreId,
+        boot: u64,
+        introduction: Introduction,
+        link: LinkId,
+    ) -> Identity {
+        let found = LogMark { start: introduction.start, batch: introduction.opened_at };
+        let lineage = introduction.of(boot);
+        let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
+        if self.links.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
+            return Identity::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
+        }
+        let identity = self.identify(node, store, lineage, link);
+        if let (Identity::Known | Identity::Recording, Some(peer)) = (&identity, self.links.peers.get_mut(&node)) {
+            peer.wire_version = introduction.speaks;
+        }
+        identity
+    }
+
+    /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
+    pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
+        let (met, _) = self.links.peers.get(&node)?.start?;
+        let lineage = lineage?;
+        // A node with an empty directory also lacks the recorded incarnation, so both planted bugs must disable this check. The
+        // store id alone detects only a node whose starts have no numbers.
+        let believed = planted(Bug::OldCopyBelieved) || planted(Bug::StoreNotCompared);
+        let older = lineage.lacks(met) && !believed;
+        older.then_some(met.number.max(lineage.start.number))
+    }
+
+    /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the
+    /// current batch has no space.
+    pub(super) fn record_start(&mut self, node: NodeId, start: PeerStart) -> Option<BatchSeq> {
+        // The record must not overwrite the record of a retired node with a large id.
+        let record = start.record(node).filter(|(id, _)| !self.links.retired.contains(*id));
+        let Some((id, store)) = record else { return Some(BatchSeq(0)) };
+        let peer = self.links.peers.get_mut(&node)?;
+        if let Some((met, seq)) = peer.start
+            && met == start
+        {
+            return Some(seq);
+        }
+        if !self.log.wal.has_room_for(0) {
+            return None;
+        }
+        let seq = self.log.wal.record_peer(id, store);
+        peer.start = Some((start, seq));
+        Some(seq)
+    }
+
+    /// Shares a peer's incarnation with the other cores of this node. The peer may be restored from a copy before it connects to
+    /// them.
+    pub(super) fn share_start(&mut self, node: NodeId, lineage: Lineage) {
+        for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
+            self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
+        }
+    }
+
+    /// Records a peer's incarnation that another core of this node has seen.
+    pub(in crate::core) fn learn_start(&mut self, node: NodeId, lineage: Lineage) {
+        // This core may have forgotten the node while that node was down.
+        self.meet(node);
+        if self.outdated(node, Some(lineage)).is_none() {
+            // If the batch has no space, the incarnation is recorded when the peer connects to this core.
+            self.record_start(node, lineage.start);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::TestHost;
+    use raftyard_storage::starts::Names;
+
+    fn meet(host: &mut TestHost, number: u64, boot: u64) -> Identity {
+        let lineage = Lineage::new(number, boot, Names::UNKNOWN);
+        host.identify(NodeId(2), StoreId(5), lineage, LinkId::accepted(1))
+    }
+
+    #[test]
+    fn older_copy_of_a_directory_is_rejected_with_the_recorded_incarnation() {
+        let mut host = TestHost::new();
+        meet(&mut host, 7, 70);
+        assert!(matches!(meet(&mut host, 6, 60), Identity::Outdated(7)));
+        assert!(matches!(meet(&mut host, 7, 71), Identity::Outdated(7)), "a copy that was started in its place");
+        assert!(!matches!(meet(&mut host, 8, 80), Identity::Outdated(_)));
+        assert!(matches!(meet(&mut host, 7, 70), Identity::Outdated(8)));
+    }
+
+    #[test]
+    fn log_mark_advances_with_other_cores_logs_and_then_stops() {
+        let mut host = TestHost::new();
+        meet(&mut host, 7, 70);
+        let beat = |host: &mut TestHost| {
+            for _ in 0..3 * MARK_LAG {
+                host.advance_mark();
+                host.write();
+            }
+            host.log.wal.released()
+        };
+        let copied = beat(&mut host);
+        host.note_other_log(100);
+        let grown = beat(&mut host);
+        assert!(host.log_mark().batch > copied);
+        assert_eq!(beat(&mut host), grown);
+    }
+
+    #[test]
+    fn peer_incarnation_is_shared_with_all_cores() {
+        let mut host = TestHost::with(|config| config.cores = 3);
+        meet(&mut host, 7, 70);
+        let told: Vec<_> = host
+            .deliver()
+            .into_iter()
+            .map(|output| match output {
+                Output::ToCore { core, mail: Mail::Met { node, lineage } } => (core, node, *lineage),
+                other => panic!("{other:?}"),
+            })
+            .collect();
+        assert_eq!(told.iter().map(|(core, ..)| core.0).collect::<Vec<_>>(), [1, 2]);
+        let mut other = TestHost::new();
+        other.learn_start(told[0].1, told[0].2);
+        assert!(matches!(meet(&mut other, 6, 60), Identity::Outdated(7)));
+    }
+}

@@ -1,0 +1,156 @@
+use super::*;
+use crate::core::placement::core_of;
+use crate::core::testing::TestHost;
+use raftyard_raft::{Body, LogIndex, Message, ReplicaId, Term};
+
+/// Returns the links of the second core of node 1, its outputs, and its single connection to node 2.
+fn links() -> (Links, VecDeque<Output>, LinkId) {
+    let config = CoreConfig { core: CoreId(1), cores: 2, peers: vec![NodeId(2)], ..CoreConfig::default() };
+    let (mut links, mut outputs) = (Links::new(&config, &[], Default::default()), VecDeque::new());
+    links.dial_all(Instant(0), &mut outputs);
+    let link = dialled(&mut outputs).expect("it dials at once");
+    (links, outputs, link)
+}
+
+fn dialled(outputs: &mut VecDeque<Output>) -> Option<LinkId> {
+    outputs.drain(..).find_map(|output| if let Output::Dial { link, .. } = output { Some(link) } else { None })
+}
+
+/// The delay before each reconnect, if `fail` ends every connection.
+fn pauses(times: usize, mut fail: impl FnMut(&mut Links, &mut Instant, LinkId)) -> Vec<u128> {
+    let (mut links, mut outputs, mut link) = links();
+    let mut now = Instant(0);
+    let mut pause = || {
+        fail(&mut links, &mut now, link);
+        let next = links.next_deadline().expect("it dials again");
+        let pause = next.since(now);
+        now = next;
+        links.handle_deadline(now, &mut outputs);
+        link = dialled(&mut outputs).expect("it is due");
+        pause.as_millis()
+    };
+    (0..times).map(|_| pause()).collect()
+}
+
+fn heartbeat() -> Message<'static> {
+    let body = Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) };
+    Message { group: GroupId(1), from: ReplicaId(1), to: ReplicaId(2), term: Term(1), body }
+}
+
+#[test]
+fn unreachable_node_is_dialled_with_exponential_backoff() {
+    let pauses = pauses(8, |links, now, link| {
+        assert_eq!(links.handle_down(*now, link), None, "nothing was lost");
+    });
+    assert_eq!(pauses, [20, 40, 80, 160, 320, 640, 1000, 1000]);
+}
+
+#[test]
+fn only_a_long_lived_connection_resets_the_backoff() {
+    let mut times = 0;
+    let pauses = pauses(5, |links, now, link| {
+        links.dialled_up(*now, link);
+        times += 1;
+        // The other connections close right after the handshake, as they would with a proxy in front of a node that is down.
+        if times == 4 {
+            *now = now.after(Duration::from_secs(1));
+        }
+        assert_eq!(links.handle_down(*now, link), Some(NodeId(2)));
+    });
+    assert_eq!(pauses, [20, 40, 80, 20, 40]);
+}
+
+#[test]
+fn refusal_delays_the_next_dial_by_five_seconds() {
+    let pauses = pauses(2, |links, now, link| {
+        links.close(*now, link, true, &mut VecDeque::new());
+    });
+    assert_eq!(pauses, [5000, 5000]);
+}
+
+#[test]
+fn incoming_connection_resets_the_backoff() {
+    let (mut links, _, link) = links();
+    links.close(Instant(0), link, true, &mut VecDeque::new());
+    links.reset_backoff(Instant(7), NodeId(2));
+    assert_eq!(links.next_deadline(), Some(Instant(7)));
+}
+
+#[test]
+fn messages_are_sent_only_to_verified_peers_and_one_buffer_at_a_time() {
+    let (mut links, mut outputs, link) = links();
+    links.set_cores(NodeId(2), 1);
+    assert!(!links.send(NodeId(2), Default::default(), &heartbeat()));
+    links.dialled_up(Instant(0), link);
+    assert!(links.send(NodeId(2), Default::default(), &heartbeat()));
+    links.flush(&mut outputs);
+    let Some(Output::Send { buffer, .. }) = outputs.pop_front() else { panic!("it is sent") };
+    assert!(links.send(NodeId(2), Default::default(), &heartbeat()));
+    links.flush(&mut outputs);
+    assert!(outputs.is_empty(), "the kernel has not taken the first");
+    links.handle_sent(link, buffer);
+    links.flush(&mut outputs);
+    assert!(matches!(outputs.pop_front(), Some(Output::Send { .. })));
+}
+
+#[test]
+fn send_fails_when_the_buffer_is_full() {
+    let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 500);
+    host.connect(2);
+    let sent = (0..100).take_while(|_| host.links.send(NodeId(2), Default::default(), &heartbeat())).count();
+    assert!((1..20).contains(&sent), "{sent}");
+    host.sent();
+    assert!(host.links.send(NodeId(2), Default::default(), &heartbeat()), "the buffer has space again");
+}
+
+#[test]
+fn moved_groups_are_forgotten_when_a_peers_core_count_changes() {
+    let (mut links, ..) = links();
+    let (node, third) = (NodeId(2), CoreId(2));
+    let group = (1..).map(GroupId).find(|group| core_of(*group, 3) == third).expect("a third of them");
+    links.set_cores(node, 2);
+    let other = CoreId(1 - core_of(group, 2).0);
+    links.learn_core_of(node, 2, group, other);
+    links.set_cores(node, 2);
+    assert_eq!(links.core_hosting(node, group), Some(other));
+    links.set_cores(node, 3);
+    assert_eq!(links.core_hosting(node, group), Some(third));
+}
+
+#[test]
+fn unidentified_connections_are_limited_and_time_out() {
+    let (mut links, mut outputs, link) = links();
+    links.dialled_up(Instant(0), link);
+    for n in 0..=UNIDENTIFIED_MAX as u64 {
+        links.handle_up(Instant(0), LinkId::accepted(n), &mut outputs);
+    }
+    assert!(matches!(outputs.pop_front(), Some(Output::Close(link)) if link == LinkId::accepted(256)));
+    assert!(outputs.is_empty());
+    links.set_accepted_state(
+        LinkId::accepted(3),
+        Accepted::Up { from: Sender { node: NodeId(2), keeps_promises: true } },
+    );
+    links.handle_deadline(Instant(0).after(HANDSHAKE_TIMEOUT), &mut outputs);
+    assert_eq!(outputs.len(), UNIDENTIFIED_MAX - 1);
+    assert_eq!(links.message_sender(LinkId::accepted(3)), Some((NodeId(2), CoreId(0))));
+}
+
+#[test]
+fn received_bytes_are_taken_from_the_newest_message_connection() {
+    let (mut links, mut outputs, _) = links();
+    let from = Sender { node: NodeId(2), keeps_promises: true };
+    let purposes = [Purpose::Messages, Purpose::Messages, Purpose::Snapshots];
+    for (link, purpose) in (1..).map(LinkId::accepted).zip(purposes) {
+        links.handle_up(Instant(0), link, &mut outputs);
+        links.introduce(link, CoreId(4), purpose);
+        assert!(
+            !links.receives_from(NodeId(2), CoreId(4)) || link != LinkId::accepted(1),
+            "it has not proved who it is"
+        );
+        links.set_accepted_state(link, Accepted::Up { from });
+        links.note_received(Instant(9), link, if link == LinkId::accepted(2) { 200 } else { 1000 });
+    }
+    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 200);
+    links.handle_down(Instant(9), LinkId::accepted(2));
+    assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 1000);
+}
