@@ -12,6 +12,10 @@ use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
 
+/// An append of at least this size is the last message of its frame. The receiver can then keep the frame's buffer for the
+/// entries, instead of copying them out of it.
+pub(super) const LARGE_APPEND_BYTES: usize = 64 << 10;
+
 #[derive(Debug, Default, Archive, Serialize)]
 struct WireBatch {
     messages: Vec<WireMessage>,
@@ -108,6 +112,14 @@ impl BatchWriter {
         MESSAGE_BYTES + data
     }
 
+    /// Closes the open frame if its last message, which added `bytes` to it, is a large append.
+    #[inline]
+    pub(crate) fn finish_if_large(&mut self, out: &mut Vec<u8>, bytes: usize) {
+        if bytes >= LARGE_APPEND_BYTES {
+            self.finish(out);
+        }
+    }
+
     /// Closes the open frame, if there is one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         let Some(start) = self.start.take() else { return };
@@ -193,7 +205,7 @@ impl BatchReader {
         if !identities.is_empty() && identities.len() != messages.len() {
             return Err(FrameError::Body("a batch must have one group identity per message"));
         }
-        Ok(Batch { messages, identities, unclaimed, payload: frame.payload, entries: &mut self.entries })
+        Ok(Batch { messages, identities, unclaimed, payload: frame.payload, buffer: None, entries: &mut self.entries })
     }
 }
 
@@ -205,11 +217,18 @@ pub struct Batch<'a> {
     identities: &'a [[u8; 8]],
     unclaimed: &'a [ArchivedWireEntry],
     payload: &'a [u8],
+    /// The buffer that contains `payload`, if entries may keep it.
+    buffer: Option<&'a Bytes>,
     /// The entries of the last message that was read.
     entries: &'a mut Vec<Entry>,
 }
 
-impl Batch<'_> {
+impl<'a> Batch<'a> {
+    /// Lets a large append keep `buffer`, which holds the frame, instead of copying its entries.
+    pub(crate) const fn sharing(self, buffer: Option<&'a Bytes>) -> Batch<'a> {
+        Batch { buffer, ..self }
+    }
+
     /// The groups of the messages that have not been read yet.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.messages.iter().map(|message| GroupId(message.group.to_native()))
@@ -253,7 +272,7 @@ impl Batch<'_> {
                 return Err(FrameError::Body("an append message declares more entries than its batch contains"));
             };
             self.unclaimed = rest;
-            self.payload = read_entries(self.entries, mine, previous_index.to_native(), self.payload)?;
+            self.payload = read_entries(self.entries, mine, previous_index.to_native(), self.payload, self.buffer)?;
         }
         Ok(Some(Message {
             group: GroupId(message.group.to_native()),
@@ -271,11 +290,16 @@ fn read_entries<'a>(
     entries: &[ArchivedWireEntry],
     previous: u64,
     payload: &'a [u8],
+    buffer: Option<&Bytes>,
 ) -> Result<&'a [u8], FrameError> {
     let bytes: u64 = entries.iter().map(|e| u64::from(e.len.to_native())).sum();
     let split = usize::try_from(bytes).ok().and_then(|bytes| payload.split_at_checked(bytes));
     let (mine, rest) = split.ok_or(FrameError::Body("the lengths of the entries exceed the data in the frame"))?;
-    let mut data = Bytes::copy_from_slice(mine);
+    let mut data = match buffer {
+        // Memory limits count only the entries, so the rest of the buffer must be small.
+        Some(buffer) if mine.len() >= buffer.len() - buffer.len() / 8 => buffer.slice_ref(mine),
+        _ => Bytes::copy_from_slice(mine),
+    };
     let mut at = 0;
     for (i, entry) in entries.iter().enumerate() {
         let index = previous.checked_add(i as u64 + 1).ok_or(FrameError::Body("a log index overflows"))?;
@@ -438,6 +462,47 @@ mod tests {
         ]) {
             assert!(message.contains(body), "{message}");
         }
+    }
+
+    /// Sends one append per size, and returns for each whether its entry was received without a second copy.
+    fn shares_its_frame(sizes: &[usize]) -> Vec<bool> {
+        let (mut writer, mut stream) = (BatchWriter::default(), Vec::new());
+        for (n, &size) in sizes.iter().enumerate() {
+            let data = Bytes::from(vec![n as u8; size]);
+            let entries = [Entry { term: Term(2), index: LogIndex(6), kind: EntryKind::Command, data }];
+            let body = Body::Append { previous: position(5, 2), commit: LogIndex(4), entries: (&entries, &[]) };
+            let message = Message { group: GroupId(1), from: ReplicaId(2), to: ReplicaId(3), term: Term(2), body };
+            writer.push(&mut stream, &message);
+            writer.finish_if_large(&mut stream, BatchWriter::bytes_of(&message));
+        }
+        writer.finish(&mut stream);
+        let (mut decoder, mut reader, mut received) =
+            (crate::wire::Decoder::default(), BatchReader::default(), Vec::new());
+        for bytes in stream.chunks(30_000) {
+            let read = |frame: Frame<'_>, buffer: Option<&Bytes>| {
+                let mut batch = reader.open(&frame)?.sharing(buffer);
+                while batch.read_apart()?.is_some() {
+                    let data = batch.entries()[0].data.clone();
+                    received.push((frame.payload.as_ptr_range().contains(&data.as_ptr()), data));
+                }
+                Ok::<_, FrameError>(())
+            };
+            decoder.feed_shared(bytes, usize::MAX, read).unwrap();
+        }
+        for (n, (_, data)) in received.iter().enumerate() {
+            assert!(*data == vec![n as u8; sizes[n]], "the data of append {n}");
+        }
+        received.into_iter().map(|(shared, _)| shared).collect()
+    }
+
+    #[test]
+    fn a_large_append_keeps_the_buffer_of_its_frame() {
+        assert_eq!(shares_its_frame(&[100, 256 << 10, 256 << 10, 70_000, 100]), [false, true, true, true, false]);
+    }
+
+    #[test]
+    fn an_append_does_not_keep_a_buffer_that_is_much_larger() {
+        assert_eq!(shares_its_frame(&[40_000, 40_000, 100_000]), [false; 3]);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! Splits a byte stream into frames. A frame that arrives in a single read is parsed in place. Only a frame that spans
-//! several reads is copied.
+//! several reads is copied. If such a frame holds large entries, they take over its buffer and are not copied again.
 
+use super::batch::LARGE_APPEND_BYTES;
 use super::frame::{Frame, FrameError, HEADER_BYTES};
+use bytes::Bytes;
 
 /// The receiving end of one connection.
 #[derive(Debug, Default)]
@@ -23,7 +25,17 @@ impl Decoder {
         bytes_max: usize,
         mut each: impl FnMut(Frame<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut bytes = bytes;
+        self.feed_shared(bytes, bytes_max, |frame, _| each(frame))
+    }
+
+    /// Like [`feed`](Decoder::feed), but also passes the buffer that holds a frame with large entries. The caller may keep
+    /// slices of that buffer instead of copying the entries.
+    pub(crate) fn feed_shared<E: From<FrameError>>(
+        &mut self,
+        mut bytes: &[u8],
+        bytes_max: usize,
+        mut each: impl FnMut(Frame<'_>, Option<&Bytes>) -> Result<(), E>,
+    ) -> Result<(), E> {
         // Copy only the bytes that the partial frame lacks: first the rest of its header, then the rest of the frame.
         while !self.partial.is_empty() && !bytes.is_empty() {
             let missing = frame_len(&self.partial) - self.partial.len();
@@ -31,17 +43,38 @@ impl Decoder {
             self.partial.reserve(missing.min(PARTIAL_KEPT_BYTES));
             self.partial.extend_from_slice(part);
             bytes = rest;
-            if read_frames(&self.partial, bytes_max, &mut each)? > 0 {
-                self.partial.clear();
-                if self.partial.capacity() > PARTIAL_KEPT_BYTES {
-                    self.partial = Vec::new();
-                }
-            }
+            self.read_partial(bytes_max, &mut each)?;
         }
-        let used = read_frames(bytes, bytes_max, &mut each)?;
-        if used < bytes.len() {
-            self.partial.reserve(frame_len(&bytes[used..]).min(PARTIAL_KEPT_BYTES));
-            self.partial.extend_from_slice(&bytes[used..]);
+        let rest = &bytes[read_frames(bytes, bytes_max, |frame| each(frame, None))?..];
+        if !rest.is_empty() {
+            let capacity = frame_len(rest).min(PARTIAL_KEPT_BYTES);
+            if has_large_entries(rest) && self.partial.capacity() != capacity {
+                // The entries will keep the whole buffer alive, so it must not be larger than the frame.
+                self.partial = Vec::with_capacity(capacity);
+            }
+            self.partial.reserve(capacity);
+            self.partial.extend_from_slice(rest);
+        }
+        Ok(())
+    }
+
+    /// Passes on the buffered frame if it is complete.
+    fn read_partial<E: From<FrameError>>(
+        &mut self,
+        bytes_max: usize,
+        each: &mut impl FnMut(Frame<'_>, Option<&Bytes>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let len = frame_len(&self.partial);
+        if self.partial.len() == len && self.partial.capacity() == len && has_large_entries(&self.partial) {
+            let buffer = Bytes::from(std::mem::take(&mut self.partial));
+            read_frames(&buffer, bytes_max, |frame| each(frame, Some(&buffer)))?;
+            self.partial = buffer.try_into_mut().map(Vec::from).unwrap_or_default();
+        } else if read_frames(&self.partial, bytes_max, |frame| each(frame, None))? == 0 {
+            return Ok(());
+        }
+        self.partial.clear();
+        if self.partial.capacity() > PARTIAL_KEPT_BYTES {
+            self.partial = Vec::new();
         }
         Ok(())
     }
@@ -54,15 +87,25 @@ const PARTIAL_KEPT_BYTES: usize = 4 << 20;
 /// Returns the length of the incomplete frame that starts with `bytes`, or the length of a header if the header is
 /// incomplete too. [`Frame::parse`] must have accepted the bytes.
 fn frame_len(bytes: &[u8]) -> usize {
-    let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else { return HEADER_BYTES };
+    HEADER_BYTES + part_lengths(bytes).map_or(0, |(payload, body)| payload + body)
+}
+
+/// Whether the frame that starts with `bytes` has a large payload and describes only a few entries.
+fn has_large_entries(bytes: &[u8]) -> bool {
+    part_lengths(bytes).is_some_and(|(payload, body)| payload >= LARGE_APPEND_BYTES && body <= payload / 16)
+}
+
+/// Returns the lengths of the payload and the body, if `bytes` contains the whole header.
+fn part_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
+    let header = bytes.first_chunk::<HEADER_BYTES>()?;
     let len_at = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]) as usize;
-    HEADER_BYTES + len_at(8) + len_at(12)
+    Some((len_at(8), len_at(12)))
 }
 
 fn read_frames<E: From<FrameError>>(
     bytes: &[u8],
     bytes_max: usize,
-    each: &mut impl FnMut(Frame<'_>) -> Result<(), E>,
+    mut each: impl FnMut(Frame<'_>) -> Result<(), E>,
 ) -> Result<usize, E> {
     let mut used = 0;
     while used < bytes.len() {

@@ -12,6 +12,7 @@ use crate::wire::{
     BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
+use bytes::Bytes;
 use raftyard_raft::{Body, Entry, GroupId, Instant, Member, Message, MessageError, NodeId, Sender};
 
 impl Core {
@@ -23,7 +24,9 @@ impl Core {
         let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
         let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
         let mut reader = std::mem::take(&mut self.host.links.reader);
-        let fed = decoder.feed(bytes, frame_bytes_max, |frame| self.handle_frame(now, link, &frame, &mut reader));
+        let fed = decoder.feed_shared(bytes, frame_bytes_max, |frame, buffer| {
+            self.handle_frame(now, link, &frame, buffer, &mut reader)
+        });
         self.host.links.reader = reader;
         match fed {
             Ok(()) => self.host.links.put_decoder(link, decoder),
@@ -36,6 +39,7 @@ impl Core {
         now: Instant,
         link: LinkId,
         frame: &Frame<'_>,
+        buffer: Option<&Bytes>,
         reader: &mut BatchReader,
     ) -> Result<(), LinkError> {
         if link.is_accepted() {
@@ -45,7 +49,7 @@ impl Core {
                 }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
                     Some(Purpose::Messages) => {
-                        self.handle_messages(now, self.host.links.speaker(link, from), frame, reader)
+                        self.handle_messages(now, self.host.links.speaker(link, from), frame, buffer, reader)
                     }
                     Some(Purpose::Snapshots) => self.handle_snapshot(now, link, from, frame),
                     Some(Purpose::Heartbeats) => self.host.dispatch_heartbeats(now, link, from, frame),
@@ -81,12 +85,13 @@ impl Core {
         now: Instant,
         speaker: Speaker,
         frame: &Frame<'_>,
+        buffer: Option<&Bytes>,
         reader: &mut BatchReader,
     ) -> Result<(), LinkError> {
         let from = speaker.from;
         match frame.kind {
             FrameKind::Messages => {
-                let mut batch = reader.open(frame)?;
+                let mut batch = reader.open(frame)?.sharing(buffer);
                 for received in 0.. {
                     if received % Self::PREFETCH_MAX == 0 {
                         self.host.prefetch_groups(batch.groups());

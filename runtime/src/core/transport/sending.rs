@@ -37,6 +37,7 @@ impl Links {
         if out.sends_identities {
             out.writer.push_identity(identity);
         }
+        out.writer.finish_if_large(&mut out.buffer, bytes);
         true
     }
 
