@@ -11,8 +11,8 @@ PACKAGES=(grpcio==1.86.0 grpcio-tools==1.86.0)
 
 case "${1:-}" in
 seeds)
-    RAFTYARD_BEACON_SEEDS="${2:-0..10000}" exec cargo test --release -p raftyard --lib --locked -- \
-        --nocapture beacon::simulation
+    RAFTYARD_BEACON_SEEDS="${2:-0..10000}" exec cargo test --release -p raftyard-beacon --lib --locked -- \
+        --nocapture simulation::
     ;;
 kills)
     RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard --test beacon --locked -- \

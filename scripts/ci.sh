@@ -43,6 +43,8 @@ step cargo check -p raftyard-runtime --no-default-features --locked
 step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
 # The beacon without the command line.
 step cargo check -p raftyard --lib --no-default-features --features beacon --locked
+# The command line and the beacon, without the server.
+step cargo check -p raftyard --bin raftyard --no-default-features --features beacon,cli --locked
 # TLS without the server.
 step cargo check -p raftyard --lib --no-default-features --features tls --locked
 # The library as another program links it, without the command line's and the beacon's crates.

@@ -38,8 +38,13 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 # Share the target directory, so that dependencies from the registry are not rebuilt.
 export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 rm -rf "$target/package" "$target/unpacked"
-# The default members are the published crates. Uncommitted changes can be tested, but are never published.
-cargo package --no-verify --locked "${dirty[@]}"
+# The published crates, each after its dependencies.
+packages=()
+for crate in raftyard-{raft,storage,runtime,node,beacon,terminal,ctl,server,bench} raftyard; do
+    packages+=(--package "$crate")
+done
+# Uncommitted changes can be tested, but are never published.
+cargo package --no-verify --locked "${packages[@]}" "${dirty[@]}"
 
 unpacked="$target/unpacked"
 mkdir -p "$unpacked/.cargo" "$unpacked/program/src"
@@ -85,4 +90,4 @@ echo "the repository works"
 
 # cargo publishes each crate after its dependencies.
 cd "$clone"
-cargo publish --no-verify --locked "${dirty[@]}" "${dry[@]}"
+cargo publish --no-verify --locked "${packages[@]}" "${dirty[@]}" "${dry[@]}"

@@ -1,14 +1,8 @@
-//! The `raftyard` program. Everything it does is in [`cli`] and below; this file only starts it.
+//! The `raftyard` program. [`cli`] dispatches each command to the crate that implements it.
 
 #![forbid(unsafe_code)]
 
-mod bench;
 mod cli;
-#[cfg(feature = "serve")]
-mod durable;
-mod numbers;
-#[cfg(feature = "serve")]
-mod serve;
 
 use std::process::ExitCode;
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 const PAGE: &str = include_str!("../docs/configuration.md");
 const SOURCES: [(&str, &str); 3] = [
-    ("NodeConfig", include_str!("../src/config.rs")),
-    ("NodeOptions", include_str!("../src/options.rs")),
+    ("NodeConfig", include_str!("../node/src/config.rs")),
+    ("NodeOptions", include_str!("../node/src/options.rs")),
     ("GroupOptions", include_str!("../runtime/src/group.rs")),
 ];
 

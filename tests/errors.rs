@@ -90,7 +90,7 @@ errors!(OF_THE_BEACON:
 /// Fails if a newly exported error type is missing from the list.
 #[test]
 fn every_error_of_the_library_is_checked() {
-    let exported = include_str!("../src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
+    let exported = include_str!("../node/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
         assert!(
             [OF_THE_LIBRARY, OF_TLS].concat().contains(&&*format!("raftyard::{error}")),
@@ -102,7 +102,7 @@ fn every_error_of_the_library_is_checked() {
 #[cfg(feature = "beacon")]
 #[test]
 fn every_error_of_the_beacon_is_checked() {
-    let exported = include_str!("../src/beacon/mod.rs").split(|letter: char| !letter.is_alphanumeric());
+    let exported = include_str!("../beacon/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
         assert!(OF_THE_BEACON.contains(&&*format!("raftyard::beacon::{error}")), "{error} is not on the list");
     }

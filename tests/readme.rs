@@ -1,6 +1,6 @@
 //! Runs the library's examples on a new directory, and again on their own data after an exit or a kill.
 
-#[path = "../src/bench/ports.rs"]
+#[path = "../tools/bench/src/ports.rs"]
 mod ports;
 
 use std::io::{Read, Write};

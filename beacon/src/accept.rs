@@ -18,6 +18,8 @@ use tonic::codegen::tokio_stream::Stream;
 use tonic::transport::server::Connected;
 use tonic::transport::{Error, Server};
 
+const LOG_TARGET: &str = "raftyard::beacon::accept";
+
 /// Maximum number of concurrent calls per connection. Each call may hold a configuration in memory.
 const CALLS_PER_CONNECTION_MAX: u32 = 16;
 /// Interval of the HTTP/2 pings that detect a dead peer.
@@ -92,13 +94,14 @@ impl Stream for Incoming {
                     match self.callers.admit() {
                         Some(caller) => return Poll::Ready(Some(Ok(Connection { stream, caller }))),
                         None => tracing::debug!(
+                            target: LOG_TARGET,
                             "closed a new connection: the connection limit is reached and no existing connection can \
                              be closed"
                         ),
                     }
                 }
                 Err(error) => {
-                    tracing::debug!("failed to accept a connection: {error}");
+                    tracing::debug!(target: LOG_TARGET, "failed to accept a connection: {error}");
                     self.callers.close_one();
                     self.rests = true;
                 }

@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
+const LOG_TARGET: &str = "raftyard::beacon::driver";
+
 /// Minimum interval between two warnings about the same kind of rejection.
 const COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -127,13 +129,16 @@ impl Driver {
             Output::Vote(to, request) => self.peers.vote(&to, request),
             Output::Taken(configuration) => {
                 let Configuration { stamp, bytes } = &configuration;
-                tracing::info!(term = %stamp.term, version = %stamp.version, bytes = bytes.len(), "accepted a new configuration");
+                tracing::info!(
+                    target: LOG_TARGET,
+                    term = %stamp.term, version = %stamp.version, bytes = bytes.len(), "accepted a new configuration"
+                );
                 // There may be no subscribers.
                 let _ = self.taken.send(configuration);
             }
             Output::Published(id, result) => self.answer_publisher(id, result),
             Output::Troubled(trouble) if self.trouble.as_ref() != Some(&trouble) => {
-                tracing::warn!("{trouble}");
+                tracing::warn!(target: LOG_TARGET, "{trouble}");
                 self.trouble = Some(trouble);
             }
             Output::Troubled(_) => {}
@@ -174,7 +179,7 @@ impl Driver {
         let now = Instant::now();
         if self.complaints.get(&refusal).is_none_or(|last| now.duration_since(*last) >= COMPLAINT_INTERVAL) {
             self.complaints.insert(refusal, now);
-            tracing::warn!(?who, "rejected a message: {}", refusal.explanation());
+            tracing::warn!(target: LOG_TARGET, ?who, "rejected a message: {}", refusal.explanation());
         }
     }
 
@@ -182,10 +187,10 @@ impl Driver {
         let new = picture(self.member.protocol(), &self.addresses);
         self.status.send_if_modified(|old| {
             if new.role == Role::Leader && (old.role, old.term) != (new.role, new.term) {
-                tracing::info!(term = %new.term, "became the leader");
+                tracing::info!(target: LOG_TARGET, term = %new.term, "became the leader");
             } else if (&old.leader, old.term) != (&new.leader, new.term) {
                 let leader = new.leader.as_ref().map_or("nobody", MemberId::as_str);
-                tracing::info!(term = %new.term, leader, "the leader or term changed");
+                tracing::info!(target: LOG_TARGET, term = %new.term, leader, "the leader or term changed");
             }
             let is_new = *old != new;
             *old = new;

@@ -32,6 +32,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+const LOG_TARGET: &str = "raftyard::beacon::handle";
+
 /// Maximum time that shutdown waits for calls in flight.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
@@ -263,7 +265,7 @@ impl Drop for Beacon {
             return drop(self.stop.take());
         }
         if let Err(lost) = self.end() {
-            tracing::error!("{lost}");
+            tracing::error!(target: LOG_TARGET, "{lost}");
         }
     }
 }
@@ -315,7 +317,7 @@ fn run(
 fn leave_core() {
     let process = rustix::process::getpid();
     if let Err(error) = sched_getaffinity(Some(process)).and_then(|cpus| sched_setaffinity(None, &cpus)) {
-        tracing::debug!("cannot reset the CPU affinity of the beacon's thread: {error}");
+        tracing::debug!(target: LOG_TARGET, "cannot reset the CPU affinity of the beacon's thread: {error}");
     }
 }
 

@@ -29,9 +29,11 @@
 //! A beacon is wire-compatible with the Go package `aberic/raft`. `docs/beacon.md` lists the differences in behaviour
 //! between the two.
 //!
-//! A beacon is independent of the Raft groups that a [`Node`](crate::Node) hosts, and it runs on a separate thread. The
-//! only link between a beacon and a node is [`Directory`], which lets nodes discover each other's addresses through a
-//! beacon.
+//! A beacon is independent of the Raft groups that a [`Node`](raftyard_node::Node) hosts, and it runs on a separate
+//! thread. The only link between a beacon and a node is [`Directory`], which lets nodes discover each other's addresses
+//! through a beacon.
+
+#![forbid(unsafe_code)]
 
 mod accept;
 mod callers;

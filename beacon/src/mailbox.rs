@@ -6,8 +6,8 @@ use super::member::MemberId;
 use super::protocol::HeartbeatError;
 use super::status::BeaconStatus;
 use super::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
-use crate::pending::Pending;
 use bytes::Bytes;
+use raftyard_node::Pending;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{mpsc, watch};
@@ -161,7 +161,7 @@ impl Mailbox {
         let (reply, answer) = oneshot::channel();
         match self.submit(bytes, Publisher::Any(reply)) {
             Ok(()) => Pending::sent(answer, || Err(PublishError::Lost)),
-            Err(error) => Pending::refused(Err(error)),
+            Err(error) => Pending::ready(Err(error)),
         }
     }
 
@@ -169,7 +169,7 @@ impl Mailbox {
         let (reply, answer) = oneshot::channel();
         match self.submit(bytes, Publisher::Of(replaces, reply)) {
             Ok(()) => Pending::sent(answer, || Err(PublishError::Lost.into())),
-            Err(error) => Pending::refused(Err(error.into())),
+            Err(error) => Pending::ready(Err(error.into())),
         }
     }
 

@@ -15,6 +15,8 @@ use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status, client::Grpc};
 use tonic_prost::ProstCodec;
 
+const LOG_TARGET: &str = "raftyard::beacon::peers";
+
 /// Maximum number of calls in flight to one member. Further calls are dropped, because the next heartbeat repeats the state.
 const CALLS_MAX: usize = 4;
 
@@ -69,6 +71,7 @@ impl Peers {
                 Ok(endpoint) => link.channel = endpoint.connect_lazy(),
                 Err(error) => {
                     tracing::warn!(
+                        target: LOG_TARGET,
                         member = %link.address,
                         "cannot use the new certificate for connections to this peer, so the previous certificate \
                          stays in use: {error}"
@@ -114,8 +117,8 @@ impl Peers {
             match answered {
                 // The beacon may have stopped in the meantime.
                 Ok(Ok(answer)) => drop(mailbox.send(Mail::Answered(to, wrap(answer))).await),
-                Ok(Err(status)) => tracing::debug!(member = %to, %status, "a call failed"),
-                Err(_) => tracing::debug!(member = %to, "a call timed out"),
+                Ok(Err(status)) => tracing::debug!(target: LOG_TARGET, member = %to, %status, "a call failed"),
+                Err(_) => tracing::debug!(target: LOG_TARGET, member = %to, "a call timed out"),
             }
         });
     }

@@ -10,6 +10,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
+const LOG_TARGET: &str = "raftyard::beacon::renewal";
+
 /// Interval between checks of the TLS files.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -23,18 +25,19 @@ pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<
         match Tls::read(&files) {
             Ok(tls) if tls != held => match tls.check() {
                 Ok(()) => {
-                    tracing::info!("reloaded the TLS files");
+                    tracing::info!(target: LOG_TARGET, "reloaded the TLS files");
                     held = tls.clone();
                     renewed.send_replace(Some(tls));
                 }
                 // The files may be in the middle of an update, with only some of them replaced.
                 Err(error) => tracing::warn!(
+                    target: LOG_TARGET,
                     "the new TLS files are invalid or do not match each other, so the previous files stay in use: {}",
                     causes(&error)
                 ),
             },
             Ok(_) => {}
-            Err(error) => tracing::warn!("{error}"),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "{error}"),
         }
     }
 }
@@ -79,7 +82,7 @@ impl Server {
                         // The previous server keeps running until its connections have closed.
                         Ok(renewed) => port = renewed,
                         Err(error) => {
-                            tracing::error!("the beacon's gRPC server stopped: {error}");
+                            tracing::error!(target: LOG_TARGET, "the beacon's gRPC server stopped: {error}");
                             return;
                         }
                     }
@@ -87,7 +90,7 @@ impl Server {
                 }
             };
             if let Ok(Err(error)) = served {
-                tracing::error!("the beacon's gRPC server stopped: {}", causes(&error));
+                tracing::error!(target: LOG_TARGET, "the beacon's gRPC server stopped: {}", causes(&error));
             }
             return;
         }

@@ -1,11 +1,12 @@
 //! The generated code for the beacon's messages is committed, so that a build needs no protobuf compiler. This test regenerates
-//! the code and compares it. After changing a .proto file, run `RAFTYARD_GENERATE=1 cargo test --test beacon_generated`.
+//! the code and compares it. After changing a .proto file, run
+//! `RAFTYARD_GENERATE=1 cargo test -p raftyard-beacon --test beacon_generated`.
 
 use std::path::Path;
 
 #[test]
 fn committed_code_matches_the_proto_files() {
-    let beacon = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/beacon");
+    let beacon = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let fresh = tempfile::tempdir().expect("a temporary directory");
     for (proto, client, file) in [
         // Our client selects the service name at run time, which a generated client cannot do.

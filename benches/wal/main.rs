@@ -6,9 +6,6 @@
 
 mod case;
 mod floor;
-#[allow(dead_code, reason = "the command has more uses for it")]
-#[path = "../../src/numbers.rs"]
-mod numbers;
 mod options;
 mod ours;
 mod queue;

@@ -1,9 +1,9 @@
 //! Formats the results as a table and as JSON.
 
 use crate::case::Case;
-use crate::numbers::thousands;
 use crate::options::Options;
 use crate::sample::{ELSEWHERE_MAX, Sample, median};
+use raftyard_terminal::numbers::thousands;
 use serde::Serialize;
 use std::fmt;
 

@@ -1,19 +1,26 @@
-//! Makes directory entries durable across a power failure. Both the library and the binary include this module.
+//! Helpers for programs that store their own files next to the data of a node. They make directory entries durable
+//! across a power failure, and keep the files private.
 
 use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+pub use crate::preflight::{DataDirLock, lock_data_dir};
+
 /// Returns options that open a file for writing. If they create the file, only its owner can access it.
-pub(crate) fn private_file() -> std::fs::OpenOptions {
+#[must_use]
+pub fn private_file() -> std::fs::OpenOptions {
     let mut options = File::options();
     options.write(true).mode(0o600);
     options
 }
 
 /// Fsyncs the parent directory, which makes a file's creation, renaming or removal durable.
-pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// Fails if the parent directory cannot be opened or fsynced.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(folder)?.sync_all()
 }
@@ -24,7 +31,10 @@ pub(crate) fn sync_name(path: &Path) -> io::Result<()> {
 /// in doubt.
 ///
 /// Only the owner can access a new directory. Its new parents get the usual permissions, because they may be shared.
-pub(crate) fn make_durably(path: &Path) -> io::Result<()> {
+///
+/// # Errors
+/// Fails if a directory cannot be created or fsynced, or if `path` exists and is not a directory.
+pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     make_with_mode(path, 0o700)
 }
 

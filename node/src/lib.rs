@@ -1,84 +1,24 @@
-//! Raftyard is a thread-per-core multi-Raft runtime. It hosts many thousands of Raft groups in one process, and
-//! includes the write-ahead log and the network transport.
+//! The library API of Raftyard: [`Node`], [`GroupHandle`], their configuration, backups and the in-memory
+//! [`TestCluster`](testing::TestCluster).
 //!
-//! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
-//!   sockets, and each group lives on one core.
-//! - A [`GroupHandle`] proposes commands and reads state, from any thread or async executor.
-//! - Your [`StateMachine`] applies a group's commands on every replica, after they are durable on a majority. If your
-//!   state machine blocks on I/O, implement [`Engine`] instead.
-//! - A [`SessionClient`] retries commands safely after a leader change or a timeout.
-//! - A [`TestCluster`](testing::TestCluster) runs a cluster in memory for your tests.
-//!
-//! Requests return a [`Pending`] result. Await it on any executor, or call [`wait`](Pending::wait) to block.
-//!
-//! # Examples
-//!
-//! This example replicates a counter in a group with one member. It uses an in-memory node so that it runs anywhere.
-//! See [`Node::open`] for a node with a data directory.
-//!
-//! ```
-//! use raftyard::testing::TestCluster;
-//! use raftyard::{Bytes, Commands, GroupId, NodeId, ReadMode, Responses, StateMachine};
-//! use std::time::Duration;
-//!
-//! struct Counter(u64);
-//!
-//! impl StateMachine for Counter {
-//!     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
-//!         for _command in commands {
-//!             self.0 += 1;
-//!             responses.push(self.0.to_string().into());
-//!         }
-//!     }
-//!
-//!     fn read(&mut self, _query: &Bytes) -> Bytes {
-//!         self.0.to_string().into()
-//!     }
-//! }
-//!
-//! let cluster = TestCluster::new(1);
-//! let node = cluster.open(NodeId(1), |_group| Counter(0));
-//! node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
-//!
-//! let group = node.group(GroupId(1));
-//! group.wait_for_leader(Duration::from_secs(10))?;
-//! assert_eq!(group.propose("increment").wait()?.response, "1");
-//! assert_eq!(group.read(ReadMode::Index, "").wait()?.response, "1");
-//! node.shutdown()?;
-//! # Ok::<(), Box<dyn std::error::Error>>(())
-//! ```
-//!
-//! # Cargo features
-//!
-//! | Feature | Enables |
-//! |---|---|
-//! | `tls` | TLS 1.3 between nodes. |
-//! | `serde` | `Serialize` for the status and health types. |
-//! | `executor` | Async tasks and engines on the cores' threads, using glommio. |
-//! | `beacon` | The gRPC-based configuration service. |
-//! | `cli`, `serve` | The `raftyard` binary and its key-value server. |
-//!
-//! The default features include the server. A program that only needs the library should set
-//! `default-features = false`.
+//! Applications depend on the `raftyard` crate, which re-exports everything in this crate and has the introduction.
 #![forbid(unsafe_code)]
 
 mod backup;
-#[cfg(feature = "beacon")]
-pub mod beacon;
 mod config;
 mod creation;
 mod deadline;
-mod durable;
 mod ending;
 pub mod errors;
+pub mod fs;
 mod group;
-#[cfg(doctest)]
-mod guide;
 pub mod health;
 mod log_reader;
 mod node;
+pub mod offline;
 mod options;
 mod pending;
+mod placement;
 mod preflight;
 mod session_client;
 mod startup;
@@ -104,6 +44,7 @@ pub use log_reader::CommittedEntries;
 pub use node::{Node, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
+pub use placement::default_core_of;
 pub use preflight::PreflightError;
 pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
 pub use startup::OpenError;
@@ -147,13 +88,3 @@ pub use raftyard_storage::io::WriteMode;
 #[doc(hidden)]
 #[deprecated(note = "renamed to `Statuses`")]
 pub type Survey<T = GroupStatus> = Statuses<T>;
-
-/// Compiles the README's example with the documentation tests.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct ReadmeExamples;
-
-/// Compiles the examples of the beacon's page.
-#[cfg(all(doctest, feature = "beacon"))]
-#[doc = include_str!("../docs/beacon.md")]
-struct BeaconExamples;

@@ -21,6 +21,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+const LOG_TARGET: &str = "raftyard::node";
+
 /// A running node, which hosts replicas of groups. Use [`Node::group`] to get a [`GroupHandle`] for a group.
 ///
 /// # Shutdown
@@ -536,7 +538,11 @@ impl Drop for Node {
         if self.cores.is_empty() {
             return;
         }
-        let log = |ended: Result<(), CoreLost>| ended.unwrap_or_else(|lost| tracing::error!("{lost}"));
+        let log = |ended: Result<(), CoreLost>| {
+            ended.unwrap_or_else(|lost| {
+                tracing::error!(target: LOG_TARGET, "{lost}");
+            })
+        };
         let ending = self.begin_to_end();
         if !ending::must_not_block() {
             log(ending.wait());

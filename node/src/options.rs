@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+const LOG_TARGET: &str = "raftyard::options";
+
 /// Advanced settings for [`Node::open_with_options`](crate::Node::open_with_options). Most programs do not need them.
 ///
 /// The nodes of a cluster may use different values. Later versions may add fields, so start from
@@ -163,6 +165,7 @@ impl NodeOptions {
         }
         if !address.ip().to_canonical().is_loopback() {
             tracing::warn!(
+                target: LOG_TARGET,
                 "nodes may connect to {address} without TLS: anyone who can reach this address can read and \
                  change all data; see docs/security.md"
             );

@@ -65,13 +65,18 @@ pub(crate) fn ask<T, E: Unheard>(
 
 impl<T> Pending<T> {
     /// Wraps the reply channel of a request that was already sent. `lost` produces the result if no reply arrives.
-    pub(crate) fn sent(answer: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
+    ///
+    /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
+    #[doc(hidden)]
+    pub fn sent(answer: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
         Pending { state: State::Sent(answer), lost }
     }
 
     /// Wraps a result that is already available.
-    #[cfg(feature = "beacon")]
-    pub(crate) fn refused(answer: T) -> Pending<T> {
+    ///
+    /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
+    #[doc(hidden)]
+    pub fn ready(answer: T) -> Pending<T> {
         Pending { state: State::Refused(answer), lost: || unreachable!("the result is known") }
     }
 

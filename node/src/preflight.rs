@@ -1,7 +1,7 @@
 //! Checks the requirements of a node before it starts. An unmet requirement is then reported in a single line, instead
 //! of as a panic in the executor or an obscure error from the log.
 
-use crate::durable::make_durably;
+use crate::fs::create_dir_durably;
 use crate::wal_dirs;
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};
@@ -10,6 +10,8 @@ use rustix::thread::{CapabilitySet, capabilities};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+
+const LOG_TARGET: &str = "raftyard::preflight";
 
 /// The reason why a node cannot start on this host or in this data directory.
 #[derive(Debug, thiserror::Error)]
@@ -99,7 +101,7 @@ const LOCK_FILE: &str = "lock";
 
 /// A lock on the data directory. It is released when this is dropped, and also when the process crashes.
 #[derive(Debug)]
-pub(crate) struct DataDirLock {
+pub struct DataDirLock {
     files: Vec<OwnedFd>,
 }
 
@@ -123,6 +125,7 @@ pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
     let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     if let Some(version) = hanging_kernel(&format!("{} {}", read("osrelease"), read("version"))) {
         tracing::warn!(
+            target: LOG_TARGET,
             "Linux {version} has a bug that can permanently hang processes that use io_uring: update the kernel"
         );
     }
@@ -178,7 +181,7 @@ pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
 
 /// Creates the data directory if it is missing, checks that it is suitable for a log, and locks it for this process.
 pub(crate) fn take_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
-    let lock = take_directory(path)?;
+    let lock = lock_data_dir(path)?;
     let checked = |path: &Path| device::check_log_directory(path).map_err(|error| refused(path, error));
     checked(path)?;
     // Each log may be on a separate disk, through a mount or a symbolic link.
@@ -198,13 +201,19 @@ fn refused(path: &Path, error: DirectoryError) -> PreflightError {
 }
 
 /// Creates a directory if it is missing, checks that it is on a disk, and locks it for this process.
-pub(crate) fn take_directory(path: &Path) -> Result<DataDirLock, PreflightError> {
+///
+/// [`Node::open`](crate::Node::open) takes this lock itself, so do not lock the data directory of a node before you
+/// open the node.
+///
+/// # Errors
+/// Fails if the directory cannot be created, is on an in-memory filesystem, or is already locked.
+pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
-    make_durably(path).map_err(failed)?;
+    create_dir_durably(path).map_err(failed)?;
     device::check_durable(path).map_err(|error| refused(path, error))?;
     let lock = lock(path)?;
     if let Some(doubt) = device::doubt(path) {
-        tracing::warn!("data_dir = {}: {doubt}", path.display());
+        tracing::warn!(target: LOG_TARGET, "data_dir = {}: {doubt}", path.display());
     }
     Ok(lock)
 }
@@ -223,7 +232,7 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{hanging_kernel, make_durably};
+    use super::{create_dir_durably, hanging_kernel};
 
     #[test]
     fn a_hanging_kernel_is_recognised_in_a_vendor_version_string() {
@@ -237,12 +246,13 @@ mod tests {
         let root = std::env::temp_dir().join(format!("raftyard-preflight-{}", std::process::id()));
         let made: Vec<bool> = ["a/b/c", "a/b/c", "d/../e", "d/e/.", "a/b/c/."]
             .iter()
-            .map(|path| make_durably(&root.join(path)).is_ok() && root.join(path).is_dir())
+            .map(|path| create_dir_durably(&root.join(path)).is_ok() && root.join(path).is_dir())
             .collect();
         std::fs::write(root.join("file"), b"").expect("the directory was made");
-        let refused = [make_durably(&root.join("file")).is_err(), make_durably(&root.join("file/a")).is_err()];
+        let refused =
+            [create_dir_durably(&root.join("file")).is_err(), create_dir_durably(&root.join("file/a")).is_err()];
         std::fs::remove_dir_all(&root).expect("the directory was made");
         assert_eq!((made, refused), (vec![true; 5], [true; 2]));
-        assert!(make_durably(".".as_ref()).is_ok() && make_durably("/".as_ref()).is_ok());
+        assert!(create_dir_durably(".".as_ref()).is_ok() && create_dir_durably("/".as_ref()).is_ok());
     }
 }

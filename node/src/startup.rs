@@ -21,6 +21,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+const LOG_TARGET: &str = "raftyard::startup";
+
 /// The reason why a node could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -164,7 +166,10 @@ pub(crate) fn start(
         }
     }
     let (cores, all) = serve_cores(starting, forgetful)?;
-    tracing::info!(node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving");
+    tracing::info!(
+        target: LOG_TARGET,
+        node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving"
+    );
     Ok(Started { cores, all, lock })
 }
 
@@ -191,6 +196,7 @@ fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Resu
         return Ok(manifest);
     }
     tracing::warn!(
+        target: LOG_TARGET,
         logs = manifest.wals.len(),
         cores,
         "the number of cores has changed; redistributing the groups, which may take a while"
@@ -208,6 +214,7 @@ fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64
 /// Discards the replicas of a data directory that is an older copy.
 fn forget_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
     tracing::warn!(
+        target: LOG_TARGET,
         data_dir = %config.data_dir.display(),
         "the data directory is an older copy of this node's data; the node discards its replicas and receives their \
          data again from the other nodes"
@@ -285,7 +292,7 @@ fn serve_cores(starting: Vec<CoreStarting>, forgetful: bool) -> Result<(Vec<Core
     serving.iter().for_each(CoreRunning::shut_down);
     for core in serving {
         if let Err(lost) = core.join() {
-            tracing::error!("{lost}");
+            tracing::error!(target: LOG_TARGET, "{lost}");
         }
     }
     Err(error.into())

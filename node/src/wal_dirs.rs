@@ -8,7 +8,7 @@
 //! leave an empty directory without a link, which is ignored, but never a dangling link. This module never moves or
 //! deletes the files of a log.
 
-use crate::durable::{make_durably, sync_name};
+use crate::fs::{create_dir_durably, sync_parent};
 use crate::preflight::{DataDirLock, PreflightError};
 use crate::wal_stamps;
 use raftyard_storage::device;
@@ -18,6 +18,8 @@ use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+
+const LOG_TARGET: &str = "raftyard::wal_dirs";
 
 /// The log directories of a node whose data directory is locked.
 pub(crate) struct WalDirs<'a> {
@@ -76,6 +78,7 @@ impl<'a> WalDirs<'a> {
                 make_link(&link, &target).map_err(|error| self.error(dir, error.kind(), error))?;
             } else if fs::canonicalize(link.join("..")).ok() != fs::canonicalize(dir).ok() {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "{} is not in {}, because wal_dirs applies only to new logs; to move this log, see \
                      docs/operations.md",
                     link.display(),
@@ -83,7 +86,7 @@ impl<'a> WalDirs<'a> {
                 );
             }
             if let Some(doubt) = device::doubt(dir) {
-                tracing::warn!("wal_dirs: {}: {doubt}", dir.display());
+                tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {doubt}", dir.display());
             }
         }
         Ok(())
@@ -132,6 +135,7 @@ impl<'a> WalDirs<'a> {
                 // The data directory keeps its old stamp, so no log appears to be older.
                 Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                     tracing::warn!(
+                        target: LOG_TARGET,
                         "{}: {error}; until the next restart, the node cannot detect that a log has been replaced \
                          with an older copy",
                         dir.display()
@@ -229,16 +233,16 @@ fn is_empty(dir: &Path) -> io::Result<bool> {
 
 fn make_link(link: &Path, target: &Path) -> io::Result<()> {
     let target = std::path::absolute(target)?;
-    make_durably(&target)?;
+    create_dir_durably(&target)?;
     std::os::unix::fs::symlink(target, link)?;
-    sync_name(link)
+    sync_parent(link)
 }
 
 fn remove_if_empty(link: &Path) -> io::Result<()> {
     let target = fs::canonicalize(link)?;
     if is_empty(&target)? {
         fs::remove_file(link)?;
-        sync_name(link)?;
+        sync_parent(link)?;
         wal_stamps::remove(&target)?;
         fs::remove_dir(target)?;
     }

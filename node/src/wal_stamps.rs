@@ -7,7 +7,7 @@
 //! A stamp is overwritten in place, so that a node can start on a full disk. It is smaller than a sector, so a crash
 //! leaves either the old or the new number.
 
-use crate::durable::{private_file, sync_name};
+use crate::fs::{private_file, sync_parent};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
@@ -32,7 +32,7 @@ pub(crate) fn write(dir: &Path, stamp: u64) -> io::Result<()> {
     let mut file = private_file().create(true).truncate(false).open(&path)?;
     file.write_all(&encode(stamp))?;
     file.sync_all()?;
-    sync_name(&path)
+    sync_parent(&path)
 }
 
 /// Durably removes the stamp of a directory, if it has one.
@@ -40,7 +40,7 @@ pub(crate) fn remove(dir: &Path) -> io::Result<()> {
     let path = dir.join(FILE);
     match fs::remove_file(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed.and_then(|()| sync_name(&path)),
+        removed => removed.and_then(|()| sync_parent(&path)),
     }
 }
 

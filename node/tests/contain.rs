@@ -1,7 +1,7 @@
 //! Runs a thousand groups under load on three nodes, while one group after another panics and is restarted. No acknowledged
 //! write may be lost, and the other groups must keep serving. The printed latencies are informational and are not asserted.
 
-#[path = "../src/bench/ports.rs"]
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;
 
 use raftyard::{

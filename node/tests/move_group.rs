@@ -1,7 +1,7 @@
 //! Moves groups between the cores of real nodes under write load. No proposal may be rejected, lost or applied twice. The tests
-//! print the pause that a move causes (`cargo test --release --test move_group -- --nocapture`).
+//! print the pause that a move causes (`cargo test -p raftyard-node --release --test move_group -- --nocapture`).
 
-#[path = "../src/bench/ports.rs"]
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;
 
 use raftyard::{

@@ -1,6 +1,6 @@
 //! Durable changes to files and directories.
 
-use crate::durable::{private_file, sync_name};
+use raftyard_node::fs::{private_file, sync_parent};
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,10 +17,10 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(unfinished, path)?;
-    sync_name(path)
+    sync_parent(path)
 }
 
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     fs::remove_file(path)?;
-    sync_name(path)
+    sync_parent(path)
 }

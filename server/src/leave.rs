@@ -3,10 +3,12 @@
 //! back.
 
 use super::membership::{Membership, View};
-use raftyard::{GroupStatus, Node, NodeId, PeerStatus};
+use raftyard_node::{GroupStatus, Node, NodeId, PeerStatus};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+
+const LOG_TARGET: &str = "raftyard::serve::leave";
 
 /// How long the transfers may take.
 const LEAVE_MAX: Duration = Duration::from_secs(5);
@@ -27,10 +29,14 @@ pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
     match timeout(LEAVE_MAX, transfers).await {
         Ok(0) => {}
         Ok(taken) => {
-            tracing::info!("shutting down: transferred the leadership of {taken} groups to other nodes");
+            tracing::info!(
+                target: LOG_TARGET,
+                "shutting down: transferred the leadership of {taken} groups to other nodes"
+            );
             sleep(LINGER).await;
         }
         Err(_) => tracing::warn!(
+            target: LOG_TARGET,
             "shutting down before all leadership transfers finished; the remaining groups will elect new leaders"
         ),
     }

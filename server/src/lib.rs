@@ -3,8 +3,12 @@
 //! A dedicated thread with a separate executor serves the node's client port, and each core serves its own port if
 //! per-core ports are enabled. This code uses the groups like any other user of the library. All key data lives in the
 //! groups.
+//!
+//! This crate implements commands of the `raftyard` program. Its Rust API may change in any release.
 
-pub(crate) mod admin;
+#![forbid(unsafe_code)]
+
+mod admin;
 mod archive;
 mod cluster;
 mod commands;
@@ -26,17 +30,41 @@ mod reply;
 mod request;
 mod session;
 mod slots;
-pub(crate) mod tls;
+mod tls;
 
-pub(crate) use operator::{OperatorCommand, OperatorError};
-pub(crate) use options::{OptionError, ServeArgs};
+pub use admin::command::StatusArgs;
+pub use admin::log::{exit_as_json, start as start_log};
+pub use operator::OperatorCommand;
+pub use options::ServeArgs;
+pub use tls::certs::{CertsArgs, CertsError, ephemeral as ephemeral_node_tls};
+pub use tls::{TlsError, client_config as tls_client_config, server_name as tls_server_name};
 
-pub(crate) use process::run;
-
-use raftyard::beacon::{BeaconLost, StartBeaconError};
-use raftyard::{BackupError, ConfigurationError, CoreLost, CreateGroupError, GroupId, NodeId, OpenError, Unavailable};
+use options::OptionError;
+use raftyard_beacon::{BeaconLost, StartBeaconError};
+use raftyard_node::{
+    BackupError, ConfigurationError, CoreLost, CreateGroupError, GroupId, NodeId, OpenError, Unavailable,
+};
+use raftyard_terminal::exit::{self, CommandError};
 use std::io;
 use std::net::SocketAddr;
+
+/// `raftyard serve`: runs a node until it is asked to shut down or is removed from its cluster.
+pub fn serve(args: &ServeArgs) -> Result<(), CommandError> {
+    process::run(args).map_err(|error| match error {
+        ServeError::Options(_) => CommandError::new(error, exit::USAGE),
+        _ => CommandError::failed(error),
+    })
+}
+
+/// `raftyard status`: prints the status of a running node.
+pub fn status(args: &StatusArgs) -> Result<(), CommandError> {
+    admin::command::run(args).map_err(CommandError::failed)
+}
+
+/// `raftyard certs`: creates a certificate authority and certificates for nodes.
+pub fn certs(args: &CertsArgs) -> Result<(), CommandError> {
+    tls::certs::run(args).map_err(CommandError::failed)
+}
 
 /// Why `raftyard serve` failed.
 #[derive(Debug, thiserror::Error)]

@@ -2,8 +2,8 @@
 
 use super::ServeError;
 use super::options::{Cluster, Options, PORT};
-use raftyard::NodeId;
-use raftyard::beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place, TlsFiles};
+use raftyard_beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place, TlsFiles};
+use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -12,13 +12,13 @@ use super::credentials::{Credentials, Password};
 use super::front::Limits;
 use super::nodes::Ports;
 use super::slots::Slots;
-use crate::cli::beacon::file::FileError;
-use crate::cli::password;
-use crate::cli::toml_file::{self, TomlFileError, plain};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
-use raftyard::beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_text};
-use raftyard::{NodeConfig, NodeId};
+use raftyard_beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_text};
+use raftyard_node::{NodeConfig, NodeId};
+use raftyard_terminal::beacon_file::FileError;
+use raftyard_terminal::password;
+use raftyard_terminal::toml_file::{self, TomlFileError, plain};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -36,7 +36,7 @@ const BEACON: &str = "beacon";
 
 /// The command line of `raftyard serve`, not parsed yet.
 #[derive(Clone, Debug)]
-pub(crate) struct ServeArgs {
+pub struct ServeArgs {
     config: Option<PathBuf>,
     /// The flags' values, in the order of the keys.
     flags: Vec<Option<String>>,
@@ -60,7 +60,7 @@ pub(super) struct Options {
     pub(super) admin: AdminPort,
     pub(super) credentials: Credentials,
     pub(super) tls_dir: Option<PathBuf>,
-    pub(super) tls_peers: raftyard::TlsMode,
+    pub(super) tls_peers: raftyard_node::TlsMode,
     pub(super) tls_clients: bool,
     pub(super) tls_admin: bool,
     tls_beacon: bool,

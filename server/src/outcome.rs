@@ -15,7 +15,7 @@ use super::request::Request;
 use super::slots::{SLOTS, Slots};
 use futures_lite::future::Boxed;
 use futures_timer::Delay;
-use raftyard::{NodeId, NotProposed, ProposeError, ReadError, Unavailable};
+use raftyard_node::{NodeId, NotProposed, ProposeError, ReadError, Unavailable};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -11,15 +11,17 @@ use super::nodes::Nodes;
 use super::options::Options;
 use super::tls::Tls;
 use super::{ServeArgs, ServeError, leave};
-use crate::cli::interrupt::Signals;
-use crate::cli::voice::Voice;
-use raftyard::{CoreLost, Node, NodeOptions, OpenError};
+use raftyard_node::{CoreLost, Node, NodeOptions, OpenError};
+use raftyard_terminal::interrupt::Signals;
+use raftyard_terminal::voice::Voice;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::OsString;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
+
+const LOG_TARGET: &str = "raftyard::serve::process";
 
 /// How often a node checks whether it can proceed or should shut down.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -51,7 +53,7 @@ pub(crate) fn run(args: &ServeArgs) -> Result<(), ServeError> {
         }
     }
     if process.membership.is_removed() {
-        tracing::warn!("{}", ServeError::Removed(process.membership.own()));
+        tracing::warn!(target: LOG_TARGET, "{}", ServeError::Removed(process.membership.own()));
         process.membership.block_on(process.membership.save())?;
     }
     process.admin.check()?;
@@ -98,7 +100,7 @@ impl Process<'_> {
         if self.signals.take_reload()
             && let Err(error) = self.reload()
         {
-            tracing::error!("no settings were reloaded: {error}");
+            tracing::error!(target: LOG_TARGET, "no settings were reloaded: {error}");
         }
         let has_failed = self.admin.check().is_err() || self.membership.nodes().has_ended();
         !(self.signals.should_end() || self.membership.is_removed() || has_failed)
@@ -118,7 +120,9 @@ impl Process<'_> {
         self.membership.memory.set_limit(options.maxmemory);
         self.server.reload(&options);
         self.admin.reload(&options);
-        options.reload_warnings(&self.options).iter().for_each(|warning| tracing::warn!("{warning}"));
+        options.reload_warnings(&self.options).iter().for_each(|warning| {
+            tracing::warn!(target: LOG_TARGET, "{warning}");
+        });
         Ok(())
     }
 

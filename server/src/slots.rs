@@ -1,7 +1,7 @@
 //! The assignment of slots to groups. It depends only on the number of groups, which is part of every group's id. So
 //! nodes with different settings have no group in common, and can't disagree about where a key belongs.
 
-use raftyard::GroupId;
+use raftyard_node::GroupId;
 use std::ops::RangeInclusive;
 
 /// The number of slots in a cluster, as the protocol defines it.

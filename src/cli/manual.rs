@@ -1,8 +1,8 @@
 //! Shell completions and man pages, made from the definition of the command line.
 
-use super::stdout::say;
 use clap::Command;
 use clap_complete::Shell;
+use raftyard_terminal::stdout::say;
 use std::io;
 use std::path::Path;
 

@@ -2,50 +2,24 @@
 //!
 //! An error is reported as one line on standard error and a non-zero exit code. No user input may cause a panic.
 
-#[cfg(feature = "beacon")]
-pub(crate) mod beacon;
-pub(crate) mod html;
-pub(crate) mod interrupt;
 #[cfg(feature = "serve")]
 mod manual;
-pub(crate) mod memory;
-pub(crate) mod password;
-pub(crate) mod progress;
-pub(crate) mod stdout;
-pub(crate) mod table;
-#[cfg(feature = "beacon")]
-pub(crate) mod toml_file;
-pub(crate) mod voice;
-mod wal;
 
-use crate::bench::{self, BenchCommand, BenchError};
-#[cfg(feature = "serve")]
-use crate::serve::{self, OperatorCommand, OperatorError, ServeArgs, ServeError, admin, tls::certs};
-#[cfg(feature = "beacon")]
-use beacon::BeaconCommandError;
 #[cfg(feature = "serve")]
 use clap::CommandFactory;
 use clap::{Parser, Subcommand};
+use raftyard_bench::BenchCommand;
 #[cfg(feature = "beacon")]
-use raftyard::beacon::ClientError;
+use raftyard_ctl::beacon;
+use raftyard_ctl::wal::{self, Wal};
+#[cfg(feature = "serve")]
+use raftyard_server::{CertsArgs, OperatorCommand, ServeArgs, StatusArgs};
+use raftyard_terminal::exit::{self, CommandError};
+use raftyard_terminal::voice::Voice;
+use raftyard_terminal::{complain, log_level, password};
 use std::ffi::OsString;
-use std::fmt::Display;
-use std::io::Write;
 use std::process::ExitCode;
 use tracing::level_filters::LevelFilter;
-use voice::Voice;
-use wal::{ProbeError, Wal, WalCommandError};
-
-/// Exit code: a failure while running.
-const EXIT_FAILED: u8 = 1;
-/// Exit code: the command line was not understood.
-const EXIT_USAGE: u8 = 2;
-/// Exit code: the benchmark ran, but its verification failed.
-const EXIT_UNVERIFIED: u8 = 3;
-/// Exit code: a log was read completely and contains corruption.
-const EXIT_DAMAGED: u8 = 4;
-/// Exit code: interrupted by a signal, as shells count it (128 + SIGINT).
-const EXIT_INTERRUPTED: u8 = 130;
 
 /// A thread-per-core multi-Raft runtime that hosts thousands of durable Raft groups per node.
 #[derive(Debug, Parser)]
@@ -67,13 +41,13 @@ enum Command {
     Serve(ServeArgs),
     /// Show the status of a `serve` node. Exits with an error if the node is not ready.
     #[cfg(feature = "serve")]
-    Status(admin::command::StatusArgs),
+    Status(StatusArgs),
     #[cfg(feature = "serve")]
     #[command(flatten)]
     Operator(OperatorCommand),
     /// Create a certificate authority and TLS certificates for nodes.
     #[cfg(feature = "serve")]
-    Certs(certs::CertsArgs),
+    Certs(CertsArgs),
     /// Inspect and verify write-ahead logs, and measure disks.
     #[command(subcommand)]
     Wal(Wal),
@@ -99,70 +73,51 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(mut error) if error.use_stderr() && !is_bare_help(&error) => {
             password::hide_in(&mut error, &arguments);
             complain(&one_line(&error));
-            return ExitCode::from(EXIT_USAGE);
+            return ExitCode::from(exit::USAGE);
         }
         Err(help) => {
-            let code = if help.use_stderr() { EXIT_USAGE } else { 0 };
+            let code = if help.use_stderr() { exit::USAGE } else { 0 };
             // Ignore a closed pipe while printing `--help`.
             let _ = help.print();
             return ExitCode::from(code);
         }
     };
     let log = start_log(&cli.command);
-    match cli.command {
-        Command::Bench(args) => ended(&log, "bench", bench::run(*args), |error| match error {
-            BenchError::Interrupted => EXIT_INTERRUPTED,
-            BenchError::Unverified { .. } | BenchError::StaleReads(_) => EXIT_UNVERIFIED,
-            BenchError::ValueRange { .. } | BenchError::SameFile(_) | BenchError::Contradiction(_) => EXIT_USAGE,
-            _ => EXIT_FAILED,
-        }),
-        #[cfg(feature = "beacon")]
-        Command::Beacon(args) => ended(&log, "beacon", beacon::run(args), |error| match error {
-            BeaconCommandError::Client(ClientError::Address(_)) => EXIT_USAGE,
-            _ => EXIT_FAILED,
-        }),
-        #[cfg(feature = "serve")]
-        Command::Serve(args) => ended(&log, "serve", serve::run(&args), |error| match error {
-            ServeError::Options(_) => EXIT_USAGE,
-            _ => EXIT_FAILED,
-        }),
-        #[cfg(feature = "serve")]
-        Command::Operator(command) => ended(&log, command.name(), command.run(), OperatorError::exit_code),
-        #[cfg(feature = "serve")]
-        Command::Status(args) => ended(&log, "status", admin::command::run(&args), |_| EXIT_FAILED),
-        #[cfg(feature = "serve")]
-        Command::Certs(args) => ended(&log, "certs", certs::run(&args), |_| EXIT_FAILED),
-        #[cfg(feature = "serve")]
-        Command::Completions { shell } => {
-            ended(&log, "completions", manual::completions(Cli::command(), shell), |_| EXIT_FAILED)
-        }
-        #[cfg(feature = "serve")]
-        Command::Man { directory } => {
-            ended(&log, "man", manual::man(Cli::command(), directory.as_deref()), |_| EXIT_FAILED)
-        }
-        Command::Wal(command) => ended(&log, command.name(), wal::run(&command), |error| match error {
-            WalCommandError::Damaged { .. } => EXIT_DAMAGED,
-            WalCommandError::Probe(ProbeError::Interrupted) => EXIT_INTERRUPTED,
-            _ => EXIT_FAILED,
-        }),
-    }
-}
-
-/// Reports a command's error, if any, in one line, and returns the exit code.
-fn ended<E: Display>(log: &Voice, command: &str, result: Result<(), E>, code: impl Fn(&E) -> u8) -> ExitCode {
+    let (name, result) = dispatch(cli.command);
     match &result {
         Ok(()) => {}
         #[cfg(feature = "serve")]
-        Err(error) if admin::log::exit_as_json(error) => {}
-        Err(error) => log.say(format!("raftyard {command}: {error}\n")),
+        Err(error) if raftyard_server::exit_as_json(error) => {}
+        Err(error) => log.say(format!("raftyard {name}: {error}\n")),
     }
     log.finish();
-    result.map_or_else(|error| ExitCode::from(code(&error)), |()| ExitCode::SUCCESS)
+    result.map_or_else(|error| ExitCode::from(error.exit_code()), |()| ExitCode::SUCCESS)
 }
 
-/// Prints one line to standard error. If that fails, the exit code still reports the error.
-fn complain(line: &str) {
-    let _ = writeln!(std::io::stderr(), "{line}");
+/// Runs a command. Returns its name and its result.
+fn dispatch(command: Command) -> (&'static str, Result<(), CommandError>) {
+    match command {
+        Command::Bench(args) => ("bench", raftyard_bench::run(*args)),
+        #[cfg(feature = "beacon")]
+        Command::Beacon(args) => ("beacon", beacon::run(args)),
+        #[cfg(feature = "serve")]
+        Command::Serve(args) => ("serve", raftyard_server::serve(&args)),
+        #[cfg(feature = "serve")]
+        Command::Operator(command) => (command.name(), command.run()),
+        #[cfg(feature = "serve")]
+        Command::Status(args) => ("status", raftyard_server::status(&args)),
+        #[cfg(feature = "serve")]
+        Command::Certs(args) => ("certs", raftyard_server::certs(&args)),
+        #[cfg(feature = "serve")]
+        Command::Completions { shell } => {
+            ("completions", manual::completions(Cli::command(), shell).map_err(CommandError::failed))
+        }
+        #[cfg(feature = "serve")]
+        Command::Man { directory } => {
+            ("man", manual::man(Cli::command(), directory.as_deref()).map_err(CommandError::failed))
+        }
+        Command::Wal(command) => (command.name(), wal::run(&command)),
+    }
 }
 
 fn is_bare_help(error: &clap::Error) -> bool {
@@ -192,18 +147,13 @@ fn start_log(command: &Command) -> Voice {
     };
     match command {
         #[cfg(feature = "serve")]
-        Command::Serve(_) => admin::log::start(log),
+        Command::Serve(_) => raftyard_server::start_log(log),
         _ => tracing_subscriber::fmt()
             .with_writer(move || log.clone())
             .with_max_level(log_level().unwrap_or(level))
             .init(),
     }
     voice
-}
-
-/// The level that `RAFTYARD_LOG` asks for: error, warn, info, debug, trace or off.
-pub(crate) fn log_level() -> Option<LevelFilter> {
-    std::env::var("RAFTYARD_LOG").ok()?.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,14 +1,11 @@
-//! Integration tests of the beacon: embedded in one process, as processes that are killed, over TLS, and with raw gRPC calls.
-//! Behaviour that depends on timing or rare schedules is simulated in `src/beacon/simulation`.
+//! Tests of `raftyard beacon`: members that run as processes and are killed, and the commands that query them. The tests that
+//! need no binary are in `beacon/tests`.
 
+#[allow(dead_code, reason = "the tests of the library use more of it")]
+#[path = "../../beacon/tests/beacon/cluster.rs"]
 mod cluster;
-mod library;
-mod members;
-mod messages;
 mod processes;
-mod raw;
-mod tls;
 mod tools;
 
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;

@@ -1,7 +1,7 @@
 //! End-to-end tests of `raftyard bench`: short runs, cleanup and invalid arguments.
 
 #[cfg(feature = "serve")]
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;
 #[cfg(feature = "serve")]
 mod served;

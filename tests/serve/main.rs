@@ -20,7 +20,7 @@ mod topology;
 #[path = "../sim/src/linear.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the simulator needs more of it")]
 mod linear;
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;
 #[path = "../sim/src/rng.rs"]
 #[allow(dead_code, reason = "the history's own tests need some of it")]

@@ -6,14 +6,16 @@
 
 use super::place::{Place, read, write};
 use super::{LOOK_INTERVAL, TlsFiles};
-use crate::NodeId;
-use crate::beacon::client::{Client, ClientError};
-use crate::beacon::configuration::Stamp;
-use crate::beacon::handle::Beacon;
-use crate::beacon::mailbox::ReplaceError;
+use crate::client::{Client, ClientError};
+use crate::configuration::Stamp;
+use crate::handle::Beacon;
+use crate::mailbox::ReplaceError;
+use raftyard_node::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
+
+const LOG_TARGET: &str = "raftyard::beacon::directory::announcer";
 
 /// The approximate time for a change to reach all members, which is about one heartbeat.
 const SPREAD: Duration = Duration::from_millis(200);
@@ -101,9 +103,9 @@ impl Announcer {
     fn complain(&mut self, error: &AnnounceError) {
         self.failures += 1;
         if self.failures % (10 * FAILURES_QUIET) == FAILURES_QUIET {
-            tracing::warn!("cannot announce this node's address to the other nodes: {error}");
+            tracing::warn!(target: LOG_TARGET, "cannot announce this node's address to the other nodes: {error}");
         } else {
-            tracing::debug!("this node's address is not announced yet: {error}");
+            tracing::debug!(target: LOG_TARGET, "this node's address is not announced yet: {error}");
         }
     }
 

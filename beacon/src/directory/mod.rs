@@ -8,8 +8,8 @@ pub use place::{Place, PlaceError};
 
 use super::config::TlsFiles;
 use super::handle::Beacon;
-use crate::{CoreId, NodeId, Resolver};
 use announcer::Announcer;
+use raftyard_node::{CoreId, NodeId, Resolver};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -18,11 +18,15 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+const LOG_TARGET: &str = "raftyard::beacon::directory";
+
 /// Interval at which the directory checks for changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An address resolver for [`Node::open_with`](crate::Node::open_with). It either takes node addresses from a fixed
-/// list, or discovers them through a beacon. Host names are resolved in the background while the node runs.
+/// An address resolver for [`Node::open_with`](raftyard_node::Node::open_with).
+///
+/// It either takes node addresses from a fixed list, or discovers them through a beacon. Host names are resolved in the
+/// background while the node runs.
 #[derive(Debug)]
 pub struct Directory {
     known: Arc<Known>,
@@ -146,7 +150,7 @@ impl Known {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         for (node, place) in places {
             if known.get(&node).is_none_or(|entry| entry.is_other || entry.place != place) {
-                tracing::info!(%node, %place, "found");
+                tracing::info!(target: LOG_TARGET, %node, %place, "found");
                 known.insert(node, Entry::new(place));
             }
         }
@@ -169,8 +173,11 @@ impl Known {
                 Ok(found) if found.len() == entry.ips.len() && found.iter().all(|ip| entry.ips.contains(ip)) => {}
                 Ok(found) if !found.is_empty() => entry.ips = found,
                 // Keep the previous addresses. The next connection attempt requests another lookup.
-                Ok(_) => tracing::debug!(%node, %address, "the host name resolved to no addresses"),
-                Err(error) => tracing::debug!(%node, %address, "failed to resolve the host name: {error}"),
+                Ok(_) => tracing::debug!(target: LOG_TARGET, %node, %address, "the host name resolved to no addresses"),
+                Err(error) => tracing::debug!(
+                    target: LOG_TARGET,
+                    %node, %address, "failed to resolve the host name: {error}"
+                ),
             }
         }
     }

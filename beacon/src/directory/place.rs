@@ -1,7 +1,7 @@
 //! A node's addresses, and their representation as a line in the beacon's configuration.
 
-use crate::NodeId;
-use crate::beacon::member::{Address, AddressError};
+use crate::member::{Address, AddressError};
+use raftyard_node::NodeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

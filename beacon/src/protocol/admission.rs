@@ -8,9 +8,9 @@
 //! once.
 
 use super::{Output, Protocol, Refusal, State, StoreId};
-use crate::beacon::configuration::Configuration;
-use crate::beacon::member::MemberId;
-use crate::beacon::wire::raft::{HBeat, HBeatReturn};
+use crate::configuration::Configuration;
+use crate::member::MemberId;
+use crate::wire::raft::{HBeat, HBeatReturn};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;

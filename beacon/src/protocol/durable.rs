@@ -1,8 +1,8 @@
 //! A member's durable state, and the rule that no output is released before that state is persisted.
 
 use super::{Output, Protocol};
-use crate::beacon::configuration::{Configuration, Term};
-use crate::beacon::member::MemberId;
+use crate::configuration::{Configuration, Term};
+use crate::member::MemberId;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 

@@ -1,9 +1,9 @@
 //! Elections: pre-vote probes, requesting votes, and granting votes.
 
 use super::{Output, Protocol, Refusal, State};
-use crate::beacon::configuration::{Stamp, Term, Version};
-use crate::beacon::member::MemberId;
-use crate::beacon::wire::raft::{HBeatReturn, ReqVote, ReqVoteReturn};
+use crate::configuration::{Stamp, Term, Version};
+use crate::member::MemberId;
+use crate::wire::raft::{HBeatReturn, ReqVote, ReqVoteReturn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

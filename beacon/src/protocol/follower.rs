@@ -2,10 +2,10 @@
 
 use super::election::number;
 use super::{Protocol, Refusal, State};
-use crate::beacon::config::BeaconConfig;
-use crate::beacon::configuration::{Configuration, Stamp, Term, Version};
-use crate::beacon::planted::{Bug, is_planted};
-use crate::beacon::wire::raft::{HBeat, HBeatReturn};
+use crate::config::BeaconConfig;
+use crate::configuration::{Configuration, Stamp, Term, Version};
+use crate::planted::{Bug, is_planted};
+use crate::wire::raft::{HBeat, HBeatReturn};
 use std::time::Duration;
 
 /// The reason why a heartbeat fails with an error. Its sender is not accepted as a leader.
@@ -119,7 +119,7 @@ impl Protocol {
     fn reject(&mut self, refusal: Refusal, beat: &HBeat) -> HeartbeatError {
         self.refuse(refusal, &beat.leader_id);
         // The name is untrusted, so truncate it to the maximum length of a member id.
-        let name = || beat.leader_id.chars().take(crate::beacon::MemberId::BYTES_MAX).collect();
+        let name = || beat.leader_id.chars().take(crate::MemberId::BYTES_MAX).collect();
         match refusal {
             Refusal::Stranger => HeartbeatError::Stranger(name()),
             Refusal::OwnId => HeartbeatError::OwnId(name()),

@@ -2,10 +2,10 @@
 //! configurations.
 
 use super::{Output, Protocol, Refusal, State};
-use crate::beacon::configuration::{Configuration, Stamp, Version};
-use crate::beacon::member::MemberId;
-use crate::beacon::planted::{Bug, is_planted};
-use crate::beacon::wire::raft::{HBeat, HBeatReturn};
+use crate::configuration::{Configuration, Stamp, Version};
+use crate::member::MemberId;
+use crate::planted::{Bug, is_planted};
+use crate::wire::raft::{HBeat, HBeatReturn};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -5,10 +5,10 @@ use super::{
     Durable, Guarded, HeartbeatError, NotPublished, Output, Protocol, PublishId, Refusal, Role, Settings, Store,
     StoreId, Trouble,
 };
-use crate::beacon::config::BeaconConfig;
-use crate::beacon::configuration::{Configuration, Stamp, Term, Version};
-use crate::beacon::member::MemberId;
-use crate::beacon::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use crate::config::BeaconConfig;
+use crate::configuration::{Configuration, Stamp, Term, Version};
+use crate::member::MemberId;
+use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use bytes::Bytes;
 use std::num::NonZeroU64;
 use std::time::Duration;

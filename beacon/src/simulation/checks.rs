@@ -1,10 +1,10 @@
 //! The invariants that must hold after every step, under any fault.
 
 use super::world::publication;
-use crate::beacon::client::Failure;
-use crate::beacon::configuration::{Configuration, Stamp, Term};
-use crate::beacon::member::MemberId;
-use crate::beacon::protocol::{Durable, NotPublished, Protocol, PublishId, Role};
+use crate::client::Failure;
+use crate::configuration::{Configuration, Stamp, Term};
+use crate::member::MemberId;
+use crate::protocol::{Durable, NotPublished, Protocol, PublishId, Role};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;

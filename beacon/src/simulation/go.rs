@@ -2,8 +2,8 @@
 //! only among the members that respond, and starts each term as leader with version 0.
 
 use super::world::{Call, Reply};
-use crate::beacon::member::MemberId;
-use crate::beacon::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use crate::member::MemberId;
+use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;

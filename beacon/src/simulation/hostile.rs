@@ -4,10 +4,10 @@
 use super::checks::Checks;
 use super::seeds;
 use super::world::id;
-use crate::beacon::configuration::{Configuration, Stamp, Term};
-use crate::beacon::member::MemberId;
-use crate::beacon::protocol::{Durable, Protocol, Random, Settings, StoreId};
-use crate::beacon::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use crate::configuration::{Configuration, Stamp, Term};
+use crate::member::MemberId;
+use crate::protocol::{Durable, Protocol, Random, Settings, StoreId};
+use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use bytes::Bytes;
 use std::num::NonZeroU64;
 use std::time::Duration;

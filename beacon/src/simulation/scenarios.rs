@@ -2,9 +2,9 @@
 
 use super::seeds;
 use super::world::{ELECTION_MAX, HEARTBEAT, World, id};
-use crate::beacon::configuration::Term;
-use crate::beacon::member::MemberId;
-use crate::beacon::protocol::{Protocol, Role};
+use crate::configuration::Term;
+use crate::member::MemberId;
+use crate::protocol::{Protocol, Role};
 use std::time::Duration;
 
 /// Long enough for an election that fails a few times.

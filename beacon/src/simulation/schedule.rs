@@ -2,9 +2,9 @@
 
 use super::seeds;
 use super::world::{World, id, publication};
-use crate::beacon::member::MemberId;
-use crate::beacon::planted::{Bug, plant};
-use crate::beacon::protocol::Role;
+use crate::member::MemberId;
+use crate::planted::{Bug, plant};
+use crate::protocol::Role;
 use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::time::Duration;
@@ -182,6 +182,6 @@ fn converge(world: &mut World) {
         assert_eq!(protocol.leader(), leader.as_ref(), "member {at} knows who leads");
         assert_eq!(protocol.durable().configuration, configuration, "member {at} has the current configuration");
     }
-    let after_all = crate::beacon::Term::MAX;
+    let after_all = crate::Term::MAX;
     world.checks.check_kept(&members[0], after_all, publication(&configuration.bytes));
 }

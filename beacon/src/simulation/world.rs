@@ -2,11 +2,11 @@
 
 use super::checks::Checks;
 use super::go::GoMember;
-use crate::beacon::configuration::{Configuration, Stamp, Term};
-use crate::beacon::history::History;
-use crate::beacon::member::MemberId;
-use crate::beacon::protocol::{Durable, Guarded, Output, Protocol, PublishId, Random, Settings, Store, StoreId};
-use crate::beacon::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use crate::configuration::{Configuration, Stamp, Term};
+use crate::history::History;
+use crate::member::MemberId;
+use crate::protocol::{Durable, Guarded, Output, Protocol, PublishId, Random, Settings, Store, StoreId};
+use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;

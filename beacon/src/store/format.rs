@@ -10,10 +10,10 @@
 //! A later release may add fields to the message without changing the format version, provided that a reader which treats those
 //! fields as absent still behaves correctly.
 
-use crate::beacon::configuration::{Configuration, Stamp, Term};
-use crate::beacon::member::MemberId;
-use crate::beacon::protocol::{Durable, StoreId};
-use crate::beacon::wire::state::State;
+use crate::configuration::{Configuration, Stamp, Term};
+use crate::member::MemberId;
+use crate::protocol::{Durable, StoreId};
+use crate::wire::state::State;
 use prost::Message;
 
 const MAGIC: &[u8; 8] = b"rybeacon";

@@ -15,8 +15,8 @@ mod format;
 use super::configuration::Configuration;
 use super::member::MemberId;
 use super::protocol::{Durable, Store, StoreId};
-use crate::durable::private_file;
-use crate::preflight::{self, DataDirLock, PreflightError};
+use raftyard_node::PreflightError;
+use raftyard_node::fs::{DataDirLock, lock_data_dir, private_file};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// Locks a directory and reads its state. A new directory gets the id `store`.
     pub(crate) fn open(directory: &Path, member: &MemberId, store: StoreId) -> Result<(Disk, Durable), StoreError> {
-        let lock = preflight::take_directory(directory)?;
+        let lock = lock_data_dir(directory)?;
         let path = directory.join(STATE);
         let mut disk = Disk { directory: directory.to_owned(), member: member.clone(), kept: None, _lock: lock };
         let bytes = match fs::read(&path) {

@@ -2,7 +2,7 @@
 //! the CRC32C of all preceding bytes. Integers are little-endian.
 
 use super::BackupError;
-use crate::durable::{private_file, sync_name};
+use crate::fs::{private_file, sync_parent};
 use crate::{Bytes, LogIndex, LogPosition, Term};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -60,7 +60,7 @@ fn end_file(out: &mut Summed<BufWriter<File>>, unfinished: &Path, path: &Path) -
     out.inner.flush()?;
     out.inner.get_ref().sync_all()?;
     std::fs::rename(unfinished, path)?;
-    sync_name(path)
+    sync_parent(path)
 }
 
 /// Verifies a whole file, and returns its position and its checksum.

@@ -2,7 +2,7 @@
 
 use super::file::failed;
 use super::{BackupError, export, import, on_a_thread, when_free};
-use crate::durable::make_durably;
+use crate::fs::create_dir_durably;
 use crate::{GroupConfig, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Node {
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.all()), directory.into());
         on_a_thread(move || {
-            make_durably(&directory).map_err(failed(&directory))?;
+            create_dir_durably(&directory).map_err(failed(&directory))?;
             let export = |group| when_free(|| export(group, &cores, &file_of(&directory, group))).map(drop);
             outcome(groups.into_iter().map(|group| (group, export(group))))
         })

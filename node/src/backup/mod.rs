@@ -21,6 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+const LOG_TARGET: &str = "raftyard::backup";
+
 /// How long an export or import retries while its core is busy, and the pause between two attempts.
 const BUSY_MAX: Duration = Duration::from_secs(30);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
@@ -235,7 +237,7 @@ fn import(
     let (position, checksum) = file::check(path)?;
     let identity = GroupIdentity::imported(&configuration, position, checksum);
     check_same(path, checksum, expected.unwrap_or(checksum))?;
-    tracing::info!(%node, %group, ?path, checksum, "importing a group");
+    tracing::info!(target: LOG_TARGET, %node, %group, ?path, checksum, "importing a group");
     let join = || {
         ask(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
         let joining = Joining { group, replica };

@@ -8,7 +8,7 @@ use raftyard::{
 use std::io;
 use std::time::{Duration, Instant};
 
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
 
 /// Counts its commands.

@@ -13,16 +13,16 @@ mod cluster;
 mod connection;
 mod load;
 mod node;
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
 mod processes;
-#[path = "../../src/bench/random.rs"]
+#[path = "../../../tools/bench/src/random.rs"]
 mod random;
 mod relay;
 mod steady;
 mod trouble;
 mod troubles;
-#[path = "../../src/bench/verify.rs"]
+#[path = "../../../tools/bench/src/verify.rs"]
 mod verify;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -10,7 +10,7 @@ mod histories;
 mod histories_edges;
 mod options;
 mod partitions;
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
 mod removal;
 mod restarts;

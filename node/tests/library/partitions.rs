@@ -1,6 +1,6 @@
 //! Checks that the engine of the `partitions` example follows the engine contract.
 
-#[path = "../../examples/partitions/engine.rs"]
+#[path = "../../../examples/partitions/engine.rs"]
 mod example;
 
 use example::{Partition, open_store};

@@ -6,7 +6,7 @@ mod dropped;
 mod joining;
 mod limits;
 mod peers;
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
 #[cfg(feature = "executor")]
 mod tasks;

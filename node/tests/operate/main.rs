@@ -10,7 +10,7 @@ mod events;
 mod hung_engines;
 mod locations;
 mod lost;
-#[path = "../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
 mod stale;
 mod storage;

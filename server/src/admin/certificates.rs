@@ -1,9 +1,9 @@
 //! Tracks when the certificates that a node uses expire.
 
 use super::status::CertificateRow;
-use crate::serve::tls::Tls;
-use crate::serve::tls::expiry::{Expiry, Validity};
-use raftyard::beacon::TlsFiles;
+use crate::tls::Tls;
+use crate::tls::expiry::{Expiry, Validity};
+use raftyard_beacon::TlsFiles;
 use std::time::SystemTime;
 
 /// How long before its expiry a certificate becomes a problem. A short-lived certificate becomes a problem only in the

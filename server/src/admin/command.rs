@@ -2,13 +2,13 @@
 
 use super::PORT_OFFSET;
 use super::status::Status;
-use crate::cli::interrupt::Interrupt;
-use crate::cli::stdout::say;
-use crate::serve::tls::{self, TlsError};
+use crate::tls::{self, TlsError};
 use http_body_util::{BodyExt, Limited};
 use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::stdout::say;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
@@ -35,7 +35,7 @@ const NEXT_LINE: &str = "\x1b[E\x1b[K";
 
 /// `raftyard status`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct StatusArgs {
+pub struct StatusArgs {
     /// The node's admin address: a port on this host, HOST:PORT, or a URL.
     #[arg(value_name = "ADMIN", default_value = "127.0.0.1:26379", value_parser = address)]
     admin: Address,

@@ -3,9 +3,9 @@
 //! A port is reported if other hosts can reach it. It is also reported on loopback if the node has any security setting,
 //! because the operator then expects the node to be protected.
 
-use crate::serve::nodes::Nodes;
-use crate::serve::options::Options;
-use raftyard::TlsMode;
+use crate::nodes::Nodes;
+use crate::options::Options;
+use raftyard_node::TlsMode;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use super::monitor::Monitor;
 use super::{metrics, page};
-use crate::serve::tls::Tls;
+use crate::tls::Tls;
 use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -16,6 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
+
+const LOG_TARGET: &str = "raftyard::serve::admin::http";
 
 /// A connection beyond this limit closes the oldest connection, so that idle connections cannot block a probe.
 const CONNECTIONS_MAX: usize = 32;
@@ -43,7 +45,7 @@ pub(super) async fn serve(listener: TcpListener, tls: Option<Tls>, monitor: Arc<
                 tokio::task::yield_now().await;
             }
             Err(error) => {
-                tracing::warn!("failed to accept a connection on the admin port: {error}");
+                tracing::warn!(target: LOG_TARGET, "failed to accept a connection on the admin port: {error}");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
@@ -54,7 +56,7 @@ async fn serve_connection(socket: TcpStream, tls: Option<Tls>, monitor: Arc<Moni
     let Some(tls) = tls else { return serve_request(socket, &monitor).await };
     match TlsAcceptor::from(tls.server_config()).accept(socket).await {
         Ok(stream) => serve_request(stream, &monitor).await,
-        Err(error) => tracing::debug!("a TLS handshake on the admin port failed: {error}"),
+        Err(error) => tracing::debug!(target: LOG_TARGET, "a TLS handshake on the admin port failed: {error}"),
     }
 }
 
@@ -63,7 +65,7 @@ async fn serve_request(stream: impl AsyncRead + AsyncWrite + Unpin, monitor: &Mo
     let mut builder = http1::Builder::new();
     builder.keep_alive(false).half_close(true).max_buf_size(REQUEST_BYTES_MAX);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!("a request to the admin port failed: {error}");
+        tracing::debug!(target: LOG_TARGET, "a request to the admin port failed: {error}");
     }
 }
 

@@ -6,6 +6,8 @@ use super::status::{Phase, Status, printable};
 use super::tables::duration;
 use std::time::{Duration, Instant};
 
+const LOG_TARGET: &str = "raftyard::serve::admin::journal";
+
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// The minimum time from a warning to the next line about the same problem.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -36,13 +38,16 @@ impl Journal {
     pub(super) fn update(&mut self, status: &Status, now: Instant) {
         for Line { problem, subject, resolved, text } in self.lines(status, now) {
             if resolved {
-                tracing::info!(resolved = problem, subject, "{text}");
+                tracing::info!(target: LOG_TARGET, resolved = problem, subject, "{text}");
             } else {
-                tracing::warn!(problem, subject, "{text}");
+                tracing::warn!(target: LOG_TARGET, problem, subject, "{text}");
             }
         }
         if status.ready && !std::mem::replace(&mut self.was_ready, true) {
-            tracing::info!(node = status.node, nodes = status.nodes.len(), cores = status.cores.len(), "ready");
+            tracing::info!(
+                target: LOG_TARGET,
+                node = status.node, nodes = status.nodes.len(), cores = status.cores.len(), "ready"
+            );
         }
     }
 

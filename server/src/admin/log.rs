@@ -2,9 +2,9 @@
 
 mod limit;
 
-use crate::cli::voice::Voice;
-use crate::serve::options::Options;
+use crate::options::Options;
 use limit::Limiter;
+use raftyard_terminal::voice::Voice;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -18,22 +18,26 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::{Registry, reload};
 
+const LOG_TARGET: &str = "raftyard::serve::admin::log";
+
 /// The target of the line that explains why the process exits. No level hides it.
 const EXIT: &str = "raftyard::exit";
 /// The target of the lines about admin operations. Only the level `off` hides them.
-pub(in crate::serve) const AUDIT: &str = "raftyard::audit";
+pub(crate) const AUDIT: &str = "raftyard::audit";
 /// The target whose `info` lines are shown by default. The library's `info` lines concern individual groups and are
 /// hidden by default.
 const SERVER: &str = "raftyard::serve";
+/// The prefix of the target of any line in this crate that does not name its target. It is treated like [`SERVER`].
+const SERVER_CRATE: &str = env!("CARGO_CRATE_NAME");
 /// Targets that are not rate-limited, because they respond to an operator's action or limit their own output.
-const UNLIMITED: [&str; 4] = [EXIT, "raftyard::serve::process", "raftyard::serve::admin::journal", module_path!()];
+const UNLIMITED: [&str; 4] = [EXIT, "raftyard::serve::process", "raftyard::serve::admin::journal", LOG_TARGET];
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static JSON: AtomicBool = AtomicBool::new(false);
 static LIMITER: LazyLock<Mutex<Limiter>> = LazyLock::new(Mutex::default);
 
 /// Installs the global logger.
-pub(crate) fn start(voice: Voice) {
+pub fn start(voice: Voice) {
     let (filter, handle) = reload::Layer::new(filter(None));
     FILTER.get_or_init(|| handle);
     let lines = tracing_subscriber::fmt::layer().event_format(Lines).with_writer(move || voice.clone());
@@ -41,7 +45,7 @@ pub(crate) fn start(voice: Voice) {
 }
 
 /// Applies the configured level and format.
-pub(in crate::serve) fn configure(options: &Options) {
+pub(crate) fn configure(options: &Options) {
     JSON.store(options.log_json, Ordering::Relaxed);
     if let Some(handle) = FILTER.get() {
         // This fails only if the logger has been dropped.
@@ -51,7 +55,7 @@ pub(in crate::serve) fn configure(options: &Options) {
 
 /// Logs why the process exits if the format is JSON, where a plain-text line would be invalid. Returns whether it
 /// logged.
-pub(crate) fn exit_as_json(error: &dyn fmt::Display) -> bool {
+pub fn exit_as_json(error: &dyn fmt::Display) -> bool {
     let json = JSON.load(Ordering::Relaxed);
     if json {
         tracing::error!(target: EXIT, "{error}");
@@ -63,15 +67,16 @@ pub(crate) fn exit_as_json(error: &dyn fmt::Display) -> bool {
 pub(super) fn end_windows() {
     let ended = limiter().end_windows(Instant::now());
     for (lines, last) in ended {
-        tracing::warn!(lines, "suppressed repeated log lines; the last one was: {last}");
+        tracing::warn!(target: LOG_TARGET, lines, "suppressed repeated log lines; the last one was: {last}");
     }
 }
 
 fn filter(level: Option<LevelFilter>) -> Targets {
-    let level = level.or_else(crate::cli::log_level);
+    let level = level.or_else(raftyard_terminal::log_level);
     Targets::new()
         .with_default(level.unwrap_or(LevelFilter::WARN))
         .with_target(SERVER, level.unwrap_or(LevelFilter::INFO))
+        .with_target(SERVER_CRATE, level.unwrap_or(LevelFilter::INFO))
         .with_target(AUDIT, if level == Some(LevelFilter::OFF) { LevelFilter::OFF } else { LevelFilter::INFO })
         .with_target(EXIT, LevelFilter::ERROR)
 }

@@ -4,14 +4,14 @@ use super::VERSION;
 use super::problems::KINDS;
 use super::sample::Sample;
 use super::status::{NodeRow, Status};
-use crate::cli::memory::resident_bytes;
-use crate::serve::front::counters::{LATENCY_BOUNDS_US, OUTCOMES};
+use crate::front::counters::{LATENCY_BOUNDS_US, OUTCOMES};
 use Value::{Counter, Gauge, Histogram};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
-use raftyard::health::{CoreHealth, GroupCounts, WriteLatency};
+use raftyard_node::health::{CoreHealth, GroupCounts, WriteLatency};
+use raftyard_terminal::memory::resident_bytes;
 use std::fmt;
 use std::time::Duration;
 

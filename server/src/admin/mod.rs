@@ -27,12 +27,14 @@ use super::options::{AdminPort, Options};
 use super::tls::Tls;
 use certificates::Certificates;
 use monitor::Monitor;
-use raftyard::Node;
+use raftyard_node::Node;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+
+const LOG_TARGET: &str = "raftyard::serve::admin";
 
 /// The default offset of the admin port from the client port.
 const PORT_OFFSET: u16 = 20_000;
@@ -118,6 +120,7 @@ impl Admin {
     pub(super) fn reload(&self, options: &Options) {
         log::configure(options);
         tracing::info!(
+            target: LOG_TARGET,
             "reloaded the passwords, certificates, maxmemory and log settings; changes to other settings need a restart"
         );
     }

@@ -8,16 +8,18 @@ use super::status::{CertificateRow, Phase, Space, Status};
 use super::systemd::Systemd;
 use super::tables::duration;
 use super::{VERSION, log, problems};
-use crate::serve::front::counters::Counters;
-use crate::serve::membership::{self, Membership};
-use crate::serve::slots::Slots;
-use raftyard::health::{GroupProblem, Health, HealthQuery};
-use raftyard::{Event, Events, Node};
+use crate::front::counters::Counters;
+use crate::membership::{self, Membership};
+use crate::slots::Slots;
+use raftyard_node::health::{GroupProblem, Health, HealthQuery};
+use raftyard_node::{Event, Events, Node};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+
+const LOG_TARGET: &str = "raftyard::serve::admin::monitor";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A core that has not responded for this long is considered hung, and the process should be killed.
@@ -238,6 +240,7 @@ impl Monitor {
         self.start_logged.call_once(|| {
             let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
             tracing::info!(
+                target: LOG_TARGET,
                 node = self.membership.own().0,
                 version = VERSION,
                 kernel = kernel.trim(),
@@ -246,13 +249,14 @@ impl Monitor {
                 admin = self.url,
                 "started"
             );
-            self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            self.warnings.iter().for_each(|warning| tracing::warn!(target: LOG_TARGET, "{warning}"));
         });
     }
 
     pub(super) fn log_stop(&self) {
         if self.start_logged.is_completed() {
             tracing::info!(
+                target: LOG_TARGET,
                 node = self.membership.own().0,
                 "stopped after {}",
                 duration(self.started.elapsed().as_secs())

@@ -3,8 +3,8 @@
 use super::sample::HISTORY_MAX;
 use super::status::{Moment, Status};
 use super::tables::{Section, facts, sections};
-use crate::cli::html::escape;
-use crate::numbers::figure;
+use raftyard_terminal::html::escape;
+use raftyard_terminal::numbers::figure;
 use std::fmt::{self, Formatter};
 
 pub(super) const STYLE: &str = include_str!("page/page.css");

@@ -2,11 +2,11 @@
 
 use super::VERSION;
 use super::status::{BusyGroup, CoreRow, Groups, Moment, NodeRow, Requests, Status, Traffic, UnhealthyGroup};
-use crate::serve::front::counters::{self, LATENCY_BOUNDS_US, Totals};
-use crate::serve::membership::View;
-use crate::serve::slots::Slots;
-use raftyard::health::{CoreHealth, DiskHealth, GroupCounts, Health, WriteLatency};
-use raftyard::{GroupId, NodeId};
+use crate::front::counters::{self, LATENCY_BOUNDS_US, Totals};
+use crate::membership::View;
+use crate::slots::Slots;
+use raftyard_node::health::{CoreHealth, DiskHealth, GroupCounts, Health, WriteLatency};
+use raftyard_node::{GroupId, NodeId};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

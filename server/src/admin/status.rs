@@ -27,7 +27,7 @@ pub(super) struct Status {
     pub(super) cores: Vec<CoreRow>,
     /// The filesystem of the data directory.
     pub(super) filesystem: Option<Space>,
-    pub(super) memory: Option<crate::serve::memory::Summary>,
+    pub(super) memory: Option<crate::memory::Summary>,
     pub(super) certificates: Vec<CertificateRow>,
     pub(super) busiest: Vec<BusyGroup>,
     pub(super) unhealthy: Vec<UnhealthyGroup>,

@@ -4,6 +4,8 @@ use super::notify_socket::NotifySocket;
 use super::status::{Phase, Status};
 use sd_notify::NotifyState;
 
+const LOG_TARGET: &str = "raftyard::serve::admin::systemd";
+
 #[derive(Default)]
 pub(super) struct Systemd {
     /// The last status that was sent. It changes whenever the phase or the readiness changes.
@@ -27,7 +29,7 @@ impl Systemd {
         }
         match NotifySocket::parse(&address).and_then(|socket| socket.send(&news)) {
             Ok(()) => self.summary = summary,
-            Err(error) => tracing::warn!("cannot notify systemd (NOTIFY_SOCKET): {error}"),
+            Err(error) => tracing::warn!(target: LOG_TARGET, "cannot notify systemd (NOTIFY_SOCKET): {error}"),
         }
     }
 }

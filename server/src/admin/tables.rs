@@ -1,10 +1,10 @@
 //! A status in words and tables, the same for the page and for the terminal.
 
 use super::status::{CoreRow, Groups, Status, Traffic, printable};
-use crate::cli::table::write_columns;
-use crate::numbers::{figure, thousands};
-use crate::serve::slots::Slots;
-use raftyard::GroupId;
+use crate::slots::Slots;
+use raftyard_node::GroupId;
+use raftyard_terminal::numbers::{figure, thousands};
+use raftyard_terminal::table::write_columns;
 use std::fmt;
 
 /// A table with a title.

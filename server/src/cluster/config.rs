@@ -1,18 +1,18 @@
 //! `CONFIG GET`: the node's settings under the names that tools for Redis ask for.
 
-use crate::serve::front::Front;
-use crate::serve::front::clients::Client;
-use crate::serve::machine::glob::Glob;
-use crate::serve::reply::Reply;
-use crate::serve::request::Request;
-use crate::serve::session::{help, unknown_subcommand};
-use raftyard::Durability;
+use crate::front::Front;
+use crate::front::clients::Client;
+use crate::machine::glob::Glob;
+use crate::reply::Reply;
+use crate::request::Request;
+use crate::session::{help, unknown_subcommand};
+use raftyard_node::Durability;
 
 const SUBCOMMANDS: &[&str] = &["GET", "HELP"];
 /// Maximum size of a request. Each pattern in the request is matched against every name.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-pub(in crate::serve) fn config(front: &Front, client: &Client, request: Request<'_>) -> Reply {
+pub(crate) fn config(front: &Front, client: &Client, request: Request<'_>) -> Reply {
     match (request.get(1).unwrap_or_default().to_ascii_uppercase().as_slice(), request.len()) {
         (b"GET", _) if request.bytes() > REQUEST_BYTES_MAX => Reply::error(format!(
             "ERR CONFIG GET accepts at most {REQUEST_BYTES_MAX} bytes of patterns: use * to get all settings"

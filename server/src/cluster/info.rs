@@ -1,13 +1,13 @@
 //! `INFO`, by section.
 
-use crate::cli::memory::resident_bytes;
-use crate::serve::front::Front;
-use crate::serve::front::clients::Client;
-use crate::serve::front::counters::Totals;
-use crate::serve::membership::View;
-use crate::serve::reply::Reply;
-use crate::serve::request::Request;
+use crate::front::Front;
+use crate::front::clients::Client;
+use crate::front::counters::Totals;
+use crate::membership::View;
+use crate::reply::Reply;
+use crate::request::Request;
 use futures_lite::future::Boxed;
+use raftyard_terminal::memory::resident_bytes;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ struct Facts {
     totals: Totals,
 }
 
-pub(in crate::serve) fn info(front: Arc<Front>, client: Arc<Client>, request: Request<'_>) -> Boxed<Reply> {
+pub(crate) fn info(front: Arc<Front>, client: Arc<Client>, request: Request<'_>) -> Boxed<Reply> {
     let asked = |name: &str| request.from(1).any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
     let all = request.len() == 1 || ["all", "default", "everything"].into_iter().any(asked);
     let sections: Vec<_> = SECTIONS.into_iter().filter(|(name, _)| all || asked(name)).collect();

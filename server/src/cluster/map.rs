@@ -4,10 +4,10 @@
 //! master if any group is led there, and only the other addresses are listed as replicas. If per-core ports are
 //! enabled, those ports are the masters, and the node's port is a replica of all groups that the node follows.
 
-use crate::serve::membership::{NodeView, View};
-use crate::serve::reply::Reply;
-use crate::serve::slots::{SLOTS, Slots};
-use raftyard::NodeId;
+use crate::membership::{NodeView, View};
+use crate::reply::Reply;
+use crate::slots::{SLOTS, Slots};
+use raftyard_node::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 

@@ -15,7 +15,7 @@ use super::request::Request;
 use super::session::{help, unknown_subcommand};
 use super::slots::SLOTS;
 use map::{Endpoint, Map};
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
 use redis_protocol::redis_keyslot;
 use std::str::FromStr;
 use std::sync::Arc;

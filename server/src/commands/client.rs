@@ -1,24 +1,24 @@
 //! Decides how to process each request of a connection.
 
-pub(in crate::serve) use super::job::{Access, Failure, Job, Running};
-pub(in crate::serve) use super::set_batch::SetBatch;
-pub(in crate::serve) use super::store::Store;
-pub(in crate::serve) use crate::serve::machine::calls::table::Topic;
+pub(crate) use super::job::{Access, Failure, Job, Running};
+pub(crate) use super::set_batch::SetBatch;
+pub(crate) use super::store::Store;
+pub(crate) use crate::machine::calls::table::Topic;
 
 use super::job::Route;
 use super::long_form::{LongForm, rules_for};
 use super::scripts::in_turn;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
-use crate::serve::machine::Machine;
-use crate::serve::machine::answer::{Refusal, reply};
-use crate::serve::machine::calls::table::{Action, Control, Spec, find};
-use crate::serve::machine::calls::{Words, short_form, wrong_arity};
-use crate::serve::machine::clock::wall;
-use crate::serve::machine::command::{Draft, NO_SLOT, Operation};
-use crate::serve::reply::{OK, Reply};
-use crate::serve::request::Request;
-use raftyard::ReadMode;
+use crate::machine::Machine;
+use crate::machine::answer::{Refusal, reply};
+use crate::machine::calls::table::{Action, Control, Spec, find};
+use crate::machine::calls::{Words, short_form, wrong_arity};
+use crate::machine::clock::wall;
+use crate::machine::command::{Draft, NO_SLOT, Operation};
+use crate::reply::{OK, Reply};
+use crate::request::Request;
+use raftyard_node::ReadMode;
 
 /// A request with up to this many words keeps its word list on the stack.
 const FEW_WORDS: usize = 8;
@@ -26,7 +26,7 @@ const FEW_WORDS: usize = 8;
 const NO_COMMAND: &str = "NULL";
 
 /// How to process a request.
-pub(in crate::serve) enum Plan {
+pub(crate) enum Plan {
     Reply(Reply),
     /// The connection handles the request itself.
     Topic(Topic),
@@ -50,7 +50,7 @@ impl Plan {
 
 /// The state that a connection's earlier commands leave for its later commands.
 #[derive(Debug)]
-pub(in crate::serve) struct Client {
+pub(crate) struct Client {
     /// The core whose port the client has connected to.
     core: Option<u16>,
     bytes_max: usize,
@@ -66,7 +66,7 @@ pub(in crate::serve) struct Client {
 
 impl Client {
     /// `bytes_max` bounds a transaction together with its watched keys.
-    pub(in crate::serve) fn new(core: Option<u16>, bytes_max: usize) -> Client {
+    pub(crate) fn new(core: Option<u16>, bytes_max: usize) -> Client {
         let watches = Watches::default();
         Client {
             core,
@@ -81,7 +81,7 @@ impl Client {
     }
 
     /// Plans the connection's next request.
-    pub(in crate::serve) fn plan(&mut self, store: &Store, request: Request<'_>) -> Plan {
+    pub(crate) fn plan(&mut self, store: &Store, request: Request<'_>) -> Plan {
         let plan = if request.len() <= FEW_WORDS {
             let words: [_; FEW_WORDS] = std::array::from_fn(|index| request.get(index).unwrap_or_default());
             self.plan_words(store, &words[..request.len()])
@@ -101,7 +101,7 @@ impl Client {
 
     /// Records that a request was rejected. This aborts the request's transaction, regardless of what the client has
     /// pipelined after the request.
-    pub(in crate::serve) fn refuse(&mut self, name: &[u8]) {
+    pub(crate) fn refuse(&mut self, name: &[u8]) {
         let action = find(name).map(|spec| spec.action);
         if matches!(action, Some(Action::Client(Control::Watch))) {
             self.watches.fail();
@@ -115,21 +115,21 @@ impl Client {
     }
 
     /// The bytes that the connection holds for a transaction.
-    pub(in crate::serve) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.watches.bytes() + self.transaction.as_ref().map_or(0, Transaction::bytes)
     }
 
     /// The number of queued commands, if a transaction is open.
-    pub(in crate::serve) fn queued(&self) -> Option<usize> {
+    pub(crate) fn queued(&self) -> Option<usize> {
         self.transaction.as_ref().map(Transaction::len)
     }
 
     /// Whether followers may serve the client's reads.
-    pub(in crate::serve) fn reads_anywhere(&self) -> bool {
+    pub(crate) fn reads_anywhere(&self) -> bool {
         self.mode == ReadMode::Follower
     }
 
-    pub(in crate::serve) fn last_command(&self) -> &'static str {
+    pub(crate) fn last_command(&self) -> &'static str {
         self.last_command
     }
 

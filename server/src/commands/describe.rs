@@ -1,10 +1,10 @@
 //! `COMMAND`, from which clients learn where the keys of a request are, and the errors for commands that don't exist.
 
-use crate::serve::machine::answer::{Refusal, SYNTAX};
-use crate::serve::machine::calls::table::{Action, Control, GROUPS, Spec, find};
-use crate::serve::machine::calls::{Words, shown, wrong_arity};
-use crate::serve::machine::glob::Glob;
-use crate::serve::reply::Reply;
+use crate::machine::answer::{Refusal, SYNTAX};
+use crate::machine::calls::table::{Action, Control, GROUPS, Spec, find};
+use crate::machine::calls::{Words, shown, wrong_arity};
+use crate::machine::glob::Glob;
+use crate::reply::Reply;
 use bytes::Bytes;
 
 /// Maximum number of command names in one request. A description is much larger than a name.

@@ -2,13 +2,13 @@
 
 use super::admission::Reservation;
 use super::store::{Store, is_brief};
-use crate::serve::machine::answer::{is_late, packed_reply, reply};
-use crate::serve::machine::clock::{Role, wall};
-use crate::serve::machine::command::{Draft, Operation, Rules, Tail};
-use crate::serve::reply::Reply;
+use crate::machine::answer::{is_late, packed_reply, reply};
+use crate::machine::clock::{Role, wall};
+use crate::machine::command::{Draft, Operation, Rules, Tail};
+use crate::reply::Reply;
 use bytes::Bytes;
 use futures_timer::Delay;
-use raftyard::{NodeId, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode};
+use raftyard_node::{NodeId, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ type Task = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Why the group of a slot returned no result.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::serve) enum Failure {
+pub(crate) enum Failure {
     Write(u16, ProposeError),
     Read(u16, ReadError),
 }
@@ -46,7 +46,7 @@ impl Failure {
 
 /// The data that a job accesses. This determines which other jobs of the connection it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Access {
+pub(crate) enum Access {
     Read(u16),
     /// Writes enter the log in the order in which they are started.
     Write(u16),
@@ -64,7 +64,7 @@ pub(super) enum Route {
 }
 
 /// A request that has not started. Dropping it has no effect.
-pub(in crate::serve) struct Job {
+pub(crate) struct Job {
     work: Work,
     bytes: usize,
     gathers: bool,
@@ -117,7 +117,7 @@ impl Job {
     }
 
     /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
-    pub(in crate::serve) fn keys_in_slot(slot: u16, count: Option<usize>) -> Job {
+    pub(crate) fn keys_in_slot(slot: u16, count: Option<usize>) -> Job {
         let count = count.map(|count| Tail::Number(count as u64));
         let draft = Draft::new(Operation::SlotKeys, slot, std::iter::empty(), count);
         Job::alone(0, |store| run(store, draft, Route::Read(ReadMode::Follower)))
@@ -128,21 +128,21 @@ impl Job {
     }
 
     /// Whether it may change keys.
-    pub(in crate::serve) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         self.writes
     }
 
     /// The bytes that it holds.
-    pub(in crate::serve) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Whether the reply is built by copying data, and may be much larger than the request.
-    pub(in crate::serve) fn gathers(&self) -> bool {
+    pub(crate) fn gathers(&self) -> bool {
         self.gathers
     }
 
-    pub(in crate::serve) fn access(&self) -> Access {
+    pub(crate) fn access(&self) -> Access {
         match &self.work {
             Work::Direct { draft, route: Route::Read(_), .. } => Access::Read(draft.slot),
             Work::Direct { draft, .. } => Access::Write(draft.slot),
@@ -152,7 +152,7 @@ impl Job {
     }
 
     /// Routes a read through the log if possible, so that it does not have to wait for earlier writes.
-    pub(in crate::serve) fn through_log(&mut self) -> bool {
+    pub(crate) fn through_log(&mut self) -> bool {
         match &mut self.work {
             Work::Direct { draft, route: route @ Route::Read(_), leads: true, .. }
                 if draft.operation.is_known_to_all() =>
@@ -176,7 +176,7 @@ impl Job {
         }
     }
 
-    pub(in crate::serve) fn start(self, store: &Arc<Store>) -> Running {
+    pub(crate) fn start(self, store: &Arc<Store>) -> Running {
         match self.work {
             Work::Direct { draft, route, reservation, .. } => Running::send(store, draft, route, reservation),
             Work::Moved { slot, leader } => Running::failed(Failure::moved(slot, leader)),
@@ -186,7 +186,7 @@ impl Job {
 }
 
 /// A request in flight.
-pub(in crate::serve) struct Running(State);
+pub(crate) struct Running(State);
 
 enum State {
     Proposed { slot: u16, answer: Propose, failure: fn(u16, ProposeError) -> Failure, reservation: Reservation },
@@ -228,18 +228,18 @@ impl Running {
     }
 
     /// Whether a completed read was retried. If so, it may have seen a newer state than reads that started after it.
-    pub(in crate::serve) fn was_repeated(&self) -> bool {
+    pub(crate) fn was_repeated(&self) -> bool {
         matches!(self.0, State::Task(_))
     }
 
     /// Restarts a read, so that it sees every write that any other read has seen.
-    pub(in crate::serve) fn repeat(&mut self, store: &Store) {
+    pub(crate) fn repeat(&mut self, store: &Store) {
         if let State::Read { slot, answer, mode, query } = &mut self.0 {
             *answer = store.group(*slot).handle.read(*mode, query.clone());
         }
     }
 
-    pub(in crate::serve) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
+    pub(crate) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
         let response = match &mut self.0 {
             State::Task(task) => return task.as_mut().poll(context),
             State::Proposed { slot, answer, failure, reservation } => {

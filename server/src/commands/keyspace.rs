@@ -2,15 +2,15 @@
 
 use super::job::{self, Job, Route};
 use super::store::{Group, Store};
-use crate::serve::machine::answer::{Refusal, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
-use crate::serve::machine::calls::Words;
-use crate::serve::machine::clock::Role;
-use crate::serve::machine::command::{Draft, Operation, encode};
-use crate::serve::machine::number::parse_integer;
-use crate::serve::machine::scan::{COUNT_MAX, CURSOR_BITS, Step, parse_cursor};
-use crate::serve::reply::{OK, Reply};
+use crate::machine::answer::{Refusal, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
+use crate::machine::calls::Words;
+use crate::machine::clock::Role;
+use crate::machine::command::{Draft, Operation, encode};
+use crate::machine::number::parse_integer;
+use crate::machine::scan::{COUNT_MAX, CURSOR_BITS, Step, parse_cursor};
+use crate::reply::{OK, Reply};
 use futures_timer::Delay;
-use raftyard::{LogIndex, ReadMode};
+use raftyard_node::{LogIndex, ReadMode};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

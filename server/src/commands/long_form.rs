@@ -4,10 +4,10 @@
 //! needs them, so that a cluster that does not use the newer commands can still be downgraded.
 
 use super::store::Store;
-use crate::serve::machine::answer::Refusal;
-use crate::serve::machine::calls::Words;
-use crate::serve::machine::calls::table::{Action, GROUPS, Spec};
-use crate::serve::machine::command::{Draft, Operation, Rules};
+use crate::machine::answer::Refusal;
+use crate::machine::calls::Words;
+use crate::machine::calls::table::{Action, GROUPS, Spec};
+use crate::machine::command::{Draft, Operation, Rules};
 use bytes::Bytes;
 use std::sync::LazyLock;
 

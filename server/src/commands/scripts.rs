@@ -3,10 +3,10 @@
 
 use super::describe::{help, unknown_subcommand};
 use super::keyspace::is_flush_mode;
-use crate::serve::machine::answer::Refusal;
-use crate::serve::machine::calls::{Words, wrong_arity};
-use crate::serve::machine::script::{check, digest};
-use crate::serve::reply::{OK, Reply};
+use crate::machine::answer::Refusal;
+use crate::machine::calls::{Words, wrong_arity};
+use crate::machine::script::{check, digest};
+use crate::reply::{OK, Reply};
 use bytes::Bytes;
 use futures_timer::Delay;
 use std::cell::Cell;

@@ -5,7 +5,7 @@
 
 use super::job::{Job, Running};
 use super::store::Store;
-use crate::serve::machine::command::Draft;
+use crate::machine::command::Draft;
 
 /// Maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 64;
@@ -13,7 +13,7 @@ const COMMANDS_MAX: usize = 64;
 const BYTES_MAX: usize = 16 << 10;
 
 /// Plain `SET` commands for one slot that have been admitted, but not proposed yet.
-pub(in crate::serve) struct SetBatch {
+pub(crate) struct SetBatch {
     drafts: Vec<Draft>,
     bytes: usize,
     bytes_max: usize,
@@ -21,16 +21,16 @@ pub(in crate::serve) struct SetBatch {
 
 impl SetBatch {
     /// A batch is never larger than `request_bytes_max`, so it always fits into a log entry.
-    pub(in crate::serve) fn new(request_bytes_max: usize) -> SetBatch {
+    pub(crate) fn new(request_bytes_max: usize) -> SetBatch {
         SetBatch { drafts: Vec::new(), bytes: 0, bytes_max: request_bytes_max.min(BYTES_MAX) }
     }
 
-    pub(in crate::serve) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.drafts.len()
     }
 
     /// Adds a job, or returns the job if it cannot be part of this batch.
-    pub(in crate::serve) fn try_add(&mut self, job: Job) -> Option<Job> {
+    pub(crate) fn try_add(&mut self, job: Job) -> Option<Job> {
         match job.into_plain_set(|draft| self.accepts(draft)) {
             Ok(draft) => {
                 self.bytes += draft.bytes();
@@ -48,7 +48,7 @@ impl SetBatch {
     }
 
     /// Proposes the commands, if there are any, and empties the batch. The result applies to each of the commands.
-    pub(in crate::serve) fn start(&mut self, store: &Store) -> Option<Running> {
+    pub(crate) fn start(&mut self, store: &Store) -> Option<Running> {
         let draft = if self.drafts.len() > 1 { Draft::set_many(&self.drafts) } else { self.drafts.pop()? };
         self.drafts.clear();
         self.bytes = 0;

@@ -3,16 +3,16 @@
 use super::admission::{self, Account, Admission};
 use super::job::Failure;
 use super::scripts::Scripts;
-use crate::serve::machine::Clocks;
-use crate::serve::machine::answer::Refusal;
-use crate::serve::machine::clock::{Moment, Role, SharedClock};
-use crate::serve::machine::command::{Rules, tick};
-use crate::serve::machine::keys::{NEVER, Time};
-use crate::serve::membership::Membership;
-use crate::serve::slots::Slots;
+use crate::machine::Clocks;
+use crate::machine::answer::Refusal;
+use crate::machine::clock::{Moment, Role, SharedClock};
+use crate::machine::command::{Rules, tick};
+use crate::machine::keys::{NEVER, Time};
+use crate::membership::Membership;
+use crate::slots::Slots;
 use bytes::Bytes;
 use futures_timer::Delay;
-use raftyard::{GroupHandle, Node, NodeConfig, ReadError, ReadMode};
+use raftyard_node::{GroupHandle, Node, NodeConfig, ReadError, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -32,8 +32,8 @@ const RETRIES_MAX: usize = 200;
 
 /// The state that a node's connections share.
 #[derive(Debug)]
-pub(in crate::serve) struct Store {
-    pub(in crate::serve) slots: Slots,
+pub(crate) struct Store {
+    pub(crate) slots: Slots,
     pub(super) groups: Vec<Group>,
     pub(super) membership: Arc<Membership>,
     pub(super) scripts: Scripts,
@@ -50,7 +50,7 @@ pub(super) struct Group {
 }
 
 impl Store {
-    pub(in crate::serve) fn new(
+    pub(crate) fn new(
         node: &Node,
         slots: Slots,
         clocks: &Clocks,
@@ -66,14 +66,14 @@ impl Store {
     }
 
     /// The number of keys, and of keys with a TTL, in the groups that this node or the given core leads.
-    pub(in crate::serve) fn keyspace(&self, core: Option<u16>) -> (u64, u64) {
+    pub(crate) fn keyspace(&self, core: Option<u16>) -> (u64, u64) {
         let clocks = self.hosted(core).map(|(_, group)| group.clock.lock());
         let counts = clocks.filter(|clock| clock.role.leads()).map(|clock| clock.count);
         counts.fold((0, 0), |sum, (keys, expiring)| (sum.0 + keys as u64, sum.1 + expiring as u64))
     }
 
     /// Expires keys and maintains the memory limit. This runs on tokio and never returns.
-    pub(in crate::serve) async fn expire(self: Arc<Self>) {
+    pub(crate) async fn expire(self: Arc<Self>) {
         tokio::join!(self.expire_keys(), admission::maintain(&self));
     }
 
@@ -97,7 +97,7 @@ impl Store {
     }
 
     /// The group of a slot. The node need not have a replica of it.
-    pub(in crate::serve) fn handle(&self, slot: u16) -> &GroupHandle {
+    pub(crate) fn handle(&self, slot: u16) -> &GroupHandle {
         &self.group(slot).handle
     }
 

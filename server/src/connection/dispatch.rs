@@ -1,13 +1,13 @@
 //! Decides whether a client may make a request, and which component handles the request.
 
 use super::pipeline::Work;
-use crate::serve::commands::client::{Client, Plan, Topic};
-use crate::serve::front::clients::{Class, Permit};
-use crate::serve::front::{Front, Groups};
-use crate::serve::reply::{OK, Reply};
-use crate::serve::request::Request;
-use crate::serve::session::Session;
-use crate::serve::{cluster, outcome};
+use crate::commands::client::{Client, Plan, Topic};
+use crate::front::clients::{Class, Permit};
+use crate::front::{Front, Groups};
+use crate::reply::{OK, Reply};
+use crate::request::Request;
+use crate::session::Session;
+use crate::{cluster, outcome};
 use bytes::Bytes;
 use std::sync::Arc;
 

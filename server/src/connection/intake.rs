@@ -2,12 +2,14 @@
 
 use super::dispatch::{is_http, topic_without_node};
 use super::{Connection, Input, TURN_MAX, Work};
-use crate::serve::front::budget::ALLOWANCE_BYTES;
-use crate::serve::membership::Phase;
-use crate::serve::reply::Reply;
-use crate::serve::request::Incoming;
+use crate::front::budget::ALLOWANCE_BYTES;
+use crate::membership::Phase;
+use crate::reply::Reply;
+use crate::request::Incoming;
 use std::sync::Once;
 use std::time::{Duration, Instant};
+
+const LOG_TARGET: &str = "raftyard::serve::connection::intake";
 
 /// How long memory stays reserved for the declared length of a request. After that, only the received bytes are
 /// reserved, so that slow uploads do not block fast uploads.
@@ -79,6 +81,7 @@ impl Connection {
             let address = self.dispatch.permit.client.address;
             WARNING.call_once(|| {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "{address} sent an HTTP request to the client port; connections that send HTTP are closed"
                 )
             });

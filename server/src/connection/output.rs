@@ -1,6 +1,6 @@
 //! Encoded replies that the client has not read yet.
 
-use crate::serve::reply::Sink;
+use crate::reply::Sink;
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 

@@ -2,11 +2,11 @@
 
 use super::order::{Kind, Order};
 use super::output::Output;
-use crate::serve::commands::client::{Access, Failure, Job, Running, SetBatch};
-use crate::serve::front::budget::ALLOWANCE_BYTES;
-use crate::serve::front::{Front, Groups};
-use crate::serve::outcome;
-use crate::serve::reply::{OK, Reply, Version};
+use crate::commands::client::{Access, Failure, Job, Running, SetBatch};
+use crate::front::budget::ALLOWANCE_BYTES;
+use crate::front::{Front, Groups};
+use crate::outcome;
+use crate::reply::{OK, Reply, Version};
 use futures_lite::future::Boxed;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 const GATHERING_MAX: usize = 4;
 
 /// The work that produces the reply to a request.
-pub(in crate::serve) enum Work {
+pub(crate) enum Work {
     Done(Reply),
     Job(Job),
     /// A query about the node or the cluster. No other request of the connection runs concurrently.

@@ -8,33 +8,33 @@
 //! The caller goes first, so a stranger that connects to a node receives nothing that depends on a password.
 
 use super::Password;
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use std::fmt;
 use subtle::ConstantTimeEq;
 
-pub(in crate::serve) const CHALLENGE_USER: &str = "raftyard-challenge";
-pub(in crate::serve) const PROOF_USER: &str = "raftyard-proof";
+pub(crate) const CHALLENGE_USER: &str = "raftyard-challenge";
+pub(crate) const PROOF_USER: &str = "raftyard-proof";
 const NONCE_BYTES: usize = 16;
 
 /// The side that gives a proof. The sides' proofs differ, so that a peer cannot send a proof back to its sender.
 #[derive(Clone, Copy)]
-pub(in crate::serve) enum Side {
+pub(crate) enum Side {
     Caller,
     Node,
 }
 
 /// The values that the proofs of one login cover. The text form is `CALLER_NONCE NODE_NONCE ADDRESS`.
-pub(in crate::serve) struct Challenge {
+pub(crate) struct Challenge {
     caller_nonce: String,
     node_nonce: String,
     /// The client address that the node advertises. It lets the caller detect a peer that relays the login to a node.
-    pub(in crate::serve) address: Address,
+    pub(crate) address: Address,
 }
 
 /// Returns a random value for one login.
-pub(in crate::serve) fn nonce() -> String {
+pub(crate) fn nonce() -> String {
     let mut bytes = [0; NONCE_BYTES];
     SystemRandom::new().fill(&mut bytes).expect("getrandom works on every kernel that has io_uring");
     hex(&bytes)
@@ -42,19 +42,19 @@ pub(in crate::serve) fn nonce() -> String {
 
 impl Challenge {
     /// Creates a node's challenge. Returns `None` if the caller's nonce is malformed.
-    pub(in crate::serve) fn new(caller_nonce: &[u8], address: Address) -> Option<Challenge> {
+    pub(crate) fn new(caller_nonce: &[u8], address: Address) -> Option<Challenge> {
         Some(Challenge { caller_nonce: parse_nonce(caller_nonce)?, node_nonce: nonce(), address })
     }
 
     /// Parses a node's reply. Returns `None` unless the reply is a challenge for `caller_nonce`.
-    pub(in crate::serve) fn parse(reply: &[u8], caller_nonce: &str) -> Option<Challenge> {
+    pub(crate) fn parse(reply: &[u8], caller_nonce: &str) -> Option<Challenge> {
         let rest = str::from_utf8(reply).ok()?.strip_prefix(caller_nonce)?.strip_prefix(' ')?;
         let (node_nonce, address) = rest.split_once(' ')?;
         let (node_nonce, address) = (parse_nonce(node_nonce.as_bytes())?, address.parse().ok()?);
         Some(Challenge { caller_nonce: caller_nonce.to_owned(), node_nonce, address })
     }
 
-    pub(in crate::serve) fn prove(&self, side: Side, password: &Password) -> String {
+    pub(crate) fn prove(&self, side: Side, password: &Password) -> String {
         let side = match side {
             Side::Caller => "caller",
             Side::Node => "node",
@@ -63,7 +63,7 @@ impl Challenge {
         hex(hmac::sign(&key, format!("raftyard login {side} {self}").as_bytes()).as_ref())
     }
 
-    pub(in crate::serve) fn verify(&self, side: Side, password: &Password, proof: &[u8]) -> bool {
+    pub(crate) fn verify(&self, side: Side, password: &Password, proof: &[u8]) -> bool {
         self.prove(side, password).as_bytes().ct_eq(proof).into()
     }
 }

@@ -5,7 +5,7 @@
 //! a client.
 
 use super::counters::Counters;
-use crate::serve::reply::{Reply, Version};
+use crate::reply::{Reply, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
@@ -20,11 +20,11 @@ const CONTROL_MAX: usize = 128;
 /// the oldest.
 const EXCESS_MAX: usize = 64;
 /// Maximum number of connections beyond `connections_max`.
-pub(in crate::serve) const RESERVE: usize = CONTROL_MAX + EXCESS_MAX;
+pub(crate) const RESERVE: usize = CONTROL_MAX + EXCESS_MAX;
 
 /// Which limit a connection counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Class {
+pub(crate) enum Class {
     Client,
     /// The connection has sent only `AUTH` and `RAFTYARD`.
     Control,
@@ -34,7 +34,7 @@ pub(in crate::serve) enum Class {
 
 /// All open connections.
 #[derive(Debug)]
-pub(in crate::serve) struct Clients {
+pub(crate) struct Clients {
     connections_max: usize,
     counters: Arc<Counters>,
     open: Mutex<Open>,
@@ -49,41 +49,41 @@ struct Open {
 
 /// The state of a connection that other threads can see.
 #[derive(Debug)]
-pub(in crate::serve) struct Client {
-    pub(in crate::serve) id: u64,
-    pub(in crate::serve) address: SocketAddr,
-    pub(in crate::serve) local_address: SocketAddr,
+pub(crate) struct Client {
+    pub(crate) id: u64,
+    pub(crate) address: SocketAddr,
+    pub(crate) local_address: SocketAddr,
     /// The core whose port accepted the connection.
-    pub(in crate::serve) core: Option<u16>,
-    pub(in crate::serve) connected: Instant,
+    pub(crate) core: Option<u16>,
+    pub(crate) connected: Instant,
     /// The connection's age in seconds when it last sent or received data.
-    pub(in crate::serve) active_age: AtomicU64,
+    pub(crate) active_age: AtomicU64,
     /// Whether a reply is pending.
-    pub(in crate::serve) busy: AtomicBool,
+    pub(crate) busy: AtomicBool,
     killed: AtomicBool,
     details: Mutex<Details>,
 }
 
 /// The properties of a connection that rarely change.
 #[derive(Debug, Default)]
-pub(in crate::serve) struct Details {
-    pub(in crate::serve) name: String,
-    pub(in crate::serve) library: String,
-    pub(in crate::serve) library_version: String,
-    pub(in crate::serve) version: Version,
-    pub(in crate::serve) reads_anywhere: bool,
+pub(crate) struct Details {
+    pub(crate) name: String,
+    pub(crate) library: String,
+    pub(crate) library_version: String,
+    pub(crate) version: Version,
+    pub(crate) reads_anywhere: bool,
     /// The number of commands in its open transaction.
-    pub(in crate::serve) queued: Option<usize>,
-    pub(in crate::serve) last_command: Option<&'static str>,
+    pub(crate) queued: Option<usize>,
+    pub(crate) last_command: Option<&'static str>,
     /// Wakes the connection's task.
-    pub(in crate::serve) waker: Option<Waker>,
+    pub(crate) waker: Option<Waker>,
 }
 
 /// A connection's entry among the open ones, removed when this is dropped.
 #[derive(Debug)]
-pub(in crate::serve) struct Permit {
+pub(crate) struct Permit {
     clients: Arc<Clients>,
-    pub(in crate::serve) client: Arc<Client>,
+    pub(crate) client: Arc<Client>,
     class: Class,
 }
 
@@ -92,7 +92,7 @@ impl Clients {
         Clients { connections_max, counters, open: Mutex::default() }
     }
 
-    pub(in crate::serve) fn admit(
+    pub(crate) fn admit(
         self: &Arc<Clients>,
         address: SocketAddr,
         local_address: SocketAddr,
@@ -116,14 +116,14 @@ impl Clients {
     }
 
     /// The connections of clients, oldest first.
-    pub(in crate::serve) fn list(&self) -> Vec<Arc<Client>> {
+    pub(crate) fn list(&self) -> Vec<Arc<Client>> {
         let open = self.open();
         let is_client = |id| !open.control.contains(&id) && !open.excess.contains(&id);
         open.all.values().filter(|client| is_client(client.id) && !client.is_killed()).cloned().collect()
     }
 
     /// Counts a client that exceeds the connection limit, and returns the error for it.
-    pub(in crate::serve) fn reject(&self) -> Reply {
+    pub(crate) fn reject(&self) -> Reply {
         self.counters.rejected.fetch_add(1, Relaxed);
         Reply::error(format!("ERR max number of clients reached: {} (connections_max)", self.connections_max))
     }
@@ -160,29 +160,29 @@ impl Clients {
 }
 
 impl Client {
-    pub(in crate::serve) fn details(&self) -> MutexGuard<'_, Details> {
+    pub(crate) fn details(&self) -> MutexGuard<'_, Details> {
         self.details.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Closes the connection without waiting for its requests.
-    pub(in crate::serve) fn kill(&self) {
+    pub(crate) fn kill(&self) {
         self.killed.store(true, SeqCst);
         let waker = self.details().waker.take();
         waker.into_iter().for_each(Waker::wake);
     }
 
-    pub(in crate::serve) fn is_killed(&self) -> bool {
+    pub(crate) fn is_killed(&self) -> bool {
         self.killed.load(SeqCst)
     }
 }
 
 impl Permit {
-    pub(in crate::serve) fn class(&self) -> Class {
+    pub(crate) fn class(&self) -> Class {
         self.class
     }
 
     /// Moves the connection to a class. Returns false if that class is full.
-    pub(in crate::serve) fn move_to(&mut self, class: Class) -> bool {
+    pub(crate) fn move_to(&mut self, class: Class) -> bool {
         if class != self.class {
             let mut open = self.clients.open();
             if self.clients.enter(&mut open, self.client.id, class) {

@@ -1,19 +1,19 @@
 //! Counts connections and requests, for `INFO` and the metrics. Each thread that serves clients has separate counters.
 
-use crate::serve::reply::Reply;
+use crate::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 /// How a request can end.
-pub(in crate::serve) const OUTCOMES: [&str; 5] = ["ok", "moved", "unavailable", "unknown", "error"];
+pub(crate) const OUTCOMES: [&str; 5] = ["ok", "moved", "unavailable", "unknown", "error"];
 /// The upper bounds of the latency buckets, in microseconds. They are the same as for log writes.
-pub(in crate::serve) const LATENCY_BOUNDS_US: [u64; 15] = raftyard::health::WriteLatency::BOUNDS_MICROS;
+pub(crate) const LATENCY_BOUNDS_US: [u64; 15] = raftyard_node::health::WriteLatency::BOUNDS_MICROS;
 /// Threads beyond this number share their counters.
 const SHARDS: usize = 32;
 
 #[derive(Debug, Default)]
-pub(in crate::serve) struct Counters {
+pub(crate) struct Counters {
     pub(super) connections: AtomicUsize,
     pub(super) accepted: AtomicU64,
     pub(super) rejected: AtomicU64,
@@ -33,37 +33,37 @@ struct Shard {
 
 /// The counters at one moment.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::serve) struct Totals {
-    pub(in crate::serve) connections: u64,
-    pub(in crate::serve) accepted: u64,
+pub(crate) struct Totals {
+    pub(crate) connections: u64,
+    pub(crate) accepted: u64,
     /// Connections that were refused because of `connections_max`.
-    pub(in crate::serve) rejected: u64,
+    pub(crate) rejected: u64,
     /// The size of in-flight requests on connections that exceed their allowance.
-    pub(in crate::serve) in_flight_bytes: u64,
+    pub(crate) in_flight_bytes: u64,
     /// The same for replies that clients have not read.
-    pub(in crate::serve) reply_bytes: u64,
-    pub(in crate::serve) reads: Requests,
-    pub(in crate::serve) writes: Requests,
+    pub(crate) reply_bytes: u64,
+    pub(crate) reads: Requests,
+    pub(crate) writes: Requests,
 }
 
 /// Requests for keys since the start.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::serve) struct Requests {
+pub(crate) struct Requests {
     /// In the order of [`OUTCOMES`].
-    pub(in crate::serve) outcomes: [u64; OUTCOMES.len()],
+    pub(crate) outcomes: [u64; OUTCOMES.len()],
     /// By [`LATENCY_BOUNDS_US`], not cumulative. The last bucket has no bound.
-    pub(in crate::serve) latency: [u64; LATENCY_BOUNDS_US.len() + 1],
-    pub(in crate::serve) latency_sum_us: u64,
+    pub(crate) latency: [u64; LATENCY_BOUNDS_US.len() + 1],
+    pub(crate) latency_sum_us: u64,
 }
 
 impl Counters {
     /// The bytes of unread replies that count against their pool.
-    pub(in crate::serve) fn unread_reply_bytes(&self) -> usize {
+    pub(crate) fn unread_reply_bytes(&self) -> usize {
         self.reply_bytes.load(Relaxed)
     }
 
     /// Counts a completed request. `core` is `None` for the node's port.
-    pub(in crate::serve) fn record(&self, core: Option<u16>, writes: bool, reply: &Reply, latency: Duration) {
+    pub(crate) fn record(&self, core: Option<u16>, writes: bool, reply: &Reply, latency: Duration) {
         let shard = &self.shards[core.map_or(0, |core| usize::from(core) + 1) % SHARDS][usize::from(writes)];
         let latency_us = latency.as_micros() as u64;
         shard.outcomes[outcome(reply)].fetch_add(1, Relaxed);
@@ -71,7 +71,7 @@ impl Counters {
         shard.latency_sum_us.fetch_add(latency_us, Relaxed);
     }
 
-    pub(in crate::serve) fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         Totals {
             connections: self.connections.load(Relaxed) as u64,
             accepted: self.accepted.load(Relaxed),

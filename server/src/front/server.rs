@@ -2,13 +2,13 @@
 
 use super::counters::Counters;
 use super::{Front, Groups};
-use crate::serve::ServeError;
-use crate::serve::commands::client::Store;
-use crate::serve::membership::Membership;
-use crate::serve::options::{OptionError, Options};
-use crate::serve::port::{self, Port};
-use crate::serve::tls::Tls;
-use raftyard::Node;
+use crate::ServeError;
+use crate::commands::client::Store;
+use crate::membership::Membership;
+use crate::options::{OptionError, Options};
+use crate::port::{self, Port};
+use crate::tls::Tls;
+use raftyard_node::Node;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,7 +21,7 @@ const DETACH_MAX: Duration = Duration::from_secs(1);
 const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Serves clients on a dedicated thread and on the cores, until the process exits.
-pub(in crate::serve) struct Server {
+pub(crate) struct Server {
     front: Arc<Front>,
     /// The node's port, then those of its cores.
     ports: Vec<Arc<Port>>,
@@ -31,7 +31,7 @@ pub(in crate::serve) struct Server {
 
 impl Server {
     /// Checks that the ports are free, and does not open them yet. `tls` is used if the options ask for it.
-    pub(in crate::serve) fn start(
+    pub(crate) fn start(
         address: SocketAddr,
         options: &Options,
         membership: Arc<Membership>,
@@ -52,7 +52,7 @@ impl Server {
     }
 
     /// Opens the ports, unless they are open.
-    pub(in crate::serve) fn listen(&self) -> Result<(), ServeError> {
+    pub(crate) fn listen(&self) -> Result<(), ServeError> {
         if self.listens.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
@@ -64,7 +64,7 @@ impl Server {
     }
 
     /// Sends requests to the groups of this node from now on.
-    pub(in crate::serve) fn attach(&self, node: &Node, store: Arc<Store>) {
+    pub(crate) fn attach(&self, node: &Node, store: Arc<Store>) {
         self.ports.iter().for_each(|port| port.attach(node));
         let expiry = self.runtime.spawn(Arc::clone(&store).expire());
         self.front.set_groups(Some(Arc::new(Groups { store, expiry, detached: AtomicBool::new(false) })));
@@ -72,7 +72,7 @@ impl Server {
 
     /// Stops sending requests to the node, and blocks for up to one second until the in-flight requests have completed.
     /// Then closes the connections to the per-core ports.
-    pub(in crate::serve) fn detach(&self) {
+    pub(crate) fn detach(&self) {
         self.front.set_groups(None);
         let (began, mut owed) = (Instant::now(), self.front.clients.list());
         while !owed.is_empty() && began.elapsed() < DETACH_MAX {
@@ -83,7 +83,7 @@ impl Server {
     }
 
     /// Rejects settings that would turn authentication off, because a truncated or emptied file looks the same.
-    pub(in crate::serve) fn check_reload(&self, options: &Options) -> Result<(), OptionError> {
+    pub(crate) fn check_reload(&self, options: &Options) -> Result<(), OptionError> {
         let (old, new) = (self.front.credentials(), &options.credentials);
         for (setting, old, new) in [("password", &old.client, &new.client), ("admin_password", &old.admin, &new.admin)]
         {
@@ -95,11 +95,11 @@ impl Server {
     }
 
     /// Uses the passwords of `options` from now on. Connections that have authenticated keep their role.
-    pub(in crate::serve) fn reload(&self, options: &Options) {
+    pub(crate) fn reload(&self, options: &Options) {
         *self.front.credentials.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(options.credentials.clone());
     }
 
-    pub(in crate::serve) fn counters(&self) -> Arc<Counters> {
+    pub(crate) fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.front.counters)
     }
 }

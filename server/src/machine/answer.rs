@@ -1,7 +1,7 @@
 //! The encoding of the state machine's results, called answers. The first byte specifies the type, and the rest is the
 //! payload. An empty answer means nil. Answers never leave this node.
 
-use crate::serve::reply::{OK, Reply};
+use crate::reply::{OK, Reply};
 use bytes::{Buf, BufMut, Bytes};
 use std::borrow::Cow;
 
@@ -17,25 +17,24 @@ const LATE: u8 = b'?';
 const NAMED: u8 = b'!';
 
 /// Maximum total size of the values in one answer.
-pub(in crate::serve) const VALUES_BYTES_MAX: usize = 16 << 20;
+pub(crate) const VALUES_BYTES_MAX: usize = 16 << 20;
 
 const PACKED_BYTES_MIN: usize = 16 << 10;
 const SHORT_VALUE_BYTES_MAX: usize = 256;
 
 /// The text of an error, in the wording of Redis.
-pub(in crate::serve) type Refusal = Cow<'static, str>;
+pub(crate) type Refusal = Cow<'static, str>;
 /// An answer or an error.
-pub(in crate::serve) type Outcome = Result<Bytes, Refusal>;
+pub(crate) type Outcome = Result<Bytes, Refusal>;
 
-pub(in crate::serve) const SYNTAX: &str = "ERR syntax error";
+pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
-pub(in crate::serve) const TOO_MUCH: &str =
-    "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
-pub(in crate::serve) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const TOO_MUCH: &str = "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
+pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub(super) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// Converts an answer to a client reply without copying values.
-pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
+pub(crate) fn reply(mut bytes: Bytes) -> Reply {
     let Ok(kind) = bytes.try_get_u8() else { return Reply::Missing };
     let mut item = || {
         let length = bytes.try_get_u32_le().ok()?;
@@ -68,7 +67,7 @@ pub(in crate::serve) fn reply(mut bytes: Bytes) -> Reply {
 
 /// As [`reply`], but a large list or map stays encoded. Decoding it into one [`Reply`] per item would delay the
 /// thread's other connections for longer than the core took to produce it.
-pub(in crate::serve) fn packed_reply(bytes: Bytes) -> Reply {
+pub(crate) fn packed_reply(bytes: Bytes) -> Reply {
     if bytes.len() >= PACKED_BYTES_MIN && matches!(bytes[0], LIST | PAIRS) {
         Reply::Packed(bytes)
     } else {
@@ -76,12 +75,12 @@ pub(in crate::serve) fn packed_reply(bytes: Bytes) -> Reply {
     }
 }
 
-pub(in crate::serve) fn is_map(answer: &[u8]) -> bool {
+pub(crate) fn is_map(answer: &[u8]) -> bool {
     answer.first() == Some(&PAIRS)
 }
 
 /// The answers in a list or a map.
-pub(in crate::serve) fn items(answer: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn items(answer: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = &answer[1..];
     std::iter::from_fn(move || {
         let (length, tail) = rest.split_first_chunk()?;
@@ -92,7 +91,7 @@ pub(in crate::serve) fn items(answer: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The value in an answer, if copying it is cheaper than sharing it.
-pub(in crate::serve) fn short_value(answer: &[u8]) -> Option<&[u8]> {
+pub(crate) fn short_value(answer: &[u8]) -> Option<&[u8]> {
     answer.strip_prefix(&[VALUE]).filter(|value| value.len() <= SHORT_VALUE_BYTES_MAX)
 }
 
@@ -167,7 +166,7 @@ fn counted_bytes(answer: &[u8]) -> usize {
     }
 }
 
-pub(in crate::serve) fn is_late(answer: &[u8]) -> bool {
+pub(crate) fn is_late(answer: &[u8]) -> bool {
     answer.first() == Some(&LATE)
 }
 

@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering::Relaxed;
 /// This needs no storage. A restarted node applies its logs again, and entries that were replaced by a snapshot no longer
 /// matter, because the format of a snapshot does not depend on the rules.
 #[derive(Debug, Default)]
-pub(in crate::serve) struct AppliedRules {
+pub(crate) struct AppliedRules {
     metered: AtomicBool,
     extended: AtomicBool,
 }
 
 impl AppliedRules {
-    pub(in crate::serve) fn newest(&self) -> Rules {
+    pub(crate) fn newest(&self) -> Rules {
         match (self.extended.load(Relaxed), self.metered.load(Relaxed)) {
             (true, _) => Rules::Extended,
             (false, true) => Rules::Metered,

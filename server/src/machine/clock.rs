@@ -10,9 +10,9 @@
 use super::AppliedRules;
 use super::command::{Operation, encode};
 use super::keys::{CLOCKS_DIFFER_MAX, Keys, NEVER, Time};
-use crate::serve::memory::{Gauge, Usage};
+use crate::memory::{Gauge, Usage};
 use bytes::{Buf, Bytes};
-use raftyard::{GroupId, NodeId, Term};
+use raftyard_node::{GroupId, NodeId, Term};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -55,13 +55,13 @@ impl Mark {
 
 /// This node's two clocks, in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::serve) struct Moment {
+pub(crate) struct Moment {
     steady: i64,
     wall: i64,
 }
 
 impl Moment {
-    pub(in crate::serve) fn now() -> Moment {
+    pub(crate) fn now() -> Moment {
         Moment { wall: wall() as i64, steady: steady() }
     }
 }
@@ -72,13 +72,13 @@ fn steady() -> i64 {
 }
 
 /// Milliseconds since 1970.
-pub(in crate::serve) fn wall() -> Time {
+pub(crate) fn wall() -> Time {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as Time)
 }
 
 /// The clocks of a node's groups.
 #[derive(Debug)]
-pub(in crate::serve) struct Clocks {
+pub(crate) struct Clocks {
     own: NodeId,
     source: u64,
     usage: Arc<Usage>,
@@ -88,7 +88,7 @@ pub(in crate::serve) struct Clocks {
 
 impl Clocks {
     /// The groups add their memory to `usage`, and record the rules of their entries in `applied_rules`.
-    pub(in crate::serve) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
+    pub(crate) fn new(own: NodeId, usage: Arc<Usage>, applied_rules: Arc<AppliedRules>) -> Clocks {
         // If the boot id is unavailable, each process start is treated as a new boot.
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").map_err(|_| SystemTime::now());
         let mut hasher = DefaultHasher::new();
@@ -96,7 +96,7 @@ impl Clocks {
         Clocks { own, source: hasher.finish(), usage, applied_rules, clocks: Mutex::default() }
     }
 
-    pub(in crate::serve) fn of(&self, group: GroupId) -> SharedClock {
+    pub(crate) fn of(&self, group: GroupId) -> SharedClock {
         let new = || {
             let clock = Clock {
                 memory: Gauge::new(Arc::clone(&self.usage)),
@@ -111,17 +111,17 @@ impl Clocks {
 
 /// A clock shared by a state machine and the connections that use its group.
 #[derive(Clone, Debug)]
-pub(in crate::serve) struct SharedClock(Arc<Mutex<Clock>>);
+pub(crate) struct SharedClock(Arc<Mutex<Clock>>);
 
 impl SharedClock {
-    pub(in crate::serve) fn lock(&self) -> MutexGuard<'_, Clock> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Clock> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// What this node may do with a group's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Role {
+pub(crate) enum Role {
     /// The node knows no leader, or has no replica.
     Unknown,
     Follower(NodeId),
@@ -134,18 +134,18 @@ pub(in crate::serve) enum Role {
 }
 
 impl Role {
-    pub(in crate::serve) fn leads(self) -> bool {
+    pub(crate) fn leads(self) -> bool {
         !matches!(self, Role::Unknown | Role::Follower(_))
     }
 }
 
 /// A group's clock, and the figures that its state machine last reported.
 #[derive(Debug)]
-pub(in crate::serve) struct Clock {
+pub(crate) struct Clock {
     own: NodeId,
     source: u64,
-    pub(in crate::serve) role: Role,
-    pub(in crate::serve) term: Term,
+    pub(crate) role: Role,
+    pub(crate) term: Term,
     /// The first term in which this process knew the leader.
     first_term: Option<Term>,
     /// The group's time minus the monotonic clock.
@@ -154,11 +154,11 @@ pub(in crate::serve) struct Clock {
     /// Whether a leader has written commands without first committing a mark, as earlier versions do.
     unmarked: bool,
     /// The time of the last applied command.
-    pub(in crate::serve) logged: Time,
-    pub(in crate::serve) next_expiry: Time,
+    pub(crate) logged: Time,
+    pub(crate) next_expiry: Time,
     /// The number of keys, and the number of keys with a TTL.
-    pub(in crate::serve) count: (usize, usize),
-    pub(in crate::serve) memory: Gauge,
+    pub(crate) count: (usize, usize),
+    pub(crate) memory: Gauge,
     pub(super) applied_rules: Arc<AppliedRules>,
 }
 
@@ -220,23 +220,23 @@ impl Clock {
     }
 
     /// The group's time.
-    pub(in crate::serve) fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         (steady() + self.offset) as Time
     }
 
     /// Milliseconds by which the group's time is behind the wall clock.
-    pub(in crate::serve) fn lag(&self) -> i64 {
+    pub(crate) fn lag(&self) -> i64 {
         self.mark.map_or(0, |mark| mark.lag)
     }
 
     /// Whether the last leader ran an earlier version, which timestamps commands with its wall clock and does not
     /// expire keys in the background.
-    pub(in crate::serve) fn follows_wall(&self, all_upgraded: bool) -> bool {
+    pub(crate) fn follows_wall(&self, all_upgraded: bool) -> bool {
         self.mark.is_none() || (self.unmarked && !all_upgraded)
     }
 
     /// Sets the clock of a new leader that has applied all earlier commands.
-    pub(in crate::serve) fn take_over(&mut self, moment: Moment, all_upgraded: bool) {
+    pub(crate) fn take_over(&mut self, moment: Moment, all_upgraded: bool) {
         if self.role != Role::Elected {
             return;
         }
@@ -254,12 +254,12 @@ impl Clock {
     }
 
     /// Returns the current lag if it differs from the recorded lag.
-    pub(in crate::serve) fn changed_lag(&self, moment: Moment) -> Option<i64> {
+    pub(crate) fn changed_lag(&self, moment: Moment) -> Option<i64> {
         Some(moment.wall - moment.steady - self.offset).filter(|lag| lag.abs_diff(self.lag()) > LAG_ERROR_MAX)
     }
 
     /// The command that records this leader's mark.
-    pub(in crate::serve) fn mark(&self, moment: Moment) -> Bytes {
+    pub(crate) fn mark(&self, moment: Moment) -> Bytes {
         let lag = self.changed_lag(moment).unwrap_or(self.lag());
         Mark { term: self.term.0, source: self.source, offset: self.offset, lag }.command(self.now())
     }

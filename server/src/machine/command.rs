@@ -15,13 +15,13 @@ use super::keys::{NEVER, Time};
 use bytes::{Buf, BufMut, Bytes};
 
 /// A special expiry time that keeps the key's current expiry time.
-pub(in crate::serve) const KEEP: Time = 0;
+pub(crate) const KEEP: Time = 0;
 /// The slot value of a command without keys.
-pub(in crate::serve) const NO_SLOT: u16 = u16::MAX;
+pub(crate) const NO_SLOT: u16 = u16::MAX;
 
 /// What to do. The arguments are in parentheses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Operation {
+pub(crate) enum Operation {
     /// (key, value), or (key, value, when it expires)
     Set = 1,
     /// As `Set`, if the key is missing
@@ -129,12 +129,12 @@ impl Operation {
     };
 
     /// Whether nodes of every version can apply it.
-    pub(in crate::serve) fn is_known_to_all(self) -> bool {
+    pub(crate) fn is_known_to_all(self) -> bool {
         matches!(self as u8, 1..=11 | 64..=68)
     }
 
     /// The operation for a verbatim client command.
-    pub(in crate::serve) fn call(rules: Rules) -> Operation {
+    pub(crate) fn call(rules: Rules) -> Operation {
         match rules {
             Rules::Unmetered => Operation::Call,
             Rules::Metered => Operation::MeteredCall,
@@ -143,7 +143,7 @@ impl Operation {
         }
     }
 
-    pub(in crate::serve) fn transaction(rules: Rules) -> Operation {
+    pub(crate) fn transaction(rules: Rules) -> Operation {
         match rules {
             Rules::Unmetered => Operation::Transaction,
             Rules::Metered => Operation::MeteredTransaction,
@@ -157,7 +157,7 @@ impl Operation {
         matches!(self, Call | MeteredCall | ExtendedCall | RestrictedCall)
     }
 
-    pub(in crate::serve) fn is_transaction(self) -> bool {
+    pub(crate) fn is_transaction(self) -> bool {
         use Operation::{ExtendedTransaction, MeteredTransaction, RestrictedTransaction, Transaction};
         matches!(self, Transaction | MeteredTransaction | ExtendedTransaction | RestrictedTransaction)
     }
@@ -166,7 +166,7 @@ impl Operation {
 /// The rules under which a call or a transaction runs, in the order in which releases added them. The operation records
 /// the rules, so that an entry has the same effect in every release that can apply it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::serve) enum Rules {
+pub(crate) enum Rules {
     #[default]
     Unmetered,
     /// Scripts pay for all work that Lua does for them.
@@ -182,7 +182,7 @@ const NUMBER_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 
 /// Encodes a command.
-pub(in crate::serve) fn encode<'a>(
+pub(crate) fn encode<'a>(
     operation: Operation,
     slot: u16,
     now: Time,
@@ -192,13 +192,13 @@ pub(in crate::serve) fn encode<'a>(
 }
 
 /// A command that only advances the time. As a query, it does nothing.
-pub(in crate::serve) fn tick(now: Time) -> Bytes {
+pub(crate) fn tick(now: Time) -> Bytes {
     encode(Operation::Exists, 0, now, std::iter::empty())
 }
 
 /// A last argument of eight bytes.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::serve) enum Tail {
+pub(crate) enum Tail {
     Number(u64),
     /// The time this many milliseconds after the command's timestamp.
     After(i64),
@@ -220,15 +220,15 @@ impl Tail {
 
 /// An encoded command whose times are not filled in yet, so that time spent in a queue does not shorten a key's TTL.
 #[derive(Debug)]
-pub(in crate::serve) struct Draft {
-    pub(in crate::serve) operation: Operation,
-    pub(in crate::serve) slot: u16,
+pub(crate) struct Draft {
+    pub(crate) operation: Operation,
+    pub(crate) slot: u16,
     bytes: Vec<u8>,
     tail: Option<Tail>,
 }
 
 impl Draft {
-    pub(in crate::serve) fn new<'a>(
+    pub(crate) fn new<'a>(
         operation: Operation,
         slot: u16,
         arguments: impl Iterator<Item = &'a [u8]> + Clone,
@@ -247,16 +247,16 @@ impl Draft {
     }
 
     /// Whether this is a `SET` without any option.
-    pub(in crate::serve) fn is_plain_set(&self) -> bool {
+    pub(crate) fn is_plain_set(&self) -> bool {
         self.operation == Operation::Set && self.tail.is_none()
     }
 
     /// Returns a command with the same effect as these [plain `SET`s](Draft::is_plain_set), which must have one slot.
-    pub(in crate::serve) fn set_many(sets: &[Draft]) -> Draft {
+    pub(crate) fn set_many(sets: &[Draft]) -> Draft {
         Draft::new(Operation::SetMany, sets[0].slot, sets.iter().flat_map(Draft::command), None)
     }
 
-    pub(in crate::serve) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes.capacity()
     }
 
@@ -266,14 +266,14 @@ impl Draft {
     }
 
     /// Changes a call or a transaction so that its scripts cannot add data.
-    pub(in crate::serve) fn restrict(&mut self) {
+    pub(crate) fn restrict(&mut self) {
         let operation = if self.operation.is_call() { Operation::call } else { Operation::transaction };
         self.operation = operation(Rules::Restricted);
         self.bytes[0] = self.operation as u8;
     }
 
     /// Fills in the times. `lag` is how far the group's time is behind the wall clock.
-    pub(in crate::serve) fn stamp(mut self, now: Time, lag: i64) -> Bytes {
+    pub(crate) fn stamp(mut self, now: Time, lag: i64) -> Bytes {
         self.bytes[HEADER_BYTES - NUMBER_BYTES..HEADER_BYTES].copy_from_slice(&now.to_le_bytes());
         if let Some(tail) = self.tail {
             self.bytes.put_u32_le(NUMBER_BYTES as u32);

@@ -19,14 +19,14 @@ const TOKEN_BYTES: usize = 8;
 
 /// What a command needs.
 #[derive(Clone, Debug, Default)]
-pub(in crate::serve) struct Demand {
+pub(crate) struct Demand {
     /// The maximum growth from commands that add data, other than scripts and the values that `COPY` copies.
-    pub(in crate::serve) data_bytes: usize,
+    pub(crate) data_bytes: usize,
     /// The maximum growth from watching and renaming keys, which clients also do in order to delete data.
-    pub(in crate::serve) bookkeeping_bytes: usize,
+    pub(crate) bookkeeping_bytes: usize,
     /// The maximum growth from scripts. Most scripts need only a tiny part of it.
-    pub(in crate::serve) script_bytes: usize,
-    pub(in crate::serve) time: Duration,
+    pub(crate) script_bytes: usize,
+    pub(crate) time: Duration,
     /// The part of `data_bytes` by which values grow.
     value_bytes: usize,
     /// The number of `COPY` commands, and the keys that are copied or renamed.
@@ -36,7 +36,7 @@ pub(in crate::serve) struct Demand {
 
 impl Demand {
     /// Setting a TTL counts as free, so that clients can always expire keys. It adds at most one index entry per key.
-    pub(in crate::serve) fn of(draft: &Draft) -> Demand {
+    pub(crate) fn of(draft: &Draft) -> Demand {
         use Operation::{Add, Append, Exchange, Set, SetMany, SetManyNew, SetNew, SetOld, Watch};
         let mut command = draft.command();
         let mut demand = Demand { time: cost::fixed_part(command), ..Demand::default() };
@@ -60,11 +60,11 @@ impl Demand {
 
     /// The keys whose values `COPY` may copy. If there are any, the caller must look up their sizes and pass the largest
     /// size to [`add_copies`](Demand::add_copies).
-    pub(in crate::serve) fn copied_keys(&self) -> &[Box<[u8]>] {
+    pub(crate) fn copied_keys(&self) -> &[Box<[u8]>] {
         if self.copies > 0 { &self.sources } else { &[] }
     }
 
-    pub(in crate::serve) fn add_copies(&mut self, largest_source_bytes: usize) {
+    pub(crate) fn add_copies(&mut self, largest_source_bytes: usize) {
         // In a transaction, earlier commands and scripts can enlarge a source.
         let each = largest_source_bytes + self.value_bytes + self.script_bytes;
         let copies = std::mem::take(&mut self.copies);

@@ -7,19 +7,19 @@ pub(super) const WORK_MAX: usize = 50_000_000;
 
 /// A pattern, and the work that one command has spent on matching it.
 #[derive(Debug)]
-pub(in crate::serve) struct Glob<'a> {
+pub(crate) struct Glob<'a> {
     pattern: &'a [u8],
     /// Bytes of the pattern that were compared so far.
     pub(super) work: usize,
 }
 
 impl<'a> Glob<'a> {
-    pub(in crate::serve) fn new(pattern: &'a [u8]) -> Glob<'a> {
+    pub(crate) fn new(pattern: &'a [u8]) -> Glob<'a> {
         Glob { pattern, work: 0 }
     }
 
     /// Whether the name matches. Always false once [`check`](Glob::check) fails.
-    pub(in crate::serve) fn matches(&mut self, mut name: &[u8]) -> bool {
+    pub(crate) fn matches(&mut self, mut name: &[u8]) -> bool {
         let mut pattern = self.pattern;
         // Backtracking only ever needs to extend the match of the last star.
         let mut star = None;

@@ -31,9 +31,9 @@ const COPIED_FIELD_BYTES: usize = 128;
 const LARGE_HASH_FIELDS: usize = 1024;
 
 /// Milliseconds by the [clock](super::clock) of a group.
-pub(in crate::serve) type Time = u64;
+pub(crate) type Time = u64;
 /// The expiry time of a key that never expires.
-pub(in crate::serve) const NEVER: Time = Time::MAX;
+pub(crate) const NEVER: Time = Time::MAX;
 
 /// The stored value and expiry time of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -27,7 +27,7 @@ use bytes::Bytes;
 use clock::{Clock, SharedClock};
 use command::{Command, Operation, Rules};
 use keys::{Keys, Time};
-use raftyard::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
+use raftyard_node::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
 use snapshot::{Reading, Writing};
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ fn text(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Parses an integer as strictly as Redis does: no plus sign, whitespace or leading zeros.
-pub(in crate::serve) fn parse_integer(bytes: &[u8]) -> Result<i64, Refusal> {
+pub(crate) fn parse_integer(bytes: &[u8]) -> Result<i64, Refusal> {
     let plain = matches!(bytes, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     let number = text(bytes).filter(|_| plain).and_then(|text| text.parse().ok());
     number.ok_or("ERR value is not an integer or out of range".into())

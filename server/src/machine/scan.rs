@@ -10,24 +10,24 @@ use super::number::parse_integer;
 use redis_protocol::redis_keyslot;
 
 /// Bits of a cursor within a group: the bucket, and the position in it.
-pub(in crate::serve) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
+pub(crate) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
 /// Maximum number of entries that one step visits. A step blocks its core.
-pub(in crate::serve) const COUNT_MAX: usize = 10_000;
+pub(crate) const COUNT_MAX: usize = 10_000;
 /// A step ends when it has visited this many bytes.
 const STEP_BYTES_MAX: usize = 4 << 20;
 
 /// One step of `SCAN` or `HSCAN`, with its options.
 #[derive(Debug)]
-pub(in crate::serve) struct Step<'a> {
+pub(crate) struct Step<'a> {
     pub(super) pattern: Glob<'a>,
     /// How many more entries to visit.
-    pub(in crate::serve) count: usize,
+    pub(crate) count: usize,
     bytes: usize,
     type_name: Option<&'a [u8]>,
 }
 
 impl<'a> Step<'a> {
-    pub(in crate::serve) fn parse(options: Words<'a>, takes_type: bool) -> Result<Step<'a>, Refusal> {
+    pub(crate) fn parse(options: Words<'a>, takes_type: bool) -> Result<Step<'a>, Refusal> {
         let mut step = Step { pattern: Glob::new(b"*"), count: 10, bytes: 0, type_name: None };
         for option in options.chunks(2) {
             match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
@@ -51,7 +51,7 @@ impl<'a> Step<'a> {
     }
 }
 
-pub(in crate::serve) fn parse_cursor(text: &[u8]) -> Result<u64, Refusal> {
+pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Refusal> {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor".into())
 }
 

@@ -16,7 +16,7 @@ use super::keys::{Field, Kept, Keys, Time, Value, WATCHES};
 use super::map::Map;
 use super::size::Fields;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raftyard::{Base, Checksum, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_node::{Base, Checksum, SnapshotSink, SnapshotSource, StateMachine};
 use std::io::{Error, ErrorKind, Result};
 use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;

@@ -10,7 +10,7 @@ use super::calls::{short_form, table};
 use super::command::{Draft, Operation, Rules, encode, tick};
 use super::keys::Time;
 use super::*;
-use crate::serve::reply::{OK, Reply};
+use crate::reply::{OK, Reply};
 use redis_protocol::redis_keyslot;
 
 fn command(now: Time, words: &[&str]) -> Bytes {
@@ -370,7 +370,7 @@ fn ordinary_work_fits_into_a_script() {
 /// up.
 #[test]
 fn a_read_that_waited_for_the_log_uses_the_time_of_the_log() {
-    let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard::GroupId(1));
+    let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard_node::GroupId(1));
     let m = &mut Machine::with_clock(clock.clone());
     m.change(&clock.lock().mark(clock::Moment::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");

@@ -149,7 +149,7 @@ mod tests {
     use super::super::data_dir::Record;
     use super::super::protocol::Identity;
     use super::*;
-    use crate::serve::slots::Slots;
+    use crate::slots::Slots;
     use std::collections::BTreeSet;
     use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! Sends [`Request`]s to a node.
 
 use super::protocol::{Failure, Request};
-use crate::serve::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
-use crate::serve::credentials::{Credentials, Password};
-use crate::serve::tls::server_name;
-use raftyard::beacon::Address;
+use crate::credentials::proof::{self, CHALLENGE_USER, Challenge, PROOF_USER, Side};
+use crate::credentials::{Credentials, Password};
+use crate::tls::server_name;
+use raftyard_beacon::Address;
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use std::io;
@@ -25,18 +25,18 @@ const UNPROVEN: &str = "the peer did not prove that it knows the password: it ha
 
 /// The credentials and the policy for connecting to a node's client port.
 #[derive(Clone, Debug, Default)]
-pub(in crate::serve) struct Access {
-    pub(in crate::serve) credentials: Credentials,
-    pub(in crate::serve) tls: Option<Arc<ClientConfig>>,
-    pub(in crate::serve) trust: Trust,
+pub(crate) struct Access {
+    pub(crate) credentials: Credentials,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    pub(crate) trust: Trust,
     /// The password to send to a [vouched](Trust::Vouched) peer that rejects the challenge-response login, as earlier
     /// releases do. No other password is ever sent.
-    pub(in crate::serve) fallback: Option<Password>,
+    pub(crate) fallback: Option<Password>,
 }
 
 /// What the caller knows about the peer at an address before that peer has authenticated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::serve) enum Trust {
+pub(crate) enum Trust {
     /// Anyone may have published the address. The peer must prove a password, and it must advertise this address, so
     /// that it cannot relay the login to a real node.
     #[default]
@@ -55,40 +55,32 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 type Connection = BufStream<Box<dyn Stream>>;
 
 /// A client of one node. It connects on demand.
-pub(in crate::serve) struct Client {
-    pub(in crate::serve) address: Address,
+pub(crate) struct Client {
+    pub(crate) address: Address,
     access: Access,
     connection: Option<Connection>,
 }
 
 impl Client {
-    pub(in crate::serve) fn new(address: Address, access: Access) -> Client {
+    pub(crate) fn new(address: Address, access: Access) -> Client {
         Client { address, access, connection: None }
     }
 
     /// Uses `access` from now on. If the admin passwords have changed, the next request logs in again to get the admin role.
-    pub(in crate::serve) fn set_access(&mut self, access: Access) {
+    pub(crate) fn set_access(&mut self, access: Access) {
         if access.credentials.admin != self.access.credentials.admin {
             self.connection = None;
         }
         self.access = access;
     }
 
-    pub(in crate::serve) async fn ask<T: DeserializeOwned>(
-        &mut self,
-        request: &Request,
-        within: Duration,
-    ) -> Result<T, Failure> {
+    pub(crate) async fn ask<T: DeserializeOwned>(&mut self, request: &Request, within: Duration) -> Result<T, Failure> {
         let answer = self.ask_for_bytes(request, within).await?;
         serde_json::from_slice(&answer)
             .map_err(|error| Failure::Refused(format!("cannot parse the node's reply: {error}")))
     }
 
-    pub(in crate::serve) async fn ask_for_bytes(
-        &mut self,
-        request: &Request,
-        within: Duration,
-    ) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn ask_for_bytes(&mut self, request: &Request, within: Duration) -> Result<Vec<u8>, Failure> {
         let request = serde_json::to_string(request).expect("plain data");
         let exchange = async {
             let mut connection = match self.connection.take() {

@@ -6,7 +6,7 @@ use super::Membership;
 use super::knowledge::Knowledge;
 use super::protocol::Identity;
 use super::topology::{EXTENDED_LEVEL, Id, METER_LEVEL};
-use crate::serve::machine::command::Rules;
+use crate::machine::command::Rules;
 
 pub(super) const TOO_OLD: &str =
     "its version cannot apply some commands in the cluster's logs: upgrade it to the version of the other nodes";
@@ -47,7 +47,7 @@ mod tests {
     use super::super::topology::Topology;
     use super::super::{Phase, View, changes, status};
     use super::*;
-    use crate::serve::slots::Slots;
+    use crate::slots::Slots;
     use std::time::Instant;
 
     fn topology() -> Topology {

@@ -9,13 +9,15 @@ use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
 use super::topology::{LEVEL, Topology};
 use super::{Membership, blocking, random};
-use crate::serve::machine::answer::reply;
-use crate::serve::machine::command::{Operation, encode};
-use crate::serve::reply::{OK, Reply};
-use raftyard::beacon::Address;
-use raftyard::{GroupHandle, ReadMode};
+use crate::machine::answer::reply;
+use crate::machine::command::{Operation, encode};
+use crate::reply::{OK, Reply};
+use raftyard_beacon::Address;
+use raftyard_node::{GroupHandle, ReadMode};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+const LOG_TARGET: &str = "raftyard::serve::membership::coordinator";
 
 const INTERVAL: Duration = Duration::from_millis(300);
 
@@ -38,7 +40,7 @@ impl Membership {
             }
             let next = updated(&self.knowledge(), &current);
             if let Err(failure) = self.commit(&group, &current, next).await {
-                tracing::debug!("the topology was not updated: {failure}");
+                tracing::debug!(target: LOG_TARGET, "the topology was not updated: {failure}");
             }
         }
     }
@@ -47,7 +49,7 @@ impl Membership {
     pub(super) async fn change(&self, change: Change) -> Result<u64, Failure> {
         let (group, current, next) = self.prepare(&change).await?;
         let epoch = self.commit(&group, &current, next).await?;
-        tracing::info!(epoch, "changed the topology: {change:?}");
+        tracing::info!(target: LOG_TARGET, epoch, "changed the topology: {change:?}");
         Ok(epoch)
     }
 

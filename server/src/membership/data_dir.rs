@@ -4,10 +4,10 @@
 
 use super::random;
 use super::topology::{Id, Topology};
-use crate::durable::make_durably;
-use crate::serve::slots::Slots;
-use crate::serve::{ServeError, files};
-use raftyard::{OpenError, PreflightError};
+use crate::slots::Slots;
+use crate::{ServeError, files};
+use raftyard_node::fs::create_dir_durably;
+use raftyard_node::{OpenError, PreflightError};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -42,19 +42,19 @@ pub(super) struct Record {
 
 /// A data directory, locked against other nodes.
 #[derive(Debug)]
-pub(in crate::serve) struct DataDir {
+pub(crate) struct DataDir {
     pub(super) path: PathBuf,
     _lock: File,
 }
 
 impl DataDir {
     /// Whether a node was ever opened on a directory.
-    pub(in crate::serve) fn has_logs(path: &Path) -> bool {
+    pub(crate) fn has_logs(path: &Path) -> bool {
         !log_files(path).is_empty()
     }
 
-    pub(in crate::serve) fn open(path: &Path) -> Result<DataDir, ServeError> {
-        let lock = make_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
+    pub(crate) fn open(path: &Path) -> Result<DataDir, ServeError> {
+        let lock = create_dir_durably(path).and_then(|()| File::open(path)).map_err(failed(path))?;
         match lock.try_lock() {
             Ok(()) => Ok(DataDir { path: path.to_owned(), _lock: lock }),
             Err(TryLockError::WouldBlock) => {
@@ -84,7 +84,7 @@ impl DataDir {
     }
 
     /// Returns the uid and the slots of the cluster, if the directory belongs to a member.
-    pub(in crate::serve) fn cluster(&self) -> Result<Option<(u64, Slots)>, ServeError> {
+    pub(crate) fn cluster(&self) -> Result<Option<(u64, Slots)>, ServeError> {
         Ok(self.read()?.and_then(|record| record.topology).map(|topology| (topology.uid, topology.slots())))
     }
 

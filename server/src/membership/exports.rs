@@ -2,9 +2,9 @@
 
 use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
-use crate::durable::make_durably;
-use crate::serve::archive;
-use raftyard::BackupError;
+use crate::archive;
+use raftyard_node::BackupError;
+use raftyard_node::fs::create_dir_durably;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -72,7 +72,7 @@ impl Membership {
         coordinator::get(&group, "").await?;
         let export = random();
         let path = self.exports.directory.join(export.to_string());
-        make_durably(&self.exports.directory).map_err(Failure::refused)?;
+        create_dir_durably(&self.exports.directory).map_err(Failure::refused)?;
         group.export(&path).await.map_err(|error| match error {
             BackupError::File { .. } => Failure::refused(error),
             _ => Failure::later(error),

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Report, Request, Sender};
 use super::{Membership, TICK};
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 
 impl Membership {
     /// Runs one polling task for each peer address, until the process exits.
-    pub(in crate::serve) async fn gossip(self: Arc<Self>) {
+    pub(crate) async fn gossip(self: Arc<Self>) {
         let mut tasks: HashMap<Address, JoinHandle<()>> = HashMap::new();
         loop {
             let wanted = self.addresses_to_ask();

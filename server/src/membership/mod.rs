@@ -42,14 +42,16 @@ use data_dir::Record;
 use exports::Exports;
 use knowledge::Knowledge;
 use protocol::Failure;
-use raftyard::beacon::{Address, Directory};
-use raftyard::{Node, NodeId};
+use raftyard_beacon::{Address, Directory};
+use raftyard_node::{Node, NodeId};
 use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use topology::{NodeState, Topology};
+
+const LOG_TARGET: &str = "raftyard::serve::membership";
 
 /// The base interval at which a node polls its groups, and the time that each group adds to the interval.
 const TICK: Duration = Duration::from_millis(100);
@@ -201,7 +203,9 @@ impl Membership {
                     node.set_draining(own.is_some_and(|own| own.state != NodeState::Active));
                 }
                 match self.save().await {
-                    Err(error) if !std::mem::replace(&mut unsaved, true) => tracing::warn!("{error}"),
+                    Err(error) if !std::mem::replace(&mut unsaved, true) => {
+                        tracing::warn!(target: LOG_TARGET, "{error}");
+                    }
                     saved => unsaved = saved.is_err(),
                 }
                 tokio::time::sleep(TICK).await;

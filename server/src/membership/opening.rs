@@ -8,13 +8,13 @@ use super::knowledge::Knowledge;
 use super::protocol::{Founding, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, list};
 use super::{Membership, Phase, TICK, lock};
-use crate::serve::ServeError;
-use crate::serve::archive::{self, MANIFEST, Manifest};
-use crate::serve::nodes::Nodes;
-use crate::serve::options::Options;
-use crate::serve::slots::Slots;
-use raftyard::beacon::Directory;
-use raftyard::{
+use crate::ServeError;
+use crate::archive::{self, MANIFEST, Manifest};
+use crate::nodes::Nodes;
+use crate::options::Options;
+use crate::slots::Slots;
+use raftyard_beacon::Directory;
+use raftyard_node::{
     BackupError, Configuration, CreateGroupError, GroupConfig, Member, Node, NodeConfig, NodeId, NodeOptions,
     OpenError, ReplicaId, SnapshotError,
 };
@@ -25,6 +25,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+const LOG_TARGET: &str = "raftyard::serve::membership::opening";
+
 /// The size of the applied entries that all groups of a core retain, unless the operator has changed `retain_bytes`.
 const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
 
@@ -32,7 +34,7 @@ const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 
 /// The result of a startup step.
-pub(in crate::serve) enum Progress {
+pub(crate) enum Progress {
     Done,
     Waiting(String),
     /// The node must be closed and go through admission again.
@@ -41,7 +43,7 @@ pub(in crate::serve) enum Progress {
 
 impl Membership {
     /// Reads the data directory's record and starts polling the other nodes.
-    pub(in crate::serve) fn start(
+    pub(crate) fn start(
         options: &Options,
         data_dir: DataDir,
         nodes: Nodes,
@@ -70,7 +72,7 @@ impl Membership {
             all_upgraded: Default::default(),
             all_metered: Default::default(),
             all_extended: Default::default(),
-            memory: Arc::new(crate::serve::memory::Memory::new(options.maxmemory)),
+            memory: Arc::new(crate::memory::Memory::new(options.maxmemory)),
             applied_rules: Arc::default(),
         });
         membership.publish();
@@ -82,7 +84,7 @@ impl Membership {
     }
 
     /// Obtains an id under which this node may be opened.
-    pub(in crate::serve) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
+    pub(crate) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
             return Ok(self.objection().map_or(Progress::Done, Progress::Waiting));
         }
@@ -132,12 +134,12 @@ impl Membership {
     }
 
     /// Returns the reason why this node must not serve even though it has a topology.
-    pub(in crate::serve) fn objection(&self) -> Option<String> {
+    pub(crate) fn objection(&self) -> Option<String> {
         admission::objection(&self.knowledge())
     }
 
     /// The settings of the library's node.
-    pub(in crate::serve) fn node_config(&self, options: &Options) -> (NodeConfig, NodeOptions) {
+    pub(crate) fn node_config(&self, options: &Options) -> (NodeConfig, NodeOptions) {
         let members = self.topology().map(|topology| topology.nodes.keys().copied().collect());
         let members: BTreeSet<Id> = members.unwrap_or_else(|| self.nodes.founders.clone());
         let (nowhere, ports) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), &self.nodes.ports);
@@ -158,7 +160,7 @@ impl Membership {
 
     /// Derives the topology for a node that was opened without one, because its cluster was bootstrapped at feature
     /// level 1.
-    pub(in crate::serve) fn imply(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
+    pub(crate) fn imply(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
             return Ok(Progress::Done);
         }
@@ -185,7 +187,7 @@ impl Membership {
     }
 
     /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
-    pub(in crate::serve) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
+    pub(crate) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
         let topology = self.topology().expect("it was admitted, or has implied one");
         if !self.knowledge().created {
             let created = self.create_groups(node, &topology)?;
@@ -202,7 +204,7 @@ impl Membership {
         Ok(topology.slots())
     }
 
-    pub(in crate::serve) fn detach(&self, phase: Phase) {
+    pub(crate) fn detach(&self, phase: Phase) {
         *lock(&self.node) = Default::default();
         self.knowledge().observe(Vec::new(), Instant::now());
         self.set_phase(phase);
@@ -291,10 +293,11 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
             return Err(differs);
         }
         // These nodes may have been added while this node was down.
-        tracing::warn!("{differs}");
+        tracing::warn!(target: LOG_TARGET, "{differs}");
     }
     if let Some(replicas) = options.replicas.filter(|replicas| *replicas != topology.replicas) {
         tracing::warn!(
+            target: LOG_TARGET,
             "replicas = {replicas} is ignored: the cluster has {} replicas per group; use `raftyard cluster rebalance \
              --replicas N` to change the number",
             topology.replicas

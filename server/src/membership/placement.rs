@@ -1,8 +1,8 @@
 //! Spreads groups over zones first, then evenly over nodes and their cores, while moving few replicas. Pure.
 
 use super::topology::{Id, NodeRecord, NodeState};
-use crate::serve::slots::Slots;
-use raftyard_runtime::core::core_of;
+use crate::slots::Slots;
+use raftyard_node::default_core_of;
 use std::collections::BTreeMap;
 
 /// The minimum number of replicas of the topology group, if the cluster has that many nodes.
@@ -64,7 +64,7 @@ struct Load<'a> {
 
 impl Load<'_> {
     fn core(&self, id: Id, place: usize) -> usize {
-        usize::from(core_of(self.slots.group(place), self.held[&id].len() as u16).0)
+        usize::from(default_core_of(self.slots.group(place), self.held[&id].len() as u16).0)
     }
 
     fn count(&mut self, id: Id, place: usize, more: isize) {
@@ -186,7 +186,7 @@ mod tests {
             let copies = || (0..256).flat_map(|place| placement[place].iter().map(move |id| (place, *id)));
             assert!(copies().all(|(place, id)| id == count as Id || before[place].contains(&id)), "{count} nodes");
             assert!(gap(copies().map(|(_, id)| id), count) <= 1);
-            assert!(gap(copies().map(|(place, id)| (id, core_of(slots.group(place), 4).0)), count * 4) <= 4);
+            assert!(gap(copies().map(|(place, id)| (id, default_core_of(slots.group(place), 4).0)), count * 4) <= 4);
             assert!(gap(placement[..256].iter().map(|members| members[0]), count) <= 2);
             let settled = placement.clone();
             rebalance(&mut placement, &nodes(&vec![""; count]), 3);

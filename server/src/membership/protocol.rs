@@ -4,17 +4,17 @@
 use super::Phase;
 use super::calls::STARTING_MEMORY;
 use super::topology::{Id, NodeRecord, NodeState, Topology, copies_expected, list};
-use crate::serve::nodes::Ports;
-use crate::serve::options::GROUPS;
-use raftyard::beacon::Address;
-use raftyard::{Configuration, Member, ReplicaId};
+use crate::nodes::Ports;
+use crate::options::GROUPS;
+use raftyard_beacon::Address;
+use raftyard_node::{Configuration, Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::serve) enum Request {
+pub(crate) enum Request {
     /// Returns a [`Report`], which omits the large fields if its serial number is still `known`.
     Report { from: Option<Sender>, known: Option<u64> },
     /// Returns a [`ClusterStatus`].
@@ -41,18 +41,18 @@ pub(in crate::serve) enum Request {
 
 /// The result of a group's consistency check.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Verified {
+pub(crate) struct Verified {
     /// The log index at which the replicas were compared.
-    pub(in crate::serve) index: u64,
+    pub(crate) index: u64,
     /// The nodes whose replica differs from the others.
-    pub(in crate::serve) differing: Vec<Id>,
+    pub(crate) differing: Vec<Id>,
     /// The nodes whose replica reported no checksum, with the reason.
-    pub(in crate::serve) unverified: Vec<(Id, String)>,
+    pub(crate) unverified: Vec<(Id, String)>,
 }
 
 /// The member that sends a request. Other nodes learn its address from this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Sender {
+pub(crate) struct Sender {
     pub(super) uid: u64,
     pub(super) node: Id,
     pub(super) address: Ports,
@@ -63,7 +63,7 @@ pub(in crate::serve) struct Sender {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::serve) enum Change {
+pub(crate) enum Change {
     Add { address: String },
     Replace { node: Id, address: Option<String> },
     Remove { node: Id, replicas: Option<usize> },
@@ -75,27 +75,27 @@ pub(in crate::serve) enum Change {
 
 /// What a change would do. Each pair holds the values before and after the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Preview {
-    pub(in crate::serve) replicas: [usize; 2],
-    pub(in crate::serve) nodes: Vec<NodePreview>,
+pub(crate) struct Preview {
+    pub(crate) replicas: [usize; 2],
+    pub(crate) nodes: Vec<NodePreview>,
     /// The number of replicas that would be copied to another node.
-    pub(in crate::serve) created: usize,
-    pub(in crate::serve) deleted: usize,
+    pub(crate) created: usize,
+    pub(crate) deleted: usize,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct NodePreview {
-    pub(in crate::serve) id: Id,
-    pub(in crate::serve) address: Option<Ports>,
-    pub(in crate::serve) is_new: bool,
-    pub(in crate::serve) state: NodeState,
-    pub(in crate::serve) groups: [usize; 2],
-    pub(in crate::serve) leads: [usize; 2],
+pub(crate) struct NodePreview {
+    pub(crate) id: Id,
+    pub(crate) address: Option<Ports>,
+    pub(crate) is_new: bool,
+    pub(crate) state: NodeState,
+    pub(crate) groups: [usize; 2],
+    pub(crate) leads: [usize; 2],
 }
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::serve) enum Failure {
+pub(crate) enum Failure {
     #[error("{0}")]
     Refused(String),
     /// A retry may succeed soon.
@@ -125,7 +125,7 @@ impl Failure {
         ))
     }
 
-    pub(in crate::serve) fn starting(node: Id) -> Failure {
+    pub(crate) fn starting(node: Id) -> Failure {
         Failure::Later(format!(
             "node {node} is starting and still has its data: wait until it is up. To treat the node as lost, stop it \
              and wait {} seconds",
@@ -229,7 +229,7 @@ pub(super) struct Founding {
 
 /// The state that a node reports about itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Report {
+pub(crate) struct Report {
     pub(super) identity: Identity,
     pub(super) node: Id,
     pub(super) phase: Phase,
@@ -243,7 +243,7 @@ pub(in crate::serve) struct Report {
     /// The last of the [`marks`](super::marks) on its disk.
     pub(super) mark: Option<u64>,
     /// Absent in the reports of earlier releases.
-    pub(super) memory: Option<Arc<crate::serve::memory::Report>>,
+    pub(super) memory: Option<Arc<crate::memory::Report>>,
     /// The level that a node needs in order to apply this node's logs. Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) log_level: u32,
@@ -258,7 +258,7 @@ pub(in crate::serve) struct Report {
 
 impl Report {
     /// Returns the `cluster_id` setting, and the uid of the cluster. The uid is zero until there is an epoch 1.
-    pub(in crate::serve) fn cluster(&self) -> (u64, u64) {
+    pub(crate) fn cluster(&self) -> (u64, u64) {
         (self.identity.cluster_id, self.topology.as_ref().map_or(0, |topology| topology.uid))
     }
 
@@ -305,68 +305,68 @@ impl Lead {
 
 /// The cluster as one node sees it. The counts of unhealthy groups include the topology group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct ClusterStatus {
-    pub(in crate::serve) epoch: u64,
-    pub(in crate::serve) groups: u16,
-    pub(in crate::serve) replicas: usize,
-    pub(in crate::serve) nodes: Vec<NodeStatus>,
-    pub(in crate::serve) removed: BTreeSet<Id>,
-    pub(in crate::serve) next_id: Id,
-    pub(in crate::serve) without_leader: usize,
+pub(crate) struct ClusterStatus {
+    pub(crate) epoch: u64,
+    pub(crate) groups: u16,
+    pub(crate) replicas: usize,
+    pub(crate) nodes: Vec<NodeStatus>,
+    pub(crate) removed: BTreeSet<Id>,
+    pub(crate) next_id: Id,
+    pub(crate) without_leader: usize,
     /// Groups that are not yet on their assigned nodes, or are led by a drained node.
-    pub(in crate::serve) moving: usize,
+    pub(crate) moving: usize,
     /// The nodes that must be upgraded before newer features become available.
-    pub(in crate::serve) not_upgraded: Vec<Id>,
+    pub(crate) not_upgraded: Vec<Id>,
     /// The nodes that must be upgraded before the stricter script limits apply.
     #[serde(default)]
-    pub(in crate::serve) without_script_meter: Vec<Id>,
+    pub(crate) without_script_meter: Vec<Id>,
 }
 
 impl ClusterStatus {
     /// Returns whether removed nodes have left the groups with fewer copies than they should have.
-    pub(in crate::serve) fn lacks_nodes(&self) -> bool {
+    pub(crate) fn lacks_nodes(&self) -> bool {
         self.nodes.len() < copies_expected(self.replicas, self.nodes.len(), &self.removed)
     }
 
     /// Whether all responding nodes have this epoch.
-    pub(in crate::serve) fn has_spread(&self) -> bool {
+    pub(crate) fn has_spread(&self) -> bool {
         self.nodes.iter().all(|node| node.epoch.is_none_or(|epoch| epoch == self.epoch))
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct NodeStatus {
-    pub(in crate::serve) id: Id,
-    pub(in crate::serve) address: Option<Ports>,
-    pub(in crate::serve) zone: String,
-    pub(in crate::serve) state: NodeState,
-    pub(in crate::serve) up: bool,
+pub(crate) struct NodeStatus {
+    pub(crate) id: Id,
+    pub(crate) address: Option<Ports>,
+    pub(crate) zone: String,
+    pub(crate) state: NodeState,
+    pub(crate) up: bool,
     /// Whether its process runs and is still reading its logs.
     #[serde(default)]
-    pub(in crate::serve) starting: bool,
+    pub(crate) starting: bool,
     /// Why the node sends no report or is not serving.
-    pub(in crate::serve) trouble: Option<String>,
+    pub(crate) trouble: Option<String>,
     /// The problem of the node's beacon member. It does not affect the node's groups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::serve) beacon_trouble: Option<String>,
-    pub(in crate::serve) version: String,
-    pub(in crate::serve) epoch: Option<u64>,
-    pub(in crate::serve) groups: usize,
-    pub(in crate::serve) leads: usize,
+    pub(crate) beacon_trouble: Option<String>,
+    pub(crate) version: String,
+    pub(crate) epoch: Option<u64>,
+    pub(crate) groups: usize,
+    pub(crate) leads: usize,
 }
 
 /// A replica that knows its group's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Replica {
-    pub(in crate::serve) place: usize,
-    pub(in crate::serve) id: u64,
+pub(crate) struct Replica {
+    pub(crate) place: usize,
+    pub(crate) id: u64,
     /// The term and the index of its last entry.
-    pub(in crate::serve) last: (u64, u64),
+    pub(crate) last: (u64, u64),
     /// The sets of replica ids in which a decision needs a majority: one set, or two in a joint configuration.
-    pub(in crate::serve) voters: Vec<Vec<u64>>,
+    pub(crate) voters: Vec<Vec<u64>>,
     /// Whether its disk has lost entries and it has no leader that could send them again.
     #[serde(default)]
-    pub(in crate::serve) restricted: bool,
+    pub(crate) restricted: bool,
 }
 
 impl Replica {
@@ -380,8 +380,8 @@ impl Replica {
 
 /// An export of a group that is ready to be read.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::serve) struct Exported {
-    pub(in crate::serve) export: u64,
-    pub(in crate::serve) bytes: u64,
-    pub(in crate::serve) sha1: String,
+pub(crate) struct Exported {
+    pub(crate) export: u64,
+    pub(crate) bytes: u64,
+    pub(crate) sha1: String,
 }

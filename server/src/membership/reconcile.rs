@@ -9,7 +9,9 @@ use super::knowledge::Knowledge;
 use super::protocol::Lead;
 use super::steps::{Group, Step};
 use super::topology::{Id, Topology};
-use raftyard::{GroupId, LogIndex, Member, MemberChange, Node, NodeId, ReplicaId};
+use raftyard_node::{GroupId, LogIndex, Member, MemberChange, Node, NodeId, ReplicaId};
+
+const LOG_TARGET: &str = "raftyard::serve::membership::reconcile";
 
 /// Maximum number of groups for which a node fills new replicas at a time, plus one for each `GROUPS_PER_FILL` groups
 /// that it leads.
@@ -29,7 +31,7 @@ pub(super) enum Action {
 /// Starts the actions that are due. An action that fails is planned again in a later call.
 pub(super) fn run(knowledge: &Knowledge, node: &Node) {
     for (group, action) in plan(knowledge) {
-        tracing::debug!(%group, "{action:?}");
+        tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
         match action {
             Action::Join(replica) => drop(node.join_group(group, replica)),
             Action::Delete => drop(node.remove_group_anyway(group)),

@@ -3,14 +3,14 @@
 use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
-use raftyard::{Configuration, GroupStatus, Member, NodeId, RoleName};
+use raftyard_node::{Configuration, GroupStatus, Member, NodeId, RoleName};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups without a majority, each with the node of its best replica, if there is one.
-pub(in crate::serve) type Plan = BTreeMap<usize, Option<Id>>;
+pub(crate) type Plan = BTreeMap<usize, Option<Id>>;
 
 /// Returns the nodes that show no sign of life. Fails while a node is starting, because its replicas are unknown.
-pub(in crate::serve) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Failure> {
+pub(crate) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Failure> {
     if let Some(node) = status.nodes.iter().find(|node| node.starting) {
         return Err(Failure::starting(node.id));
     }
@@ -19,7 +19,7 @@ pub(in crate::serve) fn lost(status: &ClusterStatus) -> Result<BTreeSet<Id>, Fai
 }
 
 /// Returns whether a replica has data from which its group could continue.
-pub(in crate::serve) fn has_state(status: &GroupStatus) -> bool {
+pub(crate) fn has_state(status: &GroupStatus) -> bool {
     status.role != RoleName::Lost && status.configuration.node_of(status.replica).is_some()
 }
 
@@ -34,7 +34,7 @@ pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> 
 ///
 /// A restricted replica does not count towards a majority. It cannot campaign, and it votes only for a candidate that
 /// has the entries that it lost. If such a candidate had survived, the replica would have a leader.
-pub(in crate::serve) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
+pub(crate) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
     let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
     replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
     let decide = |(place, held): (usize, Vec<(Id, Replica)>)| {

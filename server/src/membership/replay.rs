@@ -5,9 +5,11 @@
 
 use super::knowledge::Knowledge;
 use super::{Membership, TICK};
-use raftyard::{GroupStatus, LogIndex, Node};
+use raftyard_node::{GroupStatus, LogIndex, Node};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+
+const LOG_TARGET: &str = "raftyard::serve::membership::replay";
 
 /// How long startup waits without any entry being applied.
 const STALL_MAX: Duration = Duration::from_secs(5);
@@ -29,14 +31,14 @@ impl Replay {
 
 impl Membership {
     /// The number of entries that this node has yet to apply from the logs that it started with.
-    pub(in crate::serve) fn entries_to_replay(&self) -> u64 {
+    pub(crate) fn entries_to_replay(&self) -> u64 {
         let knowledge = self.knowledge();
         knowledge.local.iter().map(|(place, status)| knowledge.unapplied(*place, status)).sum()
     }
 
     /// Blocks while the node replays its logs and other nodes lead its groups. From then on, the node accepts no
     /// leadership until [`maintain`](Self::maintain) runs. Returns false as soon as `goes_on` returns false.
-    pub(in crate::serve) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {
+    pub(crate) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {
         let (mut before, mut changed) = (None, Instant::now());
         while goes_on() {
             let left = left_to_wait_for(&self.knowledge());
@@ -46,7 +48,10 @@ impl Membership {
             match (left, changed.elapsed() >= STALL_MAX) {
                 (Some(0), _) | (None, true) => return true,
                 (Some(left), true) => {
-                    tracing::warn!("opening the client port although {left} log entries have not been applied yet");
+                    tracing::warn!(
+                        target: LOG_TARGET,
+                        "opening the client port although {left} log entries have not been applied yet"
+                    );
                     return true;
                 }
                 (Some(_), false) => node.set_draining(true),
@@ -78,8 +83,8 @@ mod tests {
     use super::super::protocol::Identity;
     use super::super::steps::tests::status;
     use super::super::topology::Topology;
-    use crate::serve::slots::Slots;
-    use raftyard::{GroupStatus, LogIndex, NodeId, RoleName};
+    use crate::slots::Slots;
+    use raftyard_node::{GroupStatus, LogIndex, NodeId, RoleName};
 
     /// Whether a follower has caught up after polls that saw these applied and last indexes. The follower knows of no
     /// later commit.

@@ -3,11 +3,11 @@
 use super::protocol::{Failure, Replica, Request, Verified};
 use super::recovery::{self, has_state};
 use super::{Membership, status};
-use crate::serve::reply::Reply;
+use crate::reply::Reply;
 use bytes::Bytes;
-use raftyard::errors::NoCampaign;
-use raftyard::{CampaignError, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus};
-use raftyard::{Member, ReplicaId, RoleName};
+use raftyard_node::errors::NoCampaign;
+use raftyard_node::{CampaignError, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupStatus};
+use raftyard_node::{Member, ReplicaId, RoleName};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ async fn is_restricted(group: &GroupHandle, status: &GroupStatus) -> Result<bool
 
 impl Membership {
     /// Handles `RAFTYARD`, given the arguments after the command name. Runs on any executor.
-    pub(in crate::serve) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
+    pub(crate) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {
             return Reply::error(
                 "REFUSED this node does not support the request: run `raftyard cluster` from the same release as the \

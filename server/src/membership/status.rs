@@ -4,7 +4,7 @@ use super::knowledge::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
 use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
 use super::{Phase, View, compatibility};
-use raftyard::NodeId;
+use raftyard_node::NodeId;
 use std::time::Instant;
 
 pub(super) fn of_cluster(knowledge: &Knowledge, topology: &Topology, view: &View, now: Instant) -> ClusterStatus {

@@ -6,7 +6,7 @@
 //! group would depend on the new node although the old majority is intact.
 
 use super::topology::Id;
-use raftyard::{GroupStatus, LogIndex, Member, MemberChange};
+use raftyard_node::{GroupStatus, LogIndex, Member, MemberChange};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -151,7 +151,7 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use raftyard::{Configuration, GroupId, NodeId, PeerStatus, ReplicaId, RoleName, Term};
+    use raftyard_node::{Configuration, GroupId, NodeId, PeerStatus, ReplicaId, RoleName, Term};
 
     fn members(ids: &[Id]) -> Vec<Member> {
         ids.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect()

@@ -1,19 +1,19 @@
 //! The topology of a cluster: its nodes, and which of them are to hold each group. Pure.
 
 use super::placement;
-use crate::serve::nodes::Ports;
-use crate::serve::slots::Slots;
-use raftyard::Configuration;
+use crate::nodes::Ports;
+use crate::slots::Slots;
+use raftyard_node::Configuration;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A node's id.
-pub(in crate::serve) type Id = u64;
+pub(crate) type Id = u64;
 
 /// The feature level of this version. Level 1 supports neither the topology nor the commands that were introduced with
 /// it. Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to
 /// deleting.
-pub(in crate::serve) const LEVEL: u32 = 4;
+pub(crate) const LEVEL: u32 = 4;
 pub(super) const EXTENDED_LEVEL: u32 = 4;
 pub(super) const METER_LEVEL: u32 = 3;
 pub(super) const TOPOLOGY_LEVEL: u32 = 2;
@@ -22,7 +22,7 @@ pub(super) const NODES_MAX: usize = 256;
 const REPLICAS_DEFAULT: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::serve) struct Topology {
+pub(crate) struct Topology {
     /// Random, and the same for all epochs from 1 on.
     pub(super) uid: u64,
     /// Increases by one with each change. Epoch 0 is derived from the peer list of a cluster that was bootstrapped at
@@ -57,7 +57,7 @@ pub(super) struct NodeRecord {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::serve) enum NodeState {
+pub(crate) enum NodeState {
     #[default]
     Active,
     /// The node leads no groups, and hosts only the replicas that no other node can take.
@@ -67,7 +67,7 @@ pub(in crate::serve) enum NodeState {
 }
 
 /// Formats ids for display: `1, 2, 3`.
-pub(in crate::serve) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
+pub(crate) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
     ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -92,7 +92,7 @@ impl Topology {
         Topology { epoch: 0, upgraded: true, ..Topology::found(0, nodes, slots, None) }
     }
 
-    pub(in crate::serve) fn slots(&self) -> Slots {
+    pub(crate) fn slots(&self) -> Slots {
         Slots::new(self.own_place() as u16)
     }
 

@@ -12,8 +12,8 @@ use super::client::{Access, Trust};
 use super::protocol::Sender;
 use super::topology::NODES_MAX;
 use super::{Membership, lock};
-use crate::serve::credentials::Password;
-use raftyard::beacon::Address;
+use crate::credentials::Password;
+use raftyard_beacon::Address;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ impl OlderPeers {
 
 impl Membership {
     /// Records a request for a report from a peer that has authenticated with `password` instead of a proof.
-    pub(in crate::serve) fn note_older_peer(&self, sender: Option<&Sender>, password: Password) {
+    pub(crate) fn note_older_peer(&self, sender: Option<&Sender>, password: Password) {
         let address = sender.map(|sender| sender.address.clients.clone());
         lock(&self.older_peers).note(address, password, Instant::now());
     }

@@ -3,50 +3,50 @@
 use super::knowledge::Knowledge;
 use super::protocol::{Failure, Lead, Report};
 use super::topology::{Id, copies_expected};
-use crate::serve::nodes::Ports;
-use raftyard::beacon::Address;
-use raftyard::{GroupStatus, NodeId};
-use raftyard_runtime::core::core_of;
+use crate::nodes::Ports;
+use raftyard_beacon::Address;
+use raftyard_node::default_core_of;
+use raftyard_node::{GroupStatus, NodeId};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// All nodes and groups.
 #[derive(Clone, Debug, Default)]
-pub(in crate::serve) struct View {
+pub(crate) struct View {
     /// Increases with each change of the topology.
-    pub(in crate::serve) epoch: u64,
+    pub(crate) epoch: u64,
     /// The nodes whose addresses are known, including this node.
-    pub(in crate::serve) nodes: BTreeMap<NodeId, NodeView>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeView>,
     /// The groups that hold slots, by their index. Empty until the node is a member.
-    pub(in crate::serve) groups: Vec<GroupView>,
+    pub(crate) groups: Vec<GroupView>,
     /// The number of these groups that have fewer voters than they should have.
-    pub(in crate::serve) under_replicated: u64,
+    pub(crate) under_replicated: u64,
 }
 
 #[derive(Clone, Debug)]
-pub(in crate::serve) struct NodeView {
-    pub(in crate::serve) ports: Ports,
-    pub(in crate::serve) cores: u16,
+pub(crate) struct NodeView {
+    pub(crate) ports: Ports,
+    pub(crate) cores: u16,
     /// The client port of the node's first core, if per-core ports are enabled.
-    pub(in crate::serve) core_port: Option<u16>,
+    pub(crate) core_port: Option<u16>,
     /// Whether the node is serving, as far as this node knows.
-    pub(in crate::serve) up: bool,
+    pub(crate) up: bool,
     /// Whether its process runs and is still reading its logs.
-    pub(in crate::serve) starting: bool,
+    pub(crate) starting: bool,
     /// Empty if the node has not reported its version.
-    pub(in crate::serve) version: String,
-    pub(in crate::serve) zone: String,
-    pub(in crate::serve) memory: Option<std::sync::Arc<crate::serve::memory::Report>>,
+    pub(crate) version: String,
+    pub(crate) zone: String,
+    pub(crate) memory: Option<std::sync::Arc<crate::memory::Report>>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(in crate::serve) struct GroupView {
-    pub(in crate::serve) leader: Option<NodeId>,
+pub(crate) struct GroupView {
+    pub(crate) leader: Option<NodeId>,
     /// The current leader. Falls back to the last known leader, and then to the preferred leader.
-    pub(in crate::serve) last_leader: Option<NodeId>,
-    pub(in crate::serve) preferred_leader: Option<NodeId>,
+    pub(crate) last_leader: Option<NodeId>,
+    pub(crate) preferred_leader: Option<NodeId>,
     /// The voters, each with the core that hosts the group there.
-    pub(in crate::serve) members: Vec<(NodeId, u16)>,
+    pub(crate) members: Vec<(NodeId, u16)>,
 }
 
 impl View {
@@ -80,8 +80,10 @@ impl View {
             let (id, preferred_leader) = (topology.slots().group(place), Some(NodeId(wanted[0])));
             let last =
                 before.groups.get(place).and_then(|group| group.last_leader).filter(|last| nodes.contains_key(last));
-            let members =
-                voters.into_iter().map(NodeId).filter_map(|node| Some((node, core_of(id, nodes.get(&node)?.cores).0)));
+            let members = voters
+                .into_iter()
+                .map(NodeId)
+                .filter_map(|node| Some((node, default_core_of(id, nodes.get(&node)?.cores).0)));
             GroupView {
                 leader,
                 last_leader: leader.or(last).or(preferred_leader),
@@ -95,7 +97,7 @@ impl View {
 
     /// The address at which clients reach a group on a node. This is the port of the group's core if per-core ports are
     /// enabled.
-    pub(in crate::serve) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
+    pub(crate) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
         let NodeView { ports, core_port, .. } = self.nodes.get(&node)?;
         let own = core_port.and_then(|first| {
             let (_, core) = self.groups.get(place)?.members.iter().find(|(member, _)| *member == node)?;

@@ -12,7 +12,7 @@ const EXPECTED: &str =
 
 /// The value of `maxmemory`.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::serve) enum Setting {
+pub(crate) enum Setting {
     Bytes(u64),
     /// A share of the [`available`] memory.
     Percent(f64),

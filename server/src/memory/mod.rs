@@ -9,7 +9,7 @@ mod usage;
 pub(super) use limit::Setting;
 pub(super) use usage::{Gauge, Usage};
 
-use raftyard::{NodeConfig, NodeId};
+use raftyard_node::{NodeConfig, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

@@ -6,38 +6,38 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The total of all [`Gauge`]s of a node.
 #[derive(Debug, Default)]
-pub(in crate::serve) struct Usage(AtomicU64);
+pub(crate) struct Usage(AtomicU64);
 
 impl Usage {
-    pub(in crate::serve) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
 /// The memory of one replica. Dropping the gauge removes it from the total.
 #[derive(Debug, Default)]
-pub(in crate::serve) struct Gauge {
+pub(crate) struct Gauge {
     total: Arc<Usage>,
     bytes: u64,
     /// The largest size that the replica would reach if it replayed its log.
-    pub(in crate::serve) peak_bytes: u64,
+    pub(crate) peak_bytes: u64,
 }
 
 impl Gauge {
-    pub(in crate::serve) fn new(total: Arc<Usage>) -> Gauge {
+    pub(crate) fn new(total: Arc<Usage>) -> Gauge {
         Gauge { total, bytes: 0, peak_bytes: 0 }
     }
 
     /// A new gauge that belongs to the same total.
-    pub(in crate::serve) fn emptied(&self) -> Gauge {
+    pub(crate) fn emptied(&self) -> Gauge {
         Gauge::new(Arc::clone(&self.total))
     }
 
-    pub(in crate::serve) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub(in crate::serve) fn set(&mut self, bytes: u64) {
+    pub(crate) fn set(&mut self, bytes: u64) {
         if bytes != self.bytes {
             self.total.0.fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
             self.bytes = bytes;

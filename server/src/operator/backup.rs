@@ -2,12 +2,12 @@
 
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, salvage};
-use crate::cli::progress::Progress;
-use crate::durable::{make_durably, private_file};
-use crate::numbers::thousands;
-use crate::serve::archive::{self, MANIFEST, Manifest, Origin, Sum};
-use crate::serve::files;
-use crate::serve::membership::protocol::{Exported, Report, Request};
+use crate::archive::{self, MANIFEST, Manifest, Origin, Sum};
+use crate::files;
+use crate::membership::protocol::{Exported, Report, Request};
+use raftyard_node::fs::{create_dir_durably, private_file};
+use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::progress::Progress;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
@@ -18,7 +18,7 @@ const ATTEMPTS_MAX: usize = 5;
 const MODE: u32 = 0o600;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct BackupArgs {
+pub struct BackupArgs {
     /// A new or empty directory for the backup. Use `-` to write a tar archive to standard output.
     #[arg(value_name = "DIR")]
     to: PathBuf,
@@ -68,7 +68,7 @@ fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), Operato
 
 fn to_directory(target: &mut Target, groups: u16, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
     let failed = OperatorError::file(directory);
-    make_durably(directory).map_err(&failed)?;
+    create_dir_durably(directory).map_err(&failed)?;
     let sums = each_group(target, groups, |name, bytes| {
         let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)

@@ -3,14 +3,14 @@
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, preview, status, verify};
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
-use crate::serve::membership::protocol::{Change, Request};
-use crate::serve::membership::topology::{Id, NodeState};
-use crate::serve::nodes::client_address;
+use crate::membership::protocol::{Change, Request};
+use crate::membership::topology::{Id, NodeState};
+use crate::nodes::client_address;
 use clap::builder::RangedU64ValueParser;
-use raftyard::Configuration;
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
+use raftyard_node::Configuration;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
 use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -20,7 +20,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
     after_help = "Exit codes: 0 done or healthy; 1 request rejected or no node reachable; 2 invalid arguments; 3 cluster \
          degraded or change still in progress."
 )]
-pub(crate) struct ClusterArgs {
+pub struct ClusterArgs {
     #[command(subcommand)]
     action: Action,
     #[command(flatten)]

@@ -12,13 +12,14 @@ mod verify;
 
 use super::membership::protocol::Failure;
 use super::tls::TlsError;
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
+use raftyard_terminal::exit::CommandError;
 use std::io;
 use std::path::{Path, PathBuf};
 
 /// An operator command.
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum OperatorCommand {
+pub enum OperatorCommand {
     /// Show the nodes of a running cluster, or add, remove and replace nodes.
     Cluster(cluster::ClusterArgs),
     /// Back up a running cluster. If groups have lost their majority, use --data-dir to back up stopped nodes instead.
@@ -51,7 +52,8 @@ pub(crate) enum OperatorError {
 }
 
 impl OperatorCommand {
-    pub(crate) fn name(&self) -> &'static str {
+    /// The name of the command, as it is typed.
+    pub fn name(&self) -> &'static str {
         match self {
             OperatorCommand::Cluster(_) => "cluster",
             OperatorCommand::Backup(_) => "backup",
@@ -59,17 +61,19 @@ impl OperatorCommand {
         }
     }
 
-    pub(crate) fn run(&self) -> Result<(), OperatorError> {
-        match self {
+    /// Runs the command.
+    pub fn run(&self) -> Result<(), CommandError> {
+        let result = match self {
             OperatorCommand::Cluster(args) => cluster::run(args),
             OperatorCommand::Backup(args) => backup::run(args),
             OperatorCommand::Restore(args) => restore::run(args),
-        }
+        };
+        result.map_err(|error| CommandError::new(&error, error.exit_code()))
     }
 }
 
 impl OperatorError {
-    pub(crate) fn exit_code(&self) -> u8 {
+    fn exit_code(&self) -> u8 {
         match self {
             OperatorError::Usage(_) => 2,
             OperatorError::Unsettled(_) => 3,

@@ -1,8 +1,8 @@
 //! The output of `raftyard cluster --dry-run`.
 
-use crate::cli::table::Table;
-use crate::serve::membership::protocol::{NodePreview, Preview};
-use crate::serve::membership::topology::NodeState;
+use crate::membership::protocol::{NodePreview, Preview};
+use crate::membership::topology::NodeState;
+use raftyard_terminal::table::Table;
 
 /// The last line of every dry run.
 pub(super) const NOTHING_CHANGED: &str = "dry run: nothing was changed\n";

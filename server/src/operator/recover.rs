@@ -6,12 +6,12 @@
 
 use super::OperatorError;
 use super::target::Target;
-use crate::cli::stdout::say;
-use crate::serve::membership::protocol::{Change, ClusterStatus, Replica, Request};
-use crate::serve::membership::recovery::{self, Plan};
-use crate::serve::membership::topology::{Id, list};
-use crate::serve::slots::Slots;
-use raftyard::beacon::Address;
+use crate::membership::protocol::{Change, ClusterStatus, Replica, Request};
+use crate::membership::recovery::{self, Plan};
+use crate::membership::topology::{Id, list};
+use crate::slots::Slots;
+use raftyard_beacon::Address;
+use raftyard_terminal::stdout::say;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::{Duration, Instant};

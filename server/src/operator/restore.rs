@@ -2,13 +2,13 @@
 //! each node imports the groups that are assigned to it.
 
 use super::{OperatorError, salvage};
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
-use crate::durable::{make_durably, private_file};
-use crate::numbers::thousands;
-use crate::serve::archive::{self, MANIFEST, Manifest, Sum};
-use crate::serve::files;
+use crate::archive::{self, MANIFEST, Manifest, Sum};
+use crate::files;
 use flate2::bufread::GzDecoder;
+use raftyard_node::fs::{create_dir_durably, private_file};
+use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -19,7 +19,7 @@ use tar::EntryType;
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct RestoreArgs {
+pub struct RestoreArgs {
     /// A backup directory or tar archive. Use `-` to read a tar archive from standard input. The archive may be
     /// compressed with gzip.
     #[arg(value_name = "BACKUP")]
@@ -103,7 +103,7 @@ impl Staging {
     fn read(&mut self, from: &Path) -> Result<(), OperatorError> {
         let failed = OperatorError::file(from);
         for path in self.directories.iter().flat_map(|staged| staged.parent().into_iter().chain([staged.as_path()])) {
-            make_durably(path).map_err(OperatorError::file(path))?;
+            create_dir_durably(path).map_err(OperatorError::file(path))?;
         }
         self.progress.phase("reading groups", from.read_dir().map_or(0, Iterator::count) as u64);
         if from == Path::new("-") {

@@ -6,19 +6,16 @@
 //! original, and the node that it opens has no peers.
 
 use super::{OperatorError, recover};
-use crate::cli::progress::Progress;
-use crate::durable::make_durably;
-use crate::serve::archive::{self, Manifest, Origin};
-use crate::serve::machine::Machine;
-use crate::serve::membership::DataDir;
-use crate::serve::membership::recovery::has_state;
-use crate::serve::slots::Slots;
-use raftyard::{GroupHandle, GroupStatus, LogIndex, Node, NodeConfig, NodeId, RoleName, StateMachine};
-use raftyard_raft::DiskLoss;
-use raftyard_storage::device::ReadOnlyDisk;
-use raftyard_storage::io::WalId;
-use raftyard_storage::wal::WalError;
-use raftyard_storage::wal::tools::{Finding, inspect, verify};
+use crate::archive::{self, Manifest, Origin};
+use crate::machine::Machine;
+use crate::membership::DataDir;
+use crate::membership::recovery::has_state;
+use crate::slots::Slots;
+use raftyard_node::errors::WalError;
+use raftyard_node::fs::create_dir_durably;
+use raftyard_node::offline::StoppedNode;
+use raftyard_node::{GroupHandle, GroupStatus, LogIndex, LogPosition, Node, NodeConfig, RoleName, StateMachine};
+use raftyard_terminal::progress::Progress;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
@@ -36,11 +33,9 @@ type Position = (u64, u64);
 struct Survivor {
     path: PathBuf,
     _locked: DataDir,
-    node: NodeId,
-    cluster_id: u64,
+    stopped: StoppedNode,
     uid: u64,
     slots: Slots,
-    logs: Vec<WalId>,
 }
 
 /// The state of a survivor's replica on disk.
@@ -70,11 +65,13 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
         let (first, other) = (first.path.display(), other.path.display());
         return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
     }
-    let mut origin = Origin { without_majority: true, ..Origin::now(first.cluster_id, first.uid) };
+    let mut origin = Origin { without_majority: true, ..Origin::now(first.stopped.cluster(), first.uid) };
     let scratch = directory.join("scratch.tmp");
     let (exported, lost) = (BTreeMap::new(), BTreeMap::new());
     let mut salvage = Salvage { directory, scratch, exported, lost, progress: Progress::new() };
-    make_durably(directory).and_then(|()| make_durably(&salvage.scratch)).map_err(OperatorError::file(directory))?;
+    create_dir_durably(directory)
+        .and_then(|()| create_dir_durably(&salvage.scratch))
+        .map_err(OperatorError::file(directory))?;
     let missing = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
     let missing = missing.and_then(|()| salvage.write_missing(first.slots));
     salvage.progress.clear();
@@ -111,36 +108,18 @@ impl Survivor {
         }
         let locked = DataDir::open(path).map_err(|error| OperatorError::Refused(error.to_string()))?;
         let (uid, slots) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
-        let manifest = raftyard_storage::manifest::Manifest::read(&mut ReadOnlyDisk::new(path.to_owned()));
-        let manifest = manifest.map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
-        let (node, cluster_id) = (manifest.node, manifest.cluster.0);
-        Ok(Survivor { path: path.to_owned(), _locked: locked, node, cluster_id, uid, slots, logs: manifest.wals })
+        let stopped = StoppedNode::open(path).map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
+        Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, slots })
     }
 
-    /// Reads all logs, and returns the replicas by the index of their group. Opening the node would not do, because a
-    /// node drops corrupt entries without an error. It expects its peers to send them again.
+    /// Reads all logs, and returns the replicas by the index of their group.
     fn examine(&self) -> Result<BTreeMap<usize, Replica>, WalError> {
-        let (mut disk, mut replicas) = (ReadOnlyDisk::new(self.path.clone()), BTreeMap::new());
-        for wal in &self.logs {
-            let findings = verify(&mut disk, *wal, &mut |_| ())?.findings;
-            for group in inspect(&mut disk, *wal)?.groups.into_iter().map(|summary| summary.group) {
-                // Startup does not read the oldest entries, so it does not restrict a replica for losing them.
-                let is_unnoticed =
-                    |finding: &Finding| finding.lost.contains(&group.group) && !finding.limited.contains(&group.group);
-                let last = (group.last.term.0, group.last.index.0);
-                let lost = match group.limit {
-                    DiskLoss::None => None,
-                    DiskLoss::Bound(bound) => Some((bound.term.0, bound.index.0)),
-                    DiskLoss::Amnesia => Some((u64::MAX, u64::MAX)),
-                };
-                let replica = match findings.iter().any(is_unnoticed) {
-                    true => Replica { last: (0, 0), lost: lost.max(Some(last)) },
-                    false => Replica { last, lost },
-                };
-                replicas.extend(self.slots.place_of(group.group).map(|place| (place, replica)));
-            }
-        }
-        Ok(replicas)
+        let position = |position: LogPosition| (position.term.0, position.index.0);
+        let replicas = self.stopped.replicas()?.into_iter().filter_map(|stored| {
+            let replica = Replica { last: position(stored.last_intact), lost: stored.lost_up_to.map(position) };
+            Some((self.slots.place_of(stored.group)?, replica))
+        });
+        Ok(replicas.collect())
     }
 }
 
@@ -155,7 +134,7 @@ impl Salvage<'_> {
         copy_logs(&survivor.path, &copy).map_err(|error| {
             failed_in(&survivor.path, format!("cannot copy the logs to {}: {error}", self.scratch.display()))
         })?;
-        let (cluster, node, data_dir) = (survivor.cluster_id, survivor.node, copy.clone());
+        let (cluster, node, data_dir) = (survivor.stopped.cluster(), survivor.stopped.node(), copy.clone());
         let config = NodeConfig { cluster, node, data_dir, cores: 1, pin: false, ..NodeConfig::default() };
         let node = Node::open(config, |_| Machine::new()).map_err(|error| failed_in(&survivor.path, error))?;
         let exported = self.export_newer(&node, survivor.slots, &replicas);
@@ -201,7 +180,7 @@ impl Salvage<'_> {
         for place in &missing {
             let mut empty = Machine::new().snapshot().expect("the state machine supports snapshots");
             let path = self.directory.join(archive::file_name(*place));
-            raftyard::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
+            raftyard_node::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
         }
         Ok(missing)
     }
@@ -237,7 +216,7 @@ fn apply_log(group: &GroupHandle, is_corrupt: bool) -> Result<bool, Box<dyn std:
 
 /// Copies the files of a directory, and the log directories in it.
 fn copy_logs(from: &Path, to: &Path) -> io::Result<()> {
-    make_durably(to)?;
+    create_dir_durably(to)?;
     for entry in fs::read_dir(from)? {
         let (name, path) = entry.map(|entry| (entry.file_name(), entry.path()))?;
         if path.is_file() {

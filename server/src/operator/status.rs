@@ -1,10 +1,10 @@
 //! `raftyard cluster status`.
 
 use super::OperatorError;
-use crate::cli::stdout::say;
-use crate::cli::table::Table;
-use crate::serve::membership::protocol::{ClusterStatus, NodeStatus};
-use crate::serve::membership::topology::{NodeState, list};
+use crate::membership::protocol::{ClusterStatus, NodeStatus};
+use crate::membership::topology::{NodeState, list};
+use raftyard_terminal::stdout::say;
+use raftyard_terminal::table::Table;
 
 pub(super) fn show(status: &ClusterStatus, json: bool) -> Result<(), OperatorError> {
     say(&if json { serde_json::to_string_pretty(status).expect("plain data") + "\n" } else { table(status) })?;

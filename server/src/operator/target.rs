@@ -1,14 +1,14 @@
 //! Connects an operator command to a cluster, follows redirects, and retries on other nodes.
 
 use super::OperatorError;
-use crate::serve::credentials::{Credentials, Password, Passwords};
-use crate::serve::membership::client::{Access, Client, Trust};
-use crate::serve::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
-use crate::serve::nodes::client_address;
-use crate::serve::options::read_password;
-use crate::serve::tls;
+use crate::credentials::{Credentials, Password, Passwords};
+use crate::membership::client::{Access, Client, Trust};
+use crate::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
+use crate::nodes::client_address;
+use crate::options::read_password;
+use crate::tls;
 use futures_lite::future::or;
-use raftyard::beacon::Address;
+use raftyard_beacon::Address;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};

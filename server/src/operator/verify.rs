@@ -2,11 +2,11 @@
 
 use super::OperatorError;
 use super::target::Target;
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
-use crate::cli::table::Table;
-use crate::serve::membership::protocol::{ClusterStatus, Request, Verified};
-use crate::serve::membership::topology::list;
+use crate::membership::protocol::{ClusterStatus, Request, Verified};
+use crate::membership::topology::list;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
+use raftyard_terminal::table::Table;
 use std::time::Instant;
 
 /// How long a group's leader waits for the checksums of its replicas.

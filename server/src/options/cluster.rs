@@ -1,20 +1,22 @@
 //! Determines this node's identity, and which cluster it bootstraps or joins.
 
 use super::{OptionError, Options, PORT, text};
-use crate::cli::beacon::file;
-use crate::serve::membership::topology::list;
-use crate::serve::nodes::Ports;
-use raftyard::NodeId;
-use raftyard::beacon::{Address, BeaconConfig, MemberId, Setting};
+use crate::membership::topology::list;
+use crate::nodes::Ports;
+use raftyard_beacon::{Address, BeaconConfig, MemberId, Setting};
+use raftyard_node::NodeId;
+use raftyard_terminal::beacon_file;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+
+const LOG_TARGET: &str = "raftyard::serve::options::cluster";
 
 /// The default offset of the client port from the beacon's port.
 const BEACON_OFFSET: u16 = 1000;
 
 /// The nodes that the settings name.
 #[derive(Debug)]
-pub(in crate::serve) enum Cluster {
+pub(crate) enum Cluster {
     /// All nodes are listed with their addresses, including this one.
     Listed { own: NodeId, nodes: BTreeMap<NodeId, Ports> },
     /// All nodes are known by their ids, and the beacon finds their addresses.
@@ -25,7 +27,7 @@ pub(in crate::serve) enum Cluster {
 
 impl Cluster {
     /// The id that this node asks for.
-    pub(in crate::serve) fn own(&self) -> Option<NodeId> {
+    pub(crate) fn own(&self) -> Option<NodeId> {
         match self {
             Cluster::Listed { own, .. } | Cluster::Beacon { own, .. } => Some(*own),
             Cluster::Joining { own, .. } => *own,
@@ -33,7 +35,7 @@ impl Cluster {
     }
 
     /// The address of this node.
-    pub(in crate::serve) fn own_ports(&self) -> &Ports {
+    pub(crate) fn own_ports(&self) -> &Ports {
         match self {
             Cluster::Listed { own, nodes } => &nodes[own],
             Cluster::Beacon { ports, .. } | Cluster::Joining { ports, .. } => ports,
@@ -43,10 +45,7 @@ impl Cluster {
 
 impl Options {
     /// Reads the list of peers, or else the beacon's settings. Where there are both, they must agree.
-    pub(in crate::serve) fn cluster(
-        &self,
-        variable: impl Fn(&str) -> Option<OsString>,
-    ) -> Result<Cluster, OptionError> {
+    pub(crate) fn cluster(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
         let mut finds_itself = self.beacon.is_some();
         for name in ["CLUSTER", "K8S", "BROKER_ID"] {
             finds_itself |= text(&variable, name)?.is_some_and(|value| !value.eq_ignore_ascii_case("false"));
@@ -72,13 +71,14 @@ impl Options {
     }
 
     /// Rejects settings that would force a node without data to guess its identity.
-    pub(in crate::serve) fn check_identity(&self, cluster: &Cluster) -> Result<(), OptionError> {
+    pub(crate) fn check_identity(&self, cluster: &Cluster) -> Result<(), OptionError> {
         match cluster {
             Cluster::Listed { nodes, .. } if nodes.len() > 1 && self.id.is_none() && self.address.is_none() => {
                 Err(OptionError::NoNode)
             }
             Cluster::Listed { own, .. } if self.peers.is_none() && own.0 != 1 => {
                 tracing::warn!(
+                    target: LOG_TARGET,
                     "node = {own}: neither `peers` nor `join` is set, so this node bootstraps a new single-node cluster"
                 );
                 Ok(())
@@ -109,7 +109,7 @@ impl Options {
     fn beacon(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
         let members = text(&variable, "CLUSTER")?;
         let config = match &self.beacon {
-            Some((path, table)) => file::read(path, table, variable)?,
+            Some((path, table)) => beacon_file::read(path, table, variable)?,
             None => BeaconConfig::from_settings(|setting: Setting| setting.text(variable(setting.variable)))?,
         };
         // A StatefulSet numbers its pods from 0, but node ids start at 1.

@@ -1,10 +1,10 @@
 //! Every setting of `raftyard serve`, with its names, its help text and its parser.
 
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
-use crate::serve::credentials::Password;
-use crate::serve::nodes::{Ports, client_address};
-use crate::serve::slots::{SLOTS, Slots};
-use raftyard::{Configuration, Durability, NodeConfig, NodeId};
+use crate::credentials::Password;
+use crate::nodes::{Ports, client_address};
+use crate::slots::{SLOTS, Slots};
+use raftyard_node::{Configuration, Durability, NodeConfig, NodeId};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -208,7 +208,7 @@ pub(super) const KEYS: [Key; 49] = [
         "TLS policy between nodes. To enable TLS in a running cluster, set every node to `allow`, then to `prefer`, \
          then to `require` [default: require]",
         |o, v| {
-            o.tls_peers = crate::serve::tls::mode(v)?;
+            o.tls_peers = crate::tls::mode(v)?;
             Ok(())
         },
     ),

@@ -3,9 +3,10 @@
 use super::Options;
 use super::keys::{KEYS, Key};
 use super::tests::read;
-use raftyard::{NodeConfig, NodeId};
+use raftyard_node::{NodeConfig, NodeId};
 
-const REFERENCE: &str = include_str!("../../../docs/server-configuration.md");
+/// The page is outside this package, so the tests read it at run time.
+const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/server-configuration.md");
 
 /// One setting's row in the reference.
 struct Row {
@@ -25,7 +26,8 @@ fn rows() -> Vec<Row> {
         let key = keys.iter().find(|key| names_of(key) == names).unwrap_or_else(|| panic!("unknown setting {names}"));
         Row { key, kind, default, range, change }
     };
-    REFERENCE.lines().filter(|line| line.starts_with("| `--")).map(row).collect()
+    let page = std::fs::read_to_string(REFERENCE).expect("the reference page is readable").leak();
+    page.lines().filter(|line| line.starts_with("| `--")).map(row).collect()
 }
 
 /// The value in a cell that consists of a single code span.

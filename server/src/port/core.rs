@@ -3,7 +3,7 @@
 use super::Port;
 use futures_lite::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, FutureExt};
 use futures_timer::Delay;
-use raftyard::glommio::{self, net::TcpStream};
+use raftyard_node::glommio::{self, net::TcpStream};
 use socket2::Socket;
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -9,7 +9,7 @@ use super::front::clients::{Client, Permit};
 use super::tls::Tls;
 use futures_lite::FutureExt;
 use futures_timer::Delay;
-use raftyard::{CoreId, Node};
+use raftyard_node::{CoreId, Node};
 use rustix::net::sockopt::{set_socket_keepalive, set_tcp_keepidle};
 use socket2::{Domain, Socket, Type};
 use std::convert::Infallible;
@@ -22,6 +22,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio_rustls::TlsAcceptor;
+
+const LOG_TARGET: &str = "raftyard::serve::port";
 
 /// The pause after a failed accept. Errors such as too many open files would repeat at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -105,7 +107,7 @@ impl Port {
             };
             if let Err(error) = waited {
                 if !std::mem::replace(&mut failed_before, true) {
-                    tracing::warn!("failed to accept a client connection: {error}");
+                    tracing::warn!(target: LOG_TARGET, "failed to accept a client connection: {error}");
                 }
                 Delay::new(ACCEPT_PAUSE).await;
             }
@@ -134,7 +136,7 @@ impl Port {
             connection.serve(TlsAcceptor::from(tls.server_config()).accept(socket).or(timeout).await?).await
         };
         if let Err(error) = served.or(killed(&client)).await {
-            tracing::debug!(client = client.id, "the connection closed: {error}");
+            tracing::debug!(target: LOG_TARGET, client = client.id, "the connection closed: {error}");
         }
     }
 }

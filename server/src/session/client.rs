@@ -1,11 +1,11 @@
 //! The command `CLIENT`.
 
 use super::{Session, USER, checked_name, help, unknown_subcommand};
-use crate::serve::commands::shown;
-use crate::serve::front::clients::Client;
-use crate::serve::machine::answer::SYNTAX;
-use crate::serve::reply::{OK, Reply};
-use crate::serve::request::Request;
+use crate::commands::shown;
+use crate::front::clients::Client;
+use crate::machine::answer::SYNTAX;
+use crate::reply::{OK, Reply};
+use crate::request::Request;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,7 @@ const SUBCOMMANDS: &[&str] = &["ID", "GETNAME", "SETNAME", "SETINFO", "INFO", "L
 const FILTERS_MAX: usize = 8;
 
 impl Session {
-    pub(in crate::serve) fn client(&mut self, request: Request<'_>) -> Result<Reply, String> {
+    pub(crate) fn client(&mut self, request: Request<'_>) -> Result<Reply, String> {
         let arguments: Vec<_> = request.from(2).collect();
         let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         match (request.get(1).unwrap_or_default().to_ascii_uppercase().as_slice(), arguments.as_slice()) {

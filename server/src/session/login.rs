@@ -1,10 +1,10 @@
 //! The node's side of authentication: `AUTH` with a password, and the [challenge-response login](proof).
 
 use super::USER;
-use crate::serve::credentials::proof::{self, Challenge, Side};
-use crate::serve::credentials::{Credentials, Password, Role};
-use crate::serve::front::Front;
-use crate::serve::reply::{OK, Reply};
+use crate::credentials::proof::{self, Challenge, Side};
+use crate::credentials::{Credentials, Password, Role};
+use crate::front::Front;
+use crate::reply::{OK, Reply};
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 

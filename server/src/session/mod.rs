@@ -9,7 +9,7 @@ use super::front::Front;
 use super::front::clients::Client;
 use super::reply::{Reply, Version};
 use super::request::Request;
-use crate::serve::machine::answer::SYNTAX;
+use crate::machine::answer::SYNTAX;
 use login::Login;
 use std::sync::Arc;
 use std::time::Instant;

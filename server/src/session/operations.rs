@@ -1,9 +1,9 @@
 //! Authorizes the command `RAFTYARD`, and writes the audit log of admin operations.
 
 use super::Session;
-use crate::serve::admin::log::AUDIT;
-use crate::serve::membership::protocol::Request;
-use crate::serve::reply::Reply;
+use crate::admin::log::AUDIT;
+use crate::membership::protocol::Request;
+use crate::reply::Reply;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ const ADMIN_REQUIRED: &str =
 
 impl Session {
     /// Answers `RAFTYARD` for an authenticated connection, given the arguments after the command's name.
-    pub(in crate::serve) fn operate(&self, mut arguments: Vec<Bytes>) -> impl Future<Output = Reply> + use<> {
+    pub(crate) fn operate(&self, mut arguments: Vec<Bytes>) -> impl Future<Output = Reply> + use<> {
         let (front, source) = (Arc::clone(&self.front), self.client.address);
         let authorized = self.authorize(&mut arguments);
         async move {

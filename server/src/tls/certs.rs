@@ -1,8 +1,8 @@
 //! `raftyard certs`: a certificate authority, and certificates that it signs. It never overwrites a file.
 
 use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
-use crate::cli::stdout;
-use raftyard::{CertificateError, NodeId, NodeTls};
+use raftyard_node::{CertificateError, NodeId, NodeTls};
+use raftyard_terminal::stdout;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
@@ -21,7 +21,7 @@ const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// The arguments of `raftyard certs`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct CertsArgs {
+pub struct CertsArgs {
     /// The output directory. If it already contains a CA, that CA signs the new certificates
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
@@ -45,7 +45,8 @@ pub(crate) struct CertsArgs {
 
 /// Why no certificates were made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CertsError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum CertsError {
     #[error("{path:?}: {error}")]
     File { path: PathBuf, error: io::Error },
     #[error(
@@ -87,7 +88,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<(), CertsError> {
 }
 
 /// A certificate for all nodes of a cluster in this process, from an authority that is not kept.
-pub(crate) fn ephemeral(cluster: u64) -> Result<NodeTls, CertsError> {
+pub fn ephemeral(cluster: u64) -> Result<NodeTls, CertsError> {
     Authority::new()?.for_all_nodes(cluster)
 }
 

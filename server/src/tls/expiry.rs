@@ -1,6 +1,6 @@
 //! Reads the expiry dates of certificates, for the warning and the metric. Certificates are verified elsewhere.
 
-use raftyard::beacon::TlsFiles;
+use raftyard_beacon::TlsFiles;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use yasna::tags::TAG_UTCTIME;
@@ -8,18 +8,18 @@ use yasna::{ASN1Result, BERReader, Tag};
 
 /// The period in which a certificate is valid, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) struct Validity {
-    pub(in crate::serve) not_before: u64,
-    pub(in crate::serve) not_after: u64,
+pub(crate) struct Validity {
+    pub(crate) not_before: u64,
+    pub(crate) not_after: u64,
 }
 
 /// The validity of one set of TLS files. A value is absent if its certificate cannot be parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::serve) struct Expiry {
+pub(crate) struct Expiry {
     /// The certificate that expires first among the node's certificate and its intermediate certificates.
-    pub(in crate::serve) certificate: Option<Validity>,
+    pub(crate) certificate: Option<Validity>,
     /// The CA that issued the chain. Other CAs in the same file do not affect this node's certificate.
-    pub(in crate::serve) authority: Option<Validity>,
+    pub(crate) authority: Option<Validity>,
 }
 
 /// The fields of a certificate that are needed here. The names are in DER.
@@ -42,7 +42,7 @@ impl Expiry {
     }
 
     /// Reads the current contents of the files.
-    pub(in crate::serve) fn read(files: &TlsFiles) -> std::io::Result<Expiry> {
+    pub(crate) fn read(files: &TlsFiles) -> std::io::Result<Expiry> {
         Ok(Expiry::parse(&std::fs::read(&files.certificate)?, &std::fs::read(&files.authority)?))
     }
 }

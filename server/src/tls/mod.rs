@@ -4,8 +4,8 @@ pub(crate) mod certs;
 pub(super) mod expiry;
 
 use expiry::Expiry;
-use raftyard::beacon::TlsFiles;
-use raftyard::{CertificateError, NodeId, NodeTls, TlsMode};
+use raftyard_beacon::TlsFiles;
+use raftyard_node::{CertificateError, NodeId, NodeTls, TlsMode};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -23,7 +23,8 @@ const KEY_FILE: &str = "tls.key";
 
 /// Why certificates can't be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TlsError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TlsError {
     #[error("cannot read {path:?}: {error}; use `raftyard certs` to create the TLS files")]
     Read { path: PathBuf, error: pem::Error },
     #[error("{path:?} cannot be used for TLS: {error}")]
@@ -134,7 +135,7 @@ pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
 }
 
 /// For a client that has only the authority's certificate. `path` is that file, or a directory with it.
-pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
+pub fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
     trusting(&Pem::read(if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() })?)
 }
 
@@ -149,7 +150,7 @@ fn trusting(authorities: &Pem) -> Result<Arc<ClientConfig>, TlsError> {
 }
 
 /// The name that the certificate of a host must have. An IPv6 address may be in brackets.
-pub(crate) fn server_name(host: &str) -> io::Result<ServerName<'static>> {
+pub fn server_name(host: &str) -> io::Result<ServerName<'static>> {
     ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "neither a host name nor an IP address"))
 }

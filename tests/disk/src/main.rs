@@ -9,9 +9,9 @@ mod full;
 mod ledger;
 mod load;
 mod nodes;
-#[path = "../../../src/bench/ports.rs"]
+#[path = "../../../tools/bench/src/ports.rs"]
 mod ports;
-#[path = "../../../src/bench/random.rs"]
+#[path = "../../../tools/bench/src/random.rs"]
 mod random;
 mod value;
 mod verify;

@@ -8,7 +8,7 @@
 //! most violations, and not the operation.
 
 use super::verify::{AppliedOperation, AppliedSequence, Operation, OperationId, Outcome, Verdict};
-use raftyard::{GroupId, LogIndex, NodeId};
+use raftyard_node::{GroupId, LogIndex, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -194,7 +194,7 @@ impl From<Verdict> for Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::load::History;
+    use crate::load::History;
 
     /// Operations 0 to 3 of group 1: acknowledged at index 2, acknowledged at index 3, unknown, and not proposed.
     const OUTCOMES: [Outcome; 4] = [

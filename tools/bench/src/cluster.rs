@@ -4,12 +4,12 @@ use super::data_dir::DataDir;
 use super::ledger::Ledger;
 use super::options::{BenchArgs, DurabilityArg, ReadModeArg};
 use super::ports;
-use crate::cli::interrupt::Interrupt;
-use crate::cli::progress::Progress;
-use raftyard::{
+use raftyard_node::{
     Configuration, CoreLost, CreateGroupError, Durability, GroupConfig, GroupHandle, GroupId, GroupStatus, Member,
     Node, NodeConfig, NodeId, NodeOptions, OpenError, ReplicaId, Trace,
 };
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,9 +44,9 @@ pub(crate) enum ClusterError {
     #[error("no free ports on 127.0.0.1: {0}")]
     Ports(std::io::Error),
     /// The certificates could not be created.
-    #[cfg(feature = "serve")]
+    #[cfg(feature = "tls")]
     #[error("--tls: {0}")]
-    Certificates(#[from] crate::serve::tls::certs::CertsError),
+    Certificates(#[from] raftyard_server::CertsError),
     /// A node failed to start.
     #[error("node {node} failed to start: {source}")]
     Open {
@@ -102,9 +102,9 @@ impl Cluster {
         let mut options = NodeOptions::default();
         options.trace = trace.cloned();
         options.busy_poll = Duration::from_micros(args.busy_poll_us.into());
-        #[cfg(feature = "serve")]
+        #[cfg(feature = "tls")]
         if args.tls {
-            options.tls = Some(crate::serve::tls::certs::ephemeral(args.seed)?);
+            options.tls = Some(raftyard_server::ephemeral_node_tls(args.seed)?);
         }
         let mut nodes = Vec::with_capacity(addresses.len());
         for (&node, &listen) in &addresses {
@@ -169,7 +169,12 @@ impl Cluster {
         under_way.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
     }
 
-    fn finish_creation(&self, group: u32, node: usize, creation: raftyard::CreateGroup) -> Result<(), ClusterError> {
+    fn finish_creation(
+        &self,
+        group: u32,
+        node: usize,
+        creation: raftyard_node::CreateGroup,
+    ) -> Result<(), ClusterError> {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
             std::thread::sleep(LOOK_AGAIN);
@@ -296,7 +301,7 @@ fn open_node(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard::{Commands, ProposeError, Responses, StateMachine, StateMachineFactory};
+    use raftyard_node::{Commands, ProposeError, Responses, StateMachine, StateMachineFactory};
     use std::sync::Barrier;
 
     const SERVES: GroupId = GroupId(1);

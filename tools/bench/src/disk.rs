@@ -163,8 +163,8 @@ fn device_bytes() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::ledger::Ledger;
-    use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId};
+    use crate::ledger::Ledger;
+    use raftyard_node::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId};
     use std::time::Duration;
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
         let program = std::env::current_exe().expect("this program");
         let scratch = tempfile::tempdir_in(program.parent().expect("a folder on a disk")).expect("a directory");
         let (node, group, data_dir) = (NodeId(1), GroupId(1), scratch.path().join("node"));
-        let listen = crate::bench::ports::free_runs(1, 1).expect("a free port")[0];
+        let listen = crate::ports::free_runs(1, 1).expect("a free port")[0];
         let config = NodeConfig { node, data_dir: data_dir.clone(), listen, pin: false, ..NodeConfig::default() };
         let ledger = Ledger::new(1, 1, None);
         let running = Node::open(config.with_segment_bytes(2 << 20), move |group| ledger.machine(node, group));

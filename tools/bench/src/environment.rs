@@ -52,7 +52,9 @@ fn filesystem(mounts: &str, directory: &Path) -> Option<String> {
 /// Returns the current commit of the source tree. A build script would be more accurate, but it would rebuild the
 /// library after every commit.
 fn commit_of_source() -> Option<String> {
-    let source = Some(Path::new(env!("CARGO_MANIFEST_DIR"))).filter(|source| source.join(".git").exists())?;
+    // A vendored copy of this package has another path, and the repository around it is not Raftyard's.
+    let source = Path::new(env!("CARGO_MANIFEST_DIR").strip_suffix("tools/bench")?);
+    let source = Some(source).filter(|source| source.join(".git").exists())?;
     let output = Command::new("git").current_dir(source).args(["describe", "--always", "--dirty"]).output().ok()?;
     let commit = String::from_utf8(output.stdout).ok().filter(|_| output.status.success())?;
     Some(format!("{} (source tree at run time)", commit.trim()))

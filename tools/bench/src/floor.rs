@@ -3,8 +3,8 @@
 
 use super::BenchError;
 use super::usage::{self, Usage};
-use crate::cli::interrupt::Interrupt;
-use raftyard::floor::{self, Samples, Via};
+use raftyard_node::floor::{self, Samples, Via};
+use raftyard_terminal::interrupt::Interrupt;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 
 use super::bounded::{Folded, Settled};
 use super::verify::{AppliedSequence, GroupReplicas};
-use raftyard::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_node::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -149,7 +149,7 @@ impl SnapshotSink for Staging {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard::LogIndex;
+    use raftyard_node::LogIndex;
 
     #[test]
     fn sequences_are_found_by_group_and_node() {
@@ -174,7 +174,7 @@ mod tests {
         while let Some(piece) = source.next(5).expect("in memory") {
             sink.write(&piece).expect("in memory");
         }
-        let base = Base::initial(Arc::new(raftyard::Configuration::joining()));
+        let base = Base::initial(Arc::new(raftyard_node::Configuration::joining()));
         sink.finish(&base).expect("whole");
         let taken = ledger.take();
         assert_eq!((&taken[0].operations, taken[0].digest), (&taken[1].operations, taken[1].digest));

@@ -2,6 +2,10 @@
 //!
 //! The benchmark uses only the library's public API. It owns the data directory of the run, and removes the directory
 //! however the run ends.
+//!
+//! The Rust API of this crate may change in any release.
+
+#![forbid(unsafe_code)]
 
 mod bounded;
 mod cluster;
@@ -29,15 +33,16 @@ mod target;
 mod usage;
 mod verify;
 
-use crate::cli::interrupt::Interrupt;
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
 use bounded::Findings;
 use cluster::ClusterError;
 use data_dir::{DataDir, DataDirError};
-pub(crate) use options::BenchCommand;
+pub use options::BenchCommand;
 use options::{BenchArgs, ReportArgs, Tool};
-use raftyard::floor::FloorError;
+use raftyard_node::floor::FloorError;
+use raftyard_terminal::exit::{self, CommandError};
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
 use report::{Comparison, Config, Report, files, table};
 use run::{Ended, Run};
 use std::io::Write;
@@ -118,6 +123,15 @@ impl From<ClusterError> for BenchError {
 }
 
 impl BenchError {
+    fn exit_code(&self) -> u8 {
+        match self {
+            BenchError::Interrupted => exit::INTERRUPTED,
+            BenchError::Unverified { .. } | BenchError::StaleReads(_) => exit::UNVERIFIED,
+            BenchError::ValueRange { .. } | BenchError::SameFile(_) | BenchError::Contradiction(_) => exit::USAGE,
+            _ => exit::FAILED,
+        }
+    }
+
     fn check(interrupt: &Interrupt) -> Result<(), BenchError> {
         if interrupt.is_set() { Err(BenchError::Interrupted) } else { Ok(()) }
     }
@@ -127,11 +141,12 @@ impl BenchError {
 ///
 /// # Errors
 /// Fails if the benchmark cannot run, or if the cluster violated a guarantee.
-pub(crate) fn run(command: BenchCommand) -> Result<(), BenchError> {
-    match command.tool {
+pub fn run(command: BenchCommand) -> Result<(), CommandError> {
+    let result = match command.tool {
         Some(Tool::Report(args)) => compare(&args),
         None => measure(command.args),
-    }
+    };
+    result.map_err(|error| CommandError::new(&error, error.exit_code()))
 }
 
 fn compare(args: &ReportArgs) -> Result<(), BenchError> {

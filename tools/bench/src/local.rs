@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::load::{Answer, Backend, Retry};
 use super::options::{BenchArgs, ReadModeArg};
 use super::slots::Slots;
-use raftyard::{Bytes, Limit, LogIndex, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode, Unknown};
+use raftyard_node::{Bytes, Limit, LogIndex, NotProposed, Propose, ProposeError, Read, ReadError, ReadMode, Unknown};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;

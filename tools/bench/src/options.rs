@@ -3,7 +3,7 @@
 use super::floor::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
-use raftyard::NodeConfig;
+use raftyard_node::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
@@ -26,7 +26,7 @@ const LONG_RETAIN_BYTES_PER_CORE: u64 = 64 << 20;
 /// `raftyard bench`: a run, or a report of earlier ones.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, mut_args = allow_negative_numbers)]
-pub(crate) struct BenchCommand {
+pub struct BenchCommand {
     #[command(subcommand)]
     pub(super) tool: Option<Tool>,
     #[command(flatten)]
@@ -155,8 +155,8 @@ pub(crate) struct BenchArgs {
     pub(super) busy_poll_us: u32,
 
     /// Use TLS between the in-process nodes, with temporary certificates
-    #[cfg_attr(feature = "serve", arg(long, conflicts_with = "target"))]
-    #[cfg_attr(not(feature = "serve"), arg(skip))]
+    #[cfg_attr(feature = "tls", arg(long, conflicts_with = "target"))]
+    #[cfg_attr(not(feature = "tls"), arg(skip))]
     pub(super) tls: bool,
 
     /// Benchmark existing `raftyard serve` nodes instead of an in-process cluster. One address is enough to discover
@@ -176,8 +176,8 @@ pub(crate) struct BenchArgs {
     pub(super) password_file: Option<PathBuf>,
 
     /// Connect to the target with TLS and trust this CA: a certificate file, or a directory that contains ca.crt
-    #[cfg_attr(feature = "serve", arg(long, value_name = "PATH"))]
-    #[cfg_attr(not(feature = "serve"), arg(skip))]
+    #[cfg_attr(feature = "tls", arg(long, value_name = "PATH"))]
+    #[cfg_attr(not(feature = "tls"), arg(skip))]
     #[serde(skip)]
     pub(super) tls_ca: Option<PathBuf>,
 

@@ -6,7 +6,7 @@
 
 use super::histogram::{Latency, Recorder};
 use super::options::NODES_MAX;
-use raftyard::{GroupId, LogIndex, NodeId, Trace, TraceEvent, TracePoint};
+use raftyard_node::{GroupId, LogIndex, NodeId, Trace, TraceEvent, TracePoint};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! Reads a member's settings from a TOML file. Environment variables override the file.
+//! Reads a beacon member's settings from a TOML file. Environment variables override the file.
 
-use crate::cli::toml_file::{self, TomlFileError, plain};
-use raftyard::beacon::{BeaconConfig, EnvironmentError, Setting};
+use crate::toml_file::{self, TomlFileError, plain};
+use raftyard_beacon::{BeaconConfig, EnvironmentError, Setting};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use toml::Table;
 
 /// Why a file can't be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FileError {
     #[error(transparent)]
     File(#[from] TomlFileError),
     #[error("{}: unknown setting {key}; the valid settings are {}", path.display(), keys())]
@@ -20,12 +21,13 @@ pub(crate) enum FileError {
     Setting { path: PathBuf, error: EnvironmentError },
 }
 
-pub(super) fn load(path: &Path) -> Result<BeaconConfig, FileError> {
+/// Reads the settings from a file and from the environment.
+pub fn load(path: &Path) -> Result<BeaconConfig, FileError> {
     read(path, &toml_file::load(path)?, |variable| std::env::var_os(variable))
 }
 
 /// Extracts the settings from a table. `path` is used in error messages.
-pub(crate) fn read(
+pub fn read(
     path: &Path,
     table: &Table,
     variable: impl Fn(&str) -> Option<OsString>,

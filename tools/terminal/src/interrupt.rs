@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// second. Some steps cannot be interrupted, so the flag is checked between them. These steps are opening a node, each
 /// half of the baseline measurement, the verification and the shutdown.
 #[derive(Clone, Debug)]
-pub(crate) struct Interrupt(Arc<AtomicBool>);
+pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
     /// Installs the signal handlers. A second signal terminates the process immediately, in case the graceful shutdown
     /// hangs. SIGHUP stays ignored if the process was started with it ignored.
-    pub(crate) fn listen() -> io::Result<Interrupt> {
+    pub fn listen() -> io::Result<Interrupt> {
         Interrupt::listen_to(if ignores_hangup() { &[SIGINT, SIGTERM] } else { &[SIGINT, SIGTERM, SIGHUP] })
     }
 
@@ -28,35 +28,33 @@ impl Interrupt {
     }
 
     /// Whether a signal was received.
-    pub(crate) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// The signals of a server: SIGINT and SIGTERM stop it as with an [`Interrupt`], and SIGHUP asks it to reload.
-#[cfg(feature = "beacon")]
 #[derive(Clone, Debug)]
-pub(crate) struct Signals {
+pub struct Signals {
     end: Interrupt,
     reload: Arc<AtomicBool>,
 }
 
-#[cfg(feature = "beacon")]
 impl Signals {
     /// Installs the signal handlers.
-    pub(crate) fn listen() -> io::Result<Signals> {
+    pub fn listen() -> io::Result<Signals> {
         let reload = Arc::default();
         signal_hook::flag::register(SIGHUP, Arc::clone(&reload))?;
         Ok(Signals { end: Interrupt::listen_to(&[SIGINT, SIGTERM])?, reload })
     }
 
     /// Whether the server was asked to stop.
-    pub(crate) fn should_end(&self) -> bool {
+    pub fn should_end(&self) -> bool {
         self.end.is_set()
     }
 
     /// Whether SIGHUP was received since the last call.
-    pub(crate) fn take_reload(&self) -> bool {
+    pub fn take_reload(&self) -> bool {
         self.reload.swap(false, Ordering::Relaxed)
     }
 }

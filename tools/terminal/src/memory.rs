@@ -1,7 +1,7 @@
 //! Measures this process's memory usage.
 
 /// The resident set size of this process in bytes, or 0 if /proc does not report it.
-pub(crate) fn resident_bytes() -> u64 {
+pub fn resident_bytes() -> u64 {
     std::fs::read_to_string("/proc/self/status").ok().as_deref().and_then(resident_in).unwrap_or(0)
 }
 

@@ -1,7 +1,7 @@
 //! Formats numbers for display.
 
 /// Formats a number with thousands separators.
-pub(crate) fn thousands(value: u64) -> String {
+pub fn thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (place, digit) in digits.chars().enumerate() {
@@ -14,7 +14,7 @@ pub(crate) fn thousands(value: u64) -> String {
 }
 
 /// Formats a measured value with three digits, or as a whole number if it needs more digits.
-pub(crate) fn figure(value: f64) -> String {
+pub fn figure(value: f64) -> String {
     match value {
         0.0 => "0".to_owned(),
         ..9.995 => format!("{value:.2}"),

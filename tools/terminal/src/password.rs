@@ -6,20 +6,20 @@ use std::io;
 use std::path::Path;
 
 /// Reads the first line, without a byte order mark or surrounding whitespace. The result may be empty.
-pub(crate) fn read(path: &Path) -> io::Result<String> {
+pub fn read(path: &Path) -> io::Result<String> {
     let text = std::fs::read_to_string(path)?;
     Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().trim().to_owned())
 }
 
 /// Whether a rejected value looks as if it contains a password, as `password=...` and `redis://:...@host` do.
-pub(crate) fn may_be_in(value: &str) -> bool {
+pub fn may_be_in(value: &str) -> bool {
     // In a node's address, only the replication port follows the `@`.
     let precedes_host = |after: &str| after.split(',').next().is_some_and(|word| word.trim().parse::<u32>().is_err());
     value.to_ascii_lowercase().contains("password") || value.split('@').skip(1).any(precedes_host)
 }
 
 /// Removes a rejected argument from a command-line error if that argument may be a password, or a part of one.
-pub(crate) fn hide_in(error: &mut clap::Error, arguments: &[OsString]) {
+pub fn hide_in(error: &mut clap::Error, arguments: &[OsString]) {
     let arguments: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
     // An unquoted password with spaces becomes several arguments, and a password with a leading dash looks like a flag.
     let from_password =

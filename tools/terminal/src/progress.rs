@@ -8,13 +8,20 @@ const REDRAW_MIN: Duration = Duration::from_millis(100);
 
 /// A progress bar for successive phases. It draws nothing if standard error is not a terminal.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub struct Progress {
     bar: ProgressBar,
     drawn: Instant,
 }
 
+impl Default for Progress {
+    fn default() -> Progress {
+        Progress::new()
+    }
+}
+
 impl Progress {
-    pub(crate) fn new() -> Progress {
+    /// Creates a bar, which stays invisible until the first phase starts.
+    pub fn new() -> Progress {
         let bar = ProgressBar::new(0);
         let style = ProgressStyle::with_template("{prefix:>20} [{bar:40}] {msg}");
         bar.set_style(style.expect("the template is constant").progress_chars("=> "));
@@ -22,7 +29,7 @@ impl Progress {
     }
 
     /// Starts a phase that counts up to `steps`.
-    pub(crate) fn phase(&mut self, name: &'static str, steps: u64) {
+    pub fn phase(&mut self, name: &'static str, steps: u64) {
         self.bar.reset();
         self.bar.set_length(steps);
         self.bar.set_prefix(name);
@@ -31,12 +38,12 @@ impl Progress {
     }
 
     /// Whether enough time has passed to draw again.
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
+    pub fn is_due(&self, now: Instant) -> bool {
         now.duration_since(self.drawn) >= REDRAW_MIN
     }
 
     /// Draws the phase at `step`, with a message.
-    pub(crate) fn draw(&mut self, now: Instant, step: u64, message: String) {
+    pub fn draw(&mut self, now: Instant, step: u64, message: String) {
         self.drawn = now;
         self.bar.set_message(message);
         self.bar.set_position(step);
@@ -44,7 +51,7 @@ impl Progress {
     }
 
     /// Removes the bar before the report is printed.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.bar.finish_and_clear();
     }
 }

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Write};
 ///
 /// # Errors
 /// Returns any I/O error except a broken pipe.
-pub(crate) fn say(what: &impl Display) -> io::Result<()> {
+pub fn say(what: &impl Display) -> io::Result<()> {
     say_to(io::stdout().lock(), what)
 }
 

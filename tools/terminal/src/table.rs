@@ -4,17 +4,19 @@ use std::fmt;
 
 /// Rows of cells under a header. The first column is left-aligned and the others are right-aligned. Each column is as
 /// wide as its widest cell.
-pub(crate) struct Table<const N: usize> {
+pub struct Table<const N: usize> {
     head: [&'static str; N],
     rows: Vec<[String; N]>,
 }
 
 impl<const N: usize> Table<N> {
-    pub(crate) fn new(head: [&'static str; N]) -> Table<N> {
+    /// Creates a table with this header and no rows.
+    pub fn new(head: [&'static str; N]) -> Table<N> {
         Table { head, rows: Vec::new() }
     }
 
-    pub(crate) fn row(&mut self, cells: [String; N]) {
+    /// Appends a row.
+    pub fn row(&mut self, cells: [String; N]) {
         self.rows.push(cells);
     }
 }
@@ -27,10 +29,7 @@ impl<const N: usize> fmt::Display for Table<N> {
 }
 
 /// Writes lines as a [`Table`] does. All lines must have the same number of cells, at least one.
-pub(crate) fn write_columns<'a>(
-    f: &mut fmt::Formatter<'_>,
-    lines: impl Iterator<Item = &'a [String]> + Clone,
-) -> fmt::Result {
+pub fn write_columns<'a>(f: &mut fmt::Formatter<'_>, lines: impl Iterator<Item = &'a [String]> + Clone) -> fmt::Result {
     let width = |column: usize| lines.clone().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
     let widths: Vec<_> = (0..lines.clone().next().map_or(0, <[_]>::len)).map(width).collect();
     for cells in lines {

@@ -7,7 +7,8 @@ use toml::{Table, Value};
 
 /// Why a file can't be read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TomlFileError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum TomlFileError {
     #[error("{}: {error}", path.display())]
     Read { path: PathBuf, error: io::Error },
     #[error("{}: {}", path.display(), one_line(error))]
@@ -20,12 +21,13 @@ pub(crate) enum TomlFileError {
 ///
 /// # Errors
 /// Fails if the file cannot be read, is not valid TOML, or has a password setting inside a table.
-pub(crate) fn load(path: &Path) -> Result<Table, TomlFileError> {
+pub fn load(path: &Path) -> Result<Table, TomlFileError> {
     let text = std::fs::read_to_string(path).map_err(|error| TomlFileError::Read { path: path.to_owned(), error })?;
     parse(path, &text)
 }
 
-pub(crate) fn parse(path: &Path, text: &str) -> Result<Table, TomlFileError> {
+/// Parses the text of a file. `path` is used in error messages.
+pub fn parse(path: &Path, text: &str) -> Result<Table, TomlFileError> {
     let table = text.parse().map_err(|error| TomlFileError::Toml { path: path.to_owned(), error })?;
     match nested_password(&table) {
         Some((table, key)) => Err(TomlFileError::NestedPassword { path: path.to_owned(), table, key }),
@@ -45,7 +47,7 @@ fn nested_password(outer: &Table) -> Option<(String, String)> {
 
 /// Converts a value to the text of a flag or environment variable. A table becomes a list such as
 /// `key=value,key=value`. Returns `None` if the value has no such form.
-pub(crate) fn plain(value: &Value) -> Option<String> {
+pub fn plain(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(number) => Some(number.to_string()),

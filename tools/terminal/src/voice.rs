@@ -13,7 +13,7 @@ const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
 
 /// A handle to one output. Clones write to the same output.
 #[derive(Clone, Debug)]
-pub(crate) struct Voice(SyncSender<Said>);
+pub struct Voice(SyncSender<Said>);
 
 #[derive(Debug)]
 enum Said {
@@ -24,7 +24,7 @@ enum Said {
 
 impl Voice {
     /// Starts a thread that writes to `out`. If the thread cannot be started, all messages are dropped.
-    pub(crate) fn new(out: impl Write + Send + 'static) -> Voice {
+    pub fn new(out: impl Write + Send + 'static) -> Voice {
         let (sender, receiver) = sync_channel(WAITING_MAX);
         let started = std::thread::Builder::new().name("voice".to_owned()).spawn(move || speak(out, &receiver));
         // If the thread did not start, the channel is closed and every send fails.
@@ -33,13 +33,13 @@ impl Voice {
     }
 
     /// Queues a message without blocking.
-    pub(crate) fn say(&self, text: impl Into<Vec<u8>>) {
+    pub fn say(&self, text: impl Into<Vec<u8>>) {
         // The message is dropped if the queue is full or the thread is not running.
         let _ = self.0.try_send(Said::Text(text.into()));
     }
 
     /// Waits until all queued messages are written, for at most `LAST_WORDS_MAX`.
-    pub(crate) fn finish(&self) {
+    pub fn finish(&self) {
         let until = Instant::now() + LAST_WORDS_MAX;
         let (done, written) = sync_channel(0);
         let mut last = Said::Last(done);

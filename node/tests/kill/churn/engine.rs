@@ -1,7 +1,7 @@
 //! Runs the campaign's operations on the storage engine of the partitions example. Each operation writes a distinct key, so
 //! lost and duplicated operations can be detected.
 
-#[path = "../../../examples/partitions/engine.rs"]
+#[path = "../../../../examples/partitions/engine.rs"]
 mod example;
 
 use crate::verify::{AppliedSequence, OperationId};

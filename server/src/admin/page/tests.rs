@@ -4,9 +4,9 @@ use super::super::problems;
 use super::super::sample::{Sample, Samples};
 use super::super::status::{NodeRow, Phase, Problem, UnhealthyGroup};
 use super::*;
-use crate::serve::membership::View;
-use crate::serve::slots::Slots;
-use raftyard::{
+use crate::membership::View;
+use crate::slots::Slots;
+use raftyard_node::{
     Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
 };
 use std::time::{Duration, Instant};

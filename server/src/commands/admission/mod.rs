@@ -10,16 +10,16 @@ mod upkeep;
 pub(super) use upkeep::maintain;
 
 use super::store::Group;
-use crate::serve::machine::answer::{OUT_OF_MEMORY, Refusal, reply};
-use crate::serve::machine::command::{Draft, Operation, encode};
-use crate::serve::machine::demand::Demand;
-use crate::serve::memory::{Memory, UNLIMITED};
-use crate::serve::reply::Reply;
+use crate::machine::answer::{OUT_OF_MEMORY, Refusal, reply};
+use crate::machine::command::{Draft, Operation, encode};
+use crate::machine::demand::Demand;
+use crate::memory::{Memory, UNLIMITED};
+use crate::reply::Reply;
 use futures_lite::future::or;
 use futures_timer::Delay;
 use gate::{Gate, Permit};
-use raftyard::{GroupId, NodeConfig, ReadMode};
-use raftyard_runtime::core::core_of;
+use raftyard_node::default_core_of;
+use raftyard_node::{GroupId, NodeConfig, ReadMode};
 use startup::Startup;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -97,7 +97,7 @@ impl Admission {
     }
 
     pub(super) fn open_account(&self, group: GroupId) -> Arc<Account> {
-        let core = core_of(group, self.backlogs.len() as u16).0;
+        let core = default_core_of(group, self.backlogs.len() as u16).0;
         let backlog = Arc::clone(&self.backlogs[usize::from(core)]);
         Arc::new(Account { ceiling: UNLIMITED.into(), backlog, copies: Arc::default(), abandoned: Mutex::default() })
     }
@@ -299,7 +299,7 @@ impl Drop for Permits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::serve::memory::{Gauge, Setting};
+    use crate::memory::{Gauge, Setting};
 
     fn call(words: &[&str]) -> Draft {
         Draft::new(Operation::MeteredCall, 0, words.iter().map(|word| word.as_bytes()), None)

@@ -1,10 +1,10 @@
 //! The background work of admission: tracking the limits of other replicas, releasing abandoned reservations, and
 //! keeping the memory that a restart needs within the limit.
 
-use crate::serve::commands::store::{Group, Store};
-use crate::serve::machine::clock::Role;
-use crate::serve::memory::{Replicas, Report, UNLIMITED};
-use raftyard::{NodeId, Unavailable};
+use crate::commands::store::{Group, Store};
+use crate::machine::clock::Role;
+use crate::memory::{Replicas, Report, UNLIMITED};
+use raftyard_node::{NodeId, Unavailable};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,7 +21,7 @@ const REPLAY_STALL_MAX: Duration = Duration::from_secs(10);
 const REPLAY_EXCESS_DIVISOR: u64 = 8;
 
 /// Runs on tokio and never returns.
-pub(in crate::serve::commands) async fn maintain(store: &Store) {
+pub(in crate::commands) async fn maintain(store: &Store) {
     let track = async {
         let mut reports = BTreeMap::new();
         loop {

@@ -1,18 +1,18 @@
 //! Parses and reports expiry times.
 
 use super::{Context, Words, shown};
-use crate::serve::machine::answer::{Outcome, Refusal, integer};
-use crate::serve::machine::command::Tail;
-use crate::serve::machine::keys::NEVER;
-use crate::serve::machine::number::parse_integer;
-use crate::serve::machine::operations;
+use crate::machine::answer::{Outcome, Refusal, integer};
+use crate::machine::command::Tail;
+use crate::machine::keys::NEVER;
+use crate::machine::number::parse_integer;
+use crate::machine::operations;
 
 /// The longest duration, in milliseconds. Added to any date in this century, it still fits into a reply.
 const DURATION_MAX: i64 = i64::MAX - (1 << 42);
 
 /// The meaning of a time argument. The variants are named after the options of `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Unit {
+pub(crate) enum Unit {
     Ex,
     Px,
     ExAt,

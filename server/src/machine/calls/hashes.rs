@@ -1,11 +1,11 @@
 //! Commands on hashes.
 
 use super::{Context, Words, wrong_arity};
-use crate::serve::machine::answer::{Outcome, Refusal, done, integer, keep, list, pairs, value, value_list};
-use crate::serve::machine::keys::Field;
-use crate::serve::machine::map::Map;
-use crate::serve::machine::number::{Float, OVERFLOW, parse_integer};
-use crate::serve::machine::scan::{Step, parse_cursor};
+use crate::machine::answer::{Outcome, Refusal, done, integer, keep, list, pairs, value, value_list};
+use crate::machine::keys::Field;
+use crate::machine::map::Map;
+use crate::machine::number::{Float, OVERFLOW, parse_integer};
+use crate::machine::scan::{Step, parse_cursor};
 use bytes::Bytes;
 
 /// `HSCAN` returns a hash of up to this many fields at once, as Redis does.

@@ -7,7 +7,7 @@ mod expiry;
 mod hashes;
 mod keys;
 mod strings;
-pub(in crate::serve) mod table;
+pub(crate) mod table;
 
 use super::answer::{Outcome, Refusal, done, keep, list, status};
 use super::command::{Command, Draft, Operation, Tail};
@@ -17,10 +17,10 @@ use super::{operations, script};
 use table::{Action, Spec};
 
 /// A command's name and arguments. Their number matches the command's arity.
-pub(in crate::serve) type Words<'a> = &'a [&'a [u8]];
+pub(crate) type Words<'a> = &'a [&'a [u8]];
 
 /// The state on which a command operates.
-pub(in crate::serve) struct Context<'a> {
+pub(crate) struct Context<'a> {
     pub(super) keys: &'a mut Keys,
     pub(super) slot: u16,
     /// Shared by all scripts of one log entry.
@@ -35,7 +35,7 @@ impl Context<'_> {
 }
 
 /// A command's short form, if it has one.
-pub(in crate::serve) fn short_form(spec: &Spec, slot: u16, words: Words<'_>) -> Result<Option<Draft>, Refusal> {
+pub(crate) fn short_form(spec: &Spec, slot: u16, words: Words<'_>) -> Result<Option<Draft>, Refusal> {
     let on_key = |operation, tail| Some(Draft::new(operation, slot, [words[1]].into_iter(), Some(tail)));
     Ok(match spec.action {
         Action::Plain(Operation::SetMany | Operation::SetManyNew) if words.len().is_multiple_of(2) => {
@@ -77,12 +77,12 @@ pub(super) fn run(context: &mut Context<'_>, spec: &Spec, words: Words<'_>) -> O
     }
 }
 
-pub(in crate::serve) fn wrong_arity(name: &str) -> Refusal {
+pub(crate) fn wrong_arity(name: &str) -> Refusal {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
 /// Shortens a client's input so that a reply can quote it.
-pub(in crate::serve) fn shown(text: &[u8]) -> String {
+pub(crate) fn shown(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(64)]).into_owned()
 }
 

@@ -2,11 +2,11 @@
 
 use super::expiry::Unit;
 use super::{Context, Words};
-use crate::serve::machine::answer::{Outcome, Refusal, SYNTAX, integer, keep, value};
-use crate::serve::machine::command::{Draft, KEEP, Operation, Tail};
-use crate::serve::machine::keys::NEVER;
-use crate::serve::machine::number::{Float, parse_integer};
-use crate::serve::machine::operations::checked_length;
+use crate::machine::answer::{Outcome, Refusal, SYNTAX, integer, keep, value};
+use crate::machine::command::{Draft, KEEP, Operation, Tail};
+use crate::machine::keys::NEVER;
+use crate::machine::number::{Float, parse_integer};
+use crate::machine::operations::checked_length;
 
 /// The options of `SET` or `GETEX`. An option may be repeated, but options must not conflict.
 #[derive(Default)]

@@ -2,38 +2,38 @@
 
 use super::expiry::{self, Unit};
 use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
-use crate::serve::machine::answer::{Outcome, Refusal};
-use crate::serve::machine::command::{NO_SLOT, Operation, Rules};
-use crate::serve::machine::keys::NEVER;
-use crate::serve::machine::script;
+use crate::machine::answer::{Outcome, Refusal};
+use crate::machine::command::{NO_SLOT, Operation, Rules};
+use crate::machine::keys::NEVER;
+use crate::machine::script;
 use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
 use redis_protocol::redis_keyslot;
 
-pub(in crate::serve) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 /// A command.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::serve) struct Spec {
-    pub(in crate::serve) name: &'static str,
+pub(crate) struct Spec {
+    pub(crate) name: &'static str,
     /// The number of arguments, including the name. If it is negative, its absolute value is the minimum.
-    pub(in crate::serve) arity: i8,
+    pub(crate) arity: i8,
     /// The positions of the first and the last key (negative: counted from the end), and the step between keys. Zero if
     /// the command has no keys at fixed positions.
-    pub(in crate::serve) keys: [i8; 3],
-    pub(in crate::serve) writes: bool,
+    pub(crate) keys: [i8; 3],
+    pub(crate) writes: bool,
     /// Whether the reply is built by copying data, and may be much larger than the request.
-    pub(in crate::serve) gathers: bool,
+    pub(crate) gathers: bool,
     /// Whether it can add data, and is therefore rejected when memory is full.
-    pub(in crate::serve) grows: bool,
+    pub(crate) grows: bool,
     /// The earliest rules under which the command exists.
-    pub(in crate::serve) since: Rules,
-    pub(in crate::serve) action: Action,
-    pub(in crate::serve) summary: &'static str,
+    pub(crate) since: Rules,
+    pub(crate) action: Action,
+    pub(crate) summary: &'static str,
 }
 
 /// What a command does.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::serve) enum Action {
+pub(crate) enum Action {
     /// The operation, with the arguments as they were sent.
     Plain(Operation),
     /// The operation, with the key and this number.
@@ -57,7 +57,7 @@ pub(in crate::serve) enum Action {
 
 /// Commands that affect a client's other commands, or that span many groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Control {
+pub(crate) enum Control {
     Multi,
     Exec,
     Discard,
@@ -76,7 +76,7 @@ pub(in crate::serve) enum Control {
 
 /// Commands about the connection, the node or the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::serve) enum Topic {
+pub(crate) enum Topic {
     Quit,
     Reset,
     Hello,
@@ -89,7 +89,7 @@ pub(in crate::serve) enum Topic {
 }
 
 /// All commands, grouped as in the Redis manual, with the most frequent first.
-pub(in crate::serve) const GROUPS: [(&str, &[Spec]); 8] = [
+pub(crate) const GROUPS: [(&str, &[Spec]); 8] = [
     ("string", STRINGS),
     ("generic", GENERIC),
     ("hash", HASHES),
@@ -235,7 +235,7 @@ const fn grow(name: &'static str, arity: i8, action: Action, summary: &'static s
     Spec { grows: true, ..write(name, arity, action, summary) }
 }
 
-pub(in crate::serve) fn find(name: &[u8]) -> Option<&'static Spec> {
+pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
     GROUPS.iter().flat_map(|(_, specs)| *specs).find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
@@ -258,21 +258,21 @@ impl Spec {
     }
 
     /// Whether the command accepts this number of words, including its name.
-    pub(in crate::serve) fn takes(&self, words: usize) -> bool {
+    pub(crate) fn takes(&self, words: usize) -> bool {
         let arity = usize::from(self.arity.unsigned_abs());
         words == arity || (words > arity && self.arity < 0)
     }
 
     /// Whether these words can add data. Restricted entries of the log depend on the result, so it must not change.
-    pub(in crate::serve) fn adds_data(&self, words: Words<'_>) -> bool {
+    pub(crate) fn adds_data(&self, words: Words<'_>) -> bool {
         self.grows || (self.is_rename() && words[2].len() > words[1].len())
     }
 
-    pub(in crate::serve) fn is_rename(&self) -> bool {
+    pub(crate) fn is_rename(&self) -> bool {
         matches!(self.name, "rename" | "renamenx")
     }
 
-    pub(in crate::serve) fn keys_in<'a>(&self, words: Words<'a>) -> impl Iterator<Item = &'a [u8]> {
+    pub(crate) fn keys_in<'a>(&self, words: Words<'a>) -> impl Iterator<Item = &'a [u8]> {
         let keys = match (self.action, self.keys) {
             (Eval { .. }, _) => script::split(words).unwrap_or_default().0,
             (_, [0, ..]) => &[],
@@ -284,7 +284,7 @@ impl Spec {
     }
 
     /// The slot of all its keys, or [`NO_SLOT`].
-    pub(in crate::serve) fn slot(&self, words: Words<'_>) -> Result<u16, Refusal> {
+    pub(crate) fn slot(&self, words: Words<'_>) -> Result<u16, Refusal> {
         let mut slots = self.keys_in(words).map(redis_keyslot);
         let slot = slots.next().unwrap_or(NO_SLOT);
         if slots.all(|other| other == slot) { Ok(slot) } else { Err(CROSS_SLOT.into()) }

@@ -1,9 +1,9 @@
 //! Limits the work that the scripts of one log entry may do. All replicas must count identically, so changing any cost
-//! here or in the callers requires a new [`Operation`](crate::serve::machine::command::Operation).
+//! here or in the callers requires a new [`Operation`](crate::machine::command::Operation).
 
 use super::meter::{Meter, Seen};
-use crate::serve::machine::answer::{Refusal, TOO_MUCH};
-use crate::serve::machine::command::Rules;
+use crate::machine::answer::{Refusal, TOO_MUCH};
+use crate::machine::command::Rules;
 use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -17,7 +17,7 @@ const FIELDS_MAX: usize = 500_000;
 /// Copying this many bytes costs one step.
 const STEP_BYTES: usize = 16;
 /// Maximum number of bytes that the scripts of one entry can write.
-pub(in crate::serve::machine) const WRITTEN_BYTES_MAX: usize = STEPS_MAX * STEP_BYTES;
+pub(in crate::machine) const WRITTEN_BYTES_MAX: usize = STEPS_MAX * STEP_BYTES;
 /// The number of instructions that are charged together, as one round.
 const ROUND: usize = 100;
 const METERED_ROUND: usize = 10;
@@ -32,7 +32,7 @@ const STRINGS_PER_STEP: usize = 256;
 
 /// The steps that are left.
 #[derive(Clone, Debug)]
-pub(in crate::serve) struct Budget(Rc<Counts>);
+pub(crate) struct Budget(Rc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -52,7 +52,7 @@ struct Counts {
 
 impl Budget {
     /// The budget has a [`Meter`], except for entries that earlier versions wrote or have to apply.
-    pub(in crate::serve) fn new(rules: Rules) -> Budget {
+    pub(crate) fn new(rules: Rules) -> Budget {
         let meter = (rules >= Rules::Metered).then(RefCell::default);
         Budget(Rc::new(Counts { rules, steps: Cell::new(STEPS_MAX), meter, ..Counts::default() }))
     }
@@ -61,7 +61,7 @@ impl Budget {
         self.0.rules
     }
 
-    pub(in crate::serve) fn is_metered(&self) -> bool {
+    pub(crate) fn is_metered(&self) -> bool {
         self.0.meter.is_some()
     }
 
@@ -80,22 +80,22 @@ impl Budget {
         self.metered(lua, |meter| meter.made(&string)).map(|()| string)
     }
 
-    pub(in crate::serve) fn spend(&self, steps: usize) {
+    pub(crate) fn spend(&self, steps: usize) {
         self.0.steps.set(self.0.steps.get().saturating_sub(steps));
     }
 
     /// Spends a step for each byte that a pattern of `HSCAN` has compared.
-    pub(in crate::serve) fn spend_compared(&self, bytes: usize) {
+    pub(crate) fn spend_compared(&self, bytes: usize) {
         self.0.compared.set(self.compared() + bytes);
         self.spend(bytes);
     }
 
-    pub(in crate::serve) fn compared(&self) -> usize {
+    pub(crate) fn compared(&self) -> usize {
         self.0.compared.get()
     }
 
     /// Counts the hash fields that a command visits. An error rolls back the script or transaction.
-    pub(in crate::serve) fn visit(&self, fields: usize) -> std::result::Result<(), Refusal> {
+    pub(crate) fn visit(&self, fields: usize) -> std::result::Result<(), Refusal> {
         self.0.fields.set(self.0.fields.get() + fields);
         if self.is_metered() && self.0.fields.get() > FIELDS_MAX { Err(TOO_MUCH.into()) } else { Ok(()) }
     }

@@ -45,12 +45,12 @@ const NAME: &str = "@user_script";
 static SANDBOX: LazyLock<Vec<u8>> = LazyLock::new(|| precompile(include_str!("sandbox.lua")));
 
 /// The name by which clients call a script.
-pub(in crate::serve) fn digest(text: &[u8]) -> String {
+pub(crate) fn digest(text: &[u8]) -> String {
     sha1_smol::Sha1::from(text).digest().to_string()
 }
 
 /// Rejects a script that cannot run. Only scripts that pass this check may be proposed.
-pub(in crate::serve) fn check(text: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check(text: &[u8]) -> Result<(), Refusal> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
     }

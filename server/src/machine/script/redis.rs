@@ -1,13 +1,13 @@
 //! `redis.call`, and the conversions between replies and Lua values.
 
 use super::{Budget, digest};
-use crate::serve::machine::answer::{
+use crate::machine::answer::{
     OUT_OF_MEMORY, Outcome, Refusal, TOO_MUCH, UNKNOWN_COMMAND, integer, keep, list, refused, reply, status,
 };
-use crate::serve::machine::calls::table::{Action, find};
-use crate::serve::machine::calls::{self, Context, shown};
-use crate::serve::machine::command::{NO_SLOT, Rules};
-use crate::serve::reply::Reply;
+use crate::machine::calls::table::{Action, find};
+use crate::machine::calls::{self, Context, shown};
+use crate::machine::command::{NO_SLOT, Rules};
+use crate::reply::Reply;
 use bytes::Bytes;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 

@@ -2,11 +2,11 @@
 //!
 //! All replicas hold a prefix of a single log, so the model never rolls an entry back.
 
-use super::rng::Rng;
-use crate::serve::membership::topology::Id;
-use raftyard::{
+use crate::membership::topology::Id;
+use raftyard_node::{
     Configuration, GroupId, GroupStatus, LogIndex, Member, MemberChange, NodeId, PeerStatus, ReplicaId, RoleName, Term,
 };
+use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -8,13 +8,11 @@
 //! Set `RAFTYARD_MEMBERSHIP_SEEDS` to run more than one seed.
 
 mod group;
-#[path = "../../../../tests/sim/src/rng.rs"]
-#[allow(dead_code, reason = "the simulator of the core needs more of it")]
-mod rng;
 mod world;
 
 use super::protocol::{Change, Failure};
 use super::topology::Id;
+use raftyard_testkit::Rng;
 use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use world::World;
@@ -70,7 +68,7 @@ impl Scenario {
     }
 
     fn faults(&self, seed: u64, tick: u64, node: Id) -> Vec<Fault> {
-        let mut rng = rng::Rng::new(seed << 32 | tick << 8 | node);
+        let mut rng = Rng::new(seed << 32 | tick << 8 | node);
         let mut faults = vec![Fault { node, dies: tick, starts: tick + 1 + rng.below(12) }];
         if rng.chance(30) {
             let (node, dies) = (1 + rng.below(self.members + self.spares), tick + rng.below(8));

@@ -1,16 +1,16 @@
 //! Simulated nodes that run the real membership decisions, and the invariants that their actions must keep.
 
 use super::group::{Group, Replica};
-use super::rng::Rng;
-use crate::serve::membership::admission::{self, Admission};
-use crate::serve::membership::data_dir::Record;
-use crate::serve::membership::knowledge::Knowledge;
-use crate::serve::membership::protocol::{self, Change, Failure, Identity};
-use crate::serve::membership::reconcile::{self, Action};
-use crate::serve::membership::topology::{Id, NodeState, Topology};
-use crate::serve::membership::{Phase, View, changes, recovery, status};
-use crate::serve::slots::Slots;
-use raftyard::{Configuration, Member, NodeId, ReplicaId};
+use crate::membership::admission::{self, Admission};
+use crate::membership::data_dir::Record;
+use crate::membership::knowledge::Knowledge;
+use crate::membership::protocol::{self, Change, Failure, Identity};
+use crate::membership::reconcile::{self, Action};
+use crate::membership::topology::{Id, NodeState, Topology};
+use crate::membership::{Phase, View, changes, recovery, status};
+use crate::slots::Slots;
+use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
+use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

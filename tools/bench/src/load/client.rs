@@ -9,13 +9,13 @@ use super::measurement::{Measurement, Window};
 use super::schedule::{Plan, Schedule};
 use super::workload::Workload;
 use super::{Answer, Backend, Retry};
-use crate::bench::options::{Arrivals, BenchArgs};
-use crate::bench::random::Random;
-use crate::bench::stages::{ClientTimes, StageRecorders, Timelines};
-use crate::bench::verify::{OperationId, Outcome};
-use crate::cli::interrupt::Interrupt;
-use crate::cli::progress::Progress;
-use raftyard::{GroupId, LogIndex, Trace};
+use crate::options::{Arrivals, BenchArgs};
+use crate::random::Random;
+use crate::stages::{ClientTimes, StageRecorders, Timelines};
+use crate::verify::{OperationId, Outcome};
+use raftyard_node::{GroupId, LogIndex, Trace};
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,11 +35,11 @@ const REDRAW_NANOS: u64 = 100_000_000;
 const PACE_NANOS_MIN: u64 = 50_000;
 
 /// The client. It keeps its history across all load phases.
-pub(in crate::bench) struct Client<B> {
-    pub(in crate::bench) backend: B,
-    pub(in crate::bench) history: History,
+pub(crate) struct Client<B> {
+    pub(crate) backend: B,
+    pub(crate) history: History,
     /// A copy of `history.acknowledged` for other threads.
-    pub(in crate::bench) acknowledged: Arc<AtomicU64>,
+    pub(crate) acknowledged: Arc<AtomicU64>,
     workload: Workload,
     arrivals: Arrivals,
     /// Seeds the schedules.
@@ -91,7 +91,7 @@ impl Stretch<'_> {
 impl<B: Backend> Client<B> {
     /// Creates a client that sends each group's first request to `leaders[group]`. If it gets the cluster's `trace`, it
     /// also measures stages.
-    pub(in crate::bench) fn new(args: &BenchArgs, backend: B, leaders: Vec<u16>, trace: Option<Trace>) -> Client<B> {
+    pub(crate) fn new(args: &BenchArgs, backend: B, leaders: Vec<u16>, trace: Option<Trace>) -> Client<B> {
         assert_eq!(leaders.len(), args.groups as usize, "one leader per group");
         let slots = args.concurrency as usize;
         Client {
@@ -110,13 +110,7 @@ impl<B: Backend> Client<B> {
     }
 
     /// Runs one phase of load, waits for its last replies, and adds its window to `into`.
-    pub(in crate::bench) fn run(
-        &mut self,
-        plan: Plan,
-        into: &mut Measurement,
-        progress: &mut Progress,
-        interrupt: &Interrupt,
-    ) {
+    pub(crate) fn run(&mut self, plan: Plan, into: &mut Measurement, progress: &mut Progress, interrupt: &Interrupt) {
         let (mut stretch, began) = self.prepare(plan, into);
         let mut shown = (began, self.history.acknowledged);
         while !interrupt.is_set() {

@@ -1,8 +1,8 @@
 //! The outcomes that the client received.
 
-use crate::bench::bounded::{Expected, Settled};
-use crate::bench::verify::{Operation, OperationId, Outcome};
-use raftyard::GroupId;
+use crate::bounded::{Expected, Settled};
+use crate::verify::{Operation, OperationId, Outcome};
+use raftyard_node::GroupId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,29 +12,29 @@ const FOLD_EVERY: u64 = 256;
 
 /// All outcomes that the client received, including during warm-ups.
 #[derive(Default)]
-pub(in crate::bench) struct History {
+pub(crate) struct History {
     /// The writes that have not been folded into `expected`, in the order of their ids.
-    pub(in crate::bench) writes: Vec<Operation>,
+    pub(crate) writes: Vec<Operation>,
     /// The id of the first of `writes`.
     first: u64,
     /// Present only if the history uses bounded memory.
-    pub(in crate::bench) expected: Option<Expected>,
+    pub(crate) expected: Option<Expected>,
     /// The number of acknowledged reads and writes.
-    pub(in crate::bench) acknowledged: u64,
+    pub(crate) acknowledged: u64,
     /// The number of writes whose outcome stayed unknown.
-    pub(in crate::bench) unknown: u64,
+    pub(crate) unknown: u64,
     /// The number of failed attempts, by kind of error.
-    pub(in crate::bench) errors: BTreeMap<&'static str, u64>,
+    pub(crate) errors: BTreeMap<&'static str, u64>,
 }
 
 impl History {
     /// Creates a history that keeps only the most recent writes, and reports its progress to `settled`.
-    pub(in crate::bench) fn bounded(groups: u32, settled: Arc<Settled>) -> History {
+    pub(crate) fn bounded(groups: u32, settled: Arc<Settled>) -> History {
         History { expected: Some(Expected::new(groups, settled)), ..History::default() }
     }
 
     /// Records a new write, and returns its id.
-    pub(in crate::bench) fn begin(&mut self, group: GroupId) -> OperationId {
+    pub(crate) fn begin(&mut self, group: GroupId) -> OperationId {
         let id = self.first + self.writes.len() as u64;
         if id.is_multiple_of(FOLD_EVERY) {
             self.fold();
@@ -43,7 +43,7 @@ impl History {
         OperationId(id)
     }
 
-    pub(in crate::bench) fn settle(&mut self, id: OperationId, outcome: Outcome) {
+    pub(crate) fn settle(&mut self, id: OperationId, outcome: Outcome) {
         self.writes[(id.0 - self.first) as usize].outcome = outcome;
         self.unknown += u64::from(outcome == Outcome::Unknown);
     }

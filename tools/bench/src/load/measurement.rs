@@ -1,49 +1,49 @@
 //! The data that is recorded during the measured windows of a load. Nothing is summarised while the load runs, because
 //! that would stall the client and distort the latencies.
 
-use crate::bench::histogram::Recorder;
-use crate::bench::stages::StageRecorders;
-use crate::bench::usage::Usage;
+use crate::histogram::Recorder;
+use crate::stages::StageRecorders;
+use crate::usage::Usage;
 use std::time::Duration;
 
 /// The records of one or more windows.
 #[derive(Default)]
-pub(in crate::bench) struct Measurement {
-    pub(in crate::bench) writes: Recorder,
-    pub(in crate::bench) reads: Recorder,
+pub(crate) struct Measurement {
+    pub(crate) writes: Recorder,
+    pub(crate) reads: Recorder,
     /// Open loop: operations that were due and never acknowledged, with the time until they were abandoned.
-    pub(in crate::bench) unfinished: Recorder,
+    pub(crate) unfinished: Recorder,
     /// Closed loop: the longest wait of an operation that was in flight during a window, but was not acknowledged in
     /// that window.
-    pub(in crate::bench) omitted_nanos_max: u64,
-    pub(in crate::bench) stages: Option<StageRecorders>,
-    pub(in crate::bench) intervals: Vec<Interval>,
-    pub(in crate::bench) usage: Usage,
+    pub(crate) omitted_nanos_max: u64,
+    pub(crate) stages: Option<StageRecorders>,
+    pub(crate) intervals: Vec<Interval>,
+    pub(crate) usage: Usage,
 }
 
 /// A slice of a window.
-pub(in crate::bench) struct Interval {
-    pub(in crate::bench) length: Duration,
+pub(crate) struct Interval {
+    pub(crate) length: Duration,
     /// The latencies of the operations that were acknowledged in this interval.
-    pub(in crate::bench) latencies: Recorder,
+    pub(crate) latencies: Recorder,
     /// CPUs that the process kept busy.
-    pub(in crate::bench) cpus: f64,
+    pub(crate) cpus: f64,
 }
 
 impl Measurement {
     /// Operations acknowledged within the windows.
-    pub(in crate::bench) fn acknowledged(&self) -> u64 {
+    pub(crate) fn acknowledged(&self) -> u64 {
         self.intervals.iter().map(|interval| interval.latencies.count()).sum()
     }
 
     /// Acknowledged operations per second.
-    pub(in crate::bench) fn throughput(&self) -> f64 {
+    pub(crate) fn throughput(&self) -> f64 {
         self.acknowledged() as f64 / self.intervals.iter().map(|it| it.length).sum::<Duration>().as_secs_f64()
     }
 
     /// All latencies. Unfinished operations are included, because omitting them would hide the worst latencies of an
     /// overloaded cluster.
-    pub(in crate::bench) fn latencies(&self) -> Recorder {
+    pub(crate) fn latencies(&self) -> Recorder {
         Recorder::merged([&self.writes, &self.reads, &self.unfinished])
     }
 }
@@ -101,7 +101,7 @@ impl<'a> Window<'a> {
     #[cold]
     fn tick(&mut self, now: u64) {
         let began = *self.began.get_or_insert_with(Usage::now);
-        let cpu = crate::bench::usage::cpu_time().saturating_sub(began.process);
+        let cpu = crate::usage::cpu_time().saturating_sub(began.process);
         let (then, cpu_then) = std::mem::replace(&mut self.ticked, (now, cpu));
         let ended = (now.min(self.span.end) - self.span.start) / self.interval_nanos;
         let before = std::mem::replace(&mut self.current, self.first + ended as usize);

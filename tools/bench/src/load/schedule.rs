@@ -1,22 +1,22 @@
 //! Schedules operations. An open loop's schedule is fixed in advance, regardless of how the cluster responds.
 
 use super::workload::fraction;
-use crate::bench::options::Arrivals;
-use crate::bench::random::Random;
+use crate::options::Arrivals;
+use crate::random::Random;
 use std::time::Duration;
 
 /// One uninterrupted phase of load.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::bench) struct Plan {
+pub(crate) struct Plan {
     /// Operations per second, or `None` for a closed loop.
-    pub(in crate::bench) rate: Option<u32>,
-    pub(in crate::bench) warmup: Duration,
-    pub(in crate::bench) duration: Duration,
+    pub(crate) rate: Option<u32>,
+    pub(crate) warmup: Duration,
+    pub(crate) duration: Duration,
 }
 
 /// The scheduled start times of an open loop, in nanoseconds. A backlog uses no memory, because start times are
 /// generated as they are taken.
-pub(in crate::bench) struct Schedule {
+pub(crate) struct Schedule {
     arrivals: Arrivals,
     random: Random,
     gap_nanos: f64,
@@ -27,7 +27,7 @@ pub(in crate::bench) struct Schedule {
 }
 
 impl Schedule {
-    pub(in crate::bench) fn new(arrivals: Arrivals, rate: u32, seed: u64, first: u64, end: u64) -> Schedule {
+    pub(crate) fn new(arrivals: Arrivals, rate: u32, seed: u64, first: u64, end: u64) -> Schedule {
         Schedule { arrivals, random: Random::new(seed), gap_nanos: 1e9 / f64::from(rate), gaps: 0.0, first, end }
     }
 
@@ -35,7 +35,7 @@ impl Schedule {
         Some(self.first + (self.gaps * self.gap_nanos).round() as u64).filter(|next| *next < self.end)
     }
 
-    pub(in crate::bench) fn pop_due(&mut self, now: u64) -> Option<u64> {
+    pub(crate) fn pop_due(&mut self, now: u64) -> Option<u64> {
         let due = self.peek().filter(|next| *next <= now)?;
         self.gaps += match self.arrivals {
             Arrivals::Fixed => 1.0,

@@ -1,10 +1,10 @@
 //! The client against a model of a cluster, in simulated time.
 
 use super::*;
-use crate::bench::options::BenchArgs;
-use crate::bench::verify::Outcome;
-use crate::cli::interrupt::Interrupt;
-use crate::cli::progress::Progress;
+use crate::options::BenchArgs;
+use crate::verify::Outcome;
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
 use std::collections::{HashMap, HashSet, VecDeque};
 
 const DONE: Answer = Answer::Done(LogIndex(1));
@@ -42,10 +42,7 @@ impl<F: FnMut(u16, u32, Vec<u8>) -> (Answer, u64)> Backend for Queue<F> {
 }
 
 /// Loads four groups through eight slots for a second, after a tenth of a second of warm-up.
-pub(in crate::bench) fn run(
-    rate: Option<u32>,
-    serve: impl FnMut(u16, u32, Vec<u8>) -> (Answer, u64),
-) -> (Measurement, History) {
+pub(crate) fn run(rate: Option<u32>, serve: impl FnMut(u16, u32, Vec<u8>) -> (Answer, u64)) -> (Measurement, History) {
     let args = BenchArgs { groups: 4, value_bytes: 20, concurrency: 8, ..BenchArgs::default() };
     let mut client = Client::new(&args, Queue { serve, now: 0, answers: VecDeque::new() }, vec![0; 4], None);
     let plan = Plan { rate, warmup: Duration::from_millis(100), duration: Duration::from_secs(1) };

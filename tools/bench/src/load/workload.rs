@@ -1,8 +1,8 @@
 //! Chooses operations: their group, whether they read or write, and their value.
 
-use crate::bench::options::{BenchArgs, VALUE_BYTES_MIN};
-use crate::bench::random::Random;
-use crate::bench::verify::OperationId;
+use crate::options::{BenchArgs, VALUE_BYTES_MIN};
+use crate::random::Random;
+use crate::verify::OperationId;
 
 /// Values are copied from this many offsets in a pool of random bytes, which is cheaper than generating each value.
 const POOL_OFFSETS: u64 = 4093;
@@ -71,7 +71,7 @@ pub(super) fn fraction(random: &mut Random) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::options::Popularity;
+    use crate::options::Popularity;
 
     #[test]
     fn zipfian_popularity_is_inversely_proportional_to_rank() {

@@ -3,9 +3,9 @@
 
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
-use crate::bench::floor::spread_percent;
-use crate::bench::stages::STAGES;
-use crate::numbers::figure;
+use crate::floor::spread_percent;
+use crate::stages::STAGES;
+use raftyard_terminal::numbers::figure;
 
 /// Extracts one figure from a run, if the run has it.
 type Figure = fn(&Report) -> Option<f64>;
@@ -34,10 +34,10 @@ const FIGURES: [(&str, Figure); 19] = [
 
 /// A comparison of one or more runs.
 #[derive(Clone, Copy)]
-pub(in crate::bench) struct Comparison<'a> {
+pub(crate) struct Comparison<'a> {
     /// Invariant: not empty.
-    pub(in crate::bench) runs: &'a [Report],
-    pub(in crate::bench) tolerance_percent: u32,
+    pub(crate) runs: &'a [Report],
+    pub(crate) tolerance_percent: u32,
 }
 
 /// The name of a run's column. Labels are not used, because they may be long or identical.

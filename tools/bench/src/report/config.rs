@@ -1,21 +1,21 @@
 //! The configuration of a run, as data and as text.
 
-use crate::bench::options::{Arrivals, BenchArgs};
-use crate::numbers::thousands;
+use crate::options::{Arrivals, BenchArgs};
+use raftyard_terminal::numbers::thousands;
 use serde::{Deserialize, Serialize};
 
 /// The requested settings, and the CPU placement that the run used.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(in crate::bench) struct Config {
+pub(crate) struct Config {
     #[serde(flatten)]
-    pub(in crate::bench) args: BenchArgs,
-    pub(in crate::bench) pinned: bool,
-    pub(in crate::bench) machine_cores: usize,
+    pub(crate) args: BenchArgs,
+    pub(crate) pinned: bool,
+    pub(crate) machine_cores: usize,
 }
 
 impl Config {
     /// The lines before the table.
-    pub(in crate::bench) fn introduction(&self) -> String {
+    pub(crate) fn introduction(&self) -> String {
         let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.described()));
         if !self.pinned && self.args.target.is_empty() {
             let (cores, machine) = (self.args.cores(), self.machine_cores);

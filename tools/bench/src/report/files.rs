@@ -1,10 +1,10 @@
 //! Reads and writes report files: JSON, HTML and histograms.
 
 use super::{Comparison, Report, page};
-use crate::bench::BenchError;
-use crate::bench::floor::TOLERANCE_PERCENT;
-use crate::bench::options::BenchArgs;
-use crate::bench::stages::STAGES;
+use crate::BenchError;
+use crate::floor::TOLERANCE_PERCENT;
+use crate::options::BenchArgs;
+use crate::stages::STAGES;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const JSON_BYTES_MAX: u64 = 32 << 20;
 
 /// Checks before the run that its output files are writable. The files stay empty if the run fails, so that an old
 /// report cannot be mistaken for a new report.
-pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
+pub(crate) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
     if let Some(directory) = &args.hgrm {
         std::fs::create_dir_all(directory).map_err(failed("--hgrm", directory))?;
         write_histograms(directory, None)?;
@@ -31,7 +31,7 @@ pub(in crate::bench) fn prepare(args: &BenchArgs) -> Result<(), BenchError> {
 }
 
 /// Fails if the HTML report would overwrite one of these existing reports.
-pub(in crate::bench) fn check_distinct(page: &Path, reports: &[PathBuf]) -> Result<(), BenchError> {
+pub(crate) fn check_distinct(page: &Path, reports: &[PathBuf]) -> Result<(), BenchError> {
     match page.canonicalize() {
         Ok(real) if reports.iter().flat_map(|it| it.canonicalize()).any(|it| it == real) => {
             Err(BenchError::SameFile(page.to_owned()))
@@ -41,7 +41,7 @@ pub(in crate::bench) fn check_distinct(page: &Path, reports: &[PathBuf]) -> Resu
 }
 
 /// Writes the files that the run was asked for.
-pub(in crate::bench) fn write_all(report: &Report) -> Result<(), BenchError> {
+pub(crate) fn write_all(report: &Report) -> Result<(), BenchError> {
     let args = &report.config.args;
     if let Some(path) = &args.json {
         let json = serde_json::to_string_pretty(report).map_err(io::Error::from).map_err(failed("--json", path))?;
@@ -53,12 +53,12 @@ pub(in crate::bench) fn write_all(report: &Report) -> Result<(), BenchError> {
     args.hgrm.as_ref().map_or(Ok(()), |directory| write_histograms(directory, Some(report)))
 }
 
-pub(in crate::bench) fn write_page(path: &Path, comparison: Comparison<'_>) -> Result<(), BenchError> {
+pub(crate) fn write_page(path: &Path, comparison: Comparison<'_>) -> Result<(), BenchError> {
     write("--html", path, &page::render(comparison))
 }
 
 /// Reads a report. A report without a label is named after its file.
-pub(in crate::bench) fn read(path: &Path) -> Result<Report, BenchError> {
+pub(crate) fn read(path: &Path) -> Result<Report, BenchError> {
     let parse = |file: File| Ok(serde_json::from_reader::<_, Report>(BufReader::new(file.take(JSON_BYTES_MAX)))?);
     let mut report =
         File::open(path).and_then(parse).map_err(|source| BenchError::Input { path: path.to_owned(), source })?;

@@ -2,8 +2,8 @@
 
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
-use crate::bench::long::{MIB, Period};
-use crate::numbers::figure;
+use crate::long::{MIB, Period};
+use raftyard_terminal::numbers::figure;
 
 /// Maximum number of periods in the table. The JSON report and the charts contain all periods.
 const ROWS_MAX: usize = 30;

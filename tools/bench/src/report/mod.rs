@@ -204,10 +204,10 @@ pub(super) fn ratio(value: f64, base: f64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::floor::Quantiles;
-    use crate::bench::load::{self, Answer};
-    use crate::bench::options::BenchArgs;
-    use raftyard::LogIndex;
+    use crate::floor::Quantiles;
+    use crate::load::{self, Answer};
+    use crate::options::BenchArgs;
+    use raftyard_node::LogIndex;
 
     /// A one-second run of 2,000 operations that take 4 ms each.
     pub(super) fn sample() -> Report {

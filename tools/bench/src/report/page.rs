@@ -5,11 +5,11 @@ use super::chart::{self, Scale, Series};
 use super::compare::letter;
 use super::sections::{Row, row};
 use super::{Comparison, Point, Report};
-use crate::bench::long::{MIB, Period};
-use crate::bench::stages::{STAGES, Stage};
-use crate::bench::sweep::Step;
-use crate::cli::html::escape;
-use crate::numbers::figure;
+use crate::long::{MIB, Period};
+use crate::stages::{STAGES, Stage};
+use crate::sweep::Step;
+use raftyard_terminal::html::escape;
+use raftyard_terminal::numbers::figure;
 
 const HEAD: &str = "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\
     <meta name='viewport' content='width=device-width, initial-scale=1'>\

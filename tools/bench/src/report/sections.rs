@@ -1,11 +1,11 @@
 //! The tables and warnings of one run as plain text, for use by both the terminal table and the HTML report.
 
 use super::Report;
-use crate::bench::floor::{Pair, Probes, TOLERANCE_PERCENT};
-use crate::bench::histogram::Latency;
-use crate::bench::options::DurabilityArg;
-use crate::bench::stages::STAGES;
-use crate::numbers::{figure, thousands};
+use crate::floor::{Pair, Probes, TOLERANCE_PERCENT};
+use crate::histogram::Latency;
+use crate::options::DurabilityArg;
+use crate::stages::STAGES;
+use raftyard_terminal::numbers::{figure, thousands};
 
 /// At this CPU steal percentage or above, the p99 may reflect the hypervisor rather than Raftyard.
 const STEAL_PERCENT_MAX: f64 = 1.0;

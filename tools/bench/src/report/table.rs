@@ -3,7 +3,7 @@
 use super::compare::letter;
 use super::sections::{Row, row};
 use super::{Comparison, Report};
-use crate::numbers::figure;
+use raftyard_terminal::numbers::figure;
 
 /// Width of a column of numbers, without the space before it.
 const WIDTH: usize = 10;
@@ -11,7 +11,7 @@ const WIDTH: usize = 10;
 const NAME_WIDTH: usize = 26;
 const RULE_WIDTH: usize = NAME_WIDTH + 6 * (WIDTH + 1);
 
-pub(in crate::bench) fn of_run(report: &Report) -> String {
+pub(crate) fn of_run(report: &Report) -> String {
     let mut summary = vec![row("operations/s", [figure(report.throughput_ops_per_s)])];
     summary.extend(report.latency_rows());
     let costs = [
@@ -28,7 +28,7 @@ pub(in crate::bench) fn of_run(report: &Report) -> String {
     lay_out(&[facts, sweep, summary, long_run, stages, floor, ratios, report.outcome_rows()], &report.warnings())
 }
 
-pub(in crate::bench) fn of_comparison(comparison: Comparison<'_>) -> String {
+pub(crate) fn of_comparison(comparison: Comparison<'_>) -> String {
     let mut text = String::new();
     for (index, run) in comparison.runs.iter().enumerate() {
         text += &(printable(&format!("{}  {}: {}", letter(index), run.label(), run.config.described())) + "\n");

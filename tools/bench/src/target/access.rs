@@ -2,8 +2,8 @@
 
 use super::TargetError;
 use super::resp::{self, Reply};
-use crate::bench::options::BenchArgs;
-use crate::cli::password;
+use crate::options::BenchArgs;
+use raftyard_terminal::password;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
@@ -24,7 +24,7 @@ impl Stream for TcpStream {
 #[derive(Clone, Default)]
 pub(super) struct Access {
     password: Option<String>,
-    #[cfg(feature = "serve")]
+    #[cfg(feature = "tls")]
     tls: Option<std::sync::Arc<rustls::ClientConfig>>,
 }
 
@@ -32,18 +32,18 @@ impl Access {
     pub(super) fn load(args: &BenchArgs) -> Result<Access, TargetError> {
         Ok(Access {
             password: args.password_file.as_deref().map(read_password).transpose()?,
-            #[cfg(feature = "serve")]
-            tls: args.tls_ca.as_deref().map(crate::serve::tls::client_config).transpose()?,
+            #[cfg(feature = "tls")]
+            tls: args.tls_ca.as_deref().map(raftyard_server::tls_client_config).transpose()?,
         })
     }
 
     /// Opens a blocking connection to the node named `HOST:PORT`. `timeout` applies to each step.
-    #[cfg_attr(not(feature = "serve"), expect(unused_variables, reason = "only TLS checks the name"))]
+    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only TLS checks the name"))]
     pub(super) fn open(&self, name: &str, addresses: &[SocketAddr], timeout: Duration) -> io::Result<Box<dyn Stream>> {
         let socket = connect(addresses, timeout)?;
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(timeout))?;
-        #[cfg(feature = "serve")]
+        #[cfg(feature = "tls")]
         if let Some(config) = &self.tls {
             return self.log_in(Box::new(super::tls::TlsStream::open(socket, name, config)?));
         }

@@ -6,7 +6,7 @@ mod access;
 mod connection;
 mod registers;
 mod resp;
-#[cfg(feature = "serve")]
+#[cfg(feature = "tls")]
 mod tls;
 mod topology;
 
@@ -14,7 +14,7 @@ pub(super) use topology::Topology;
 
 use super::load::{Answer, Backend, Retry};
 use connection::Connection;
-use raftyard::LogIndex;
+use raftyard_node::LogIndex;
 use registers::Registers;
 use resp::Reply;
 use rustix::event::{Timespec, poll};
@@ -39,9 +39,9 @@ pub(crate) enum TargetError {
     NoLeaders,
     #[error("--password-file {path:?}: {source}; specify a file with the password on its first line")]
     Password { path: std::path::PathBuf, source: std::io::Error },
-    #[cfg(feature = "serve")]
+    #[cfg(feature = "tls")]
     #[error("--tls-ca: {0}")]
-    Tls(#[from] crate::serve::tls::TlsError),
+    Tls(#[from] raftyard_server::TlsError),
     #[error(
         "--target: {groups} groups stopped responding, so the benchmark's keys ({prefix}*) may be left behind; check \
          the nodes and run again"

@@ -3,7 +3,7 @@
 use super::TargetError;
 use super::access::{Access, call};
 use super::resp::Reply;
-use crate::bench::options::{BenchArgs, DurabilityArg};
+use crate::options::{BenchArgs, DurabilityArg};
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -16,22 +16,22 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A cluster of `raftyard serve`.
 #[derive(Clone, Default)]
-pub(in crate::bench) struct Topology {
+pub(crate) struct Topology {
     /// Each node as `MOVED` names it, and the addresses of that name.
-    pub(in crate::bench) nodes: Vec<(String, Vec<SocketAddr>)>,
+    pub(crate) nodes: Vec<(String, Vec<SocketAddr>)>,
     /// The number of server processes, if the cluster reports it.
-    pub(in crate::bench) processes: Option<u16>,
+    pub(crate) processes: Option<u16>,
     /// The leader of each group, as an index into `nodes`.
-    pub(in crate::bench) leaders: Vec<u16>,
-    pub(in crate::bench) version: String,
+    pub(crate) leaders: Vec<u16>,
+    pub(crate) version: String,
     /// The durability setting of the node that was queried.
-    pub(in crate::bench) durability: DurabilityArg,
+    pub(crate) durability: DurabilityArg,
     pub(super) access: Access,
 }
 
 impl Topology {
     /// Queries the first target that responds.
-    pub(in crate::bench) fn discover(args: &BenchArgs) -> Result<Topology, TargetError> {
+    pub(crate) fn discover(args: &BenchArgs) -> Result<Topology, TargetError> {
         let access = Access::load(args)?;
         let mut result = Err(TargetError::NoLeaders);
         for seed in &args.target {

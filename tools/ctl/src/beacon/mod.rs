@@ -1,17 +1,17 @@
 //! `raftyard beacon`: runs a member, or sends requests to running members.
 
-pub(crate) mod file;
 mod watch;
 
-use super::interrupt::Signals;
-use super::stdout::say;
-use super::voice::Voice;
 use clap::{Args, Subcommand};
-use file::FileError;
-use raftyard::beacon::{
+use raftyard_beacon::{
     Beacon, BeaconConfig, BeaconLost, Client, ClientError, Configuration, EnvironmentError, ReplaceError, Stamp,
     StartBeaconError, StatusReport, TlsFiles,
 };
+use raftyard_terminal::beacon_file::{self, FileError};
+use raftyard_terminal::exit::{self, CommandError};
+use raftyard_terminal::interrupt::Signals;
+use raftyard_terminal::stdout::say;
+use raftyard_terminal::voice::Voice;
 use std::fmt::Write;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// `raftyard beacon`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct BeaconArgs {
+pub struct BeaconArgs {
     /// Read settings from this TOML file. Environment variables override the file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -83,7 +83,15 @@ pub(crate) enum BeaconCommandError {
     Signals(io::Error),
 }
 
-pub(crate) fn run(args: BeaconArgs) -> Result<(), BeaconCommandError> {
+/// Runs a command.
+pub fn run(args: BeaconArgs) -> Result<(), CommandError> {
+    dispatch(args).map_err(|error| match error {
+        BeaconCommandError::Client(ClientError::Address(_)) => CommandError::new(error, exit::USAGE),
+        _ => CommandError::failed(error),
+    })
+}
+
+fn dispatch(args: BeaconArgs) -> Result<(), BeaconCommandError> {
     match args.command {
         None => member(args.config.as_deref()),
         Some(BeaconCommand::Status(at)) => {
@@ -122,7 +130,7 @@ fn read(path: &Path) -> Result<Vec<u8>, BeaconCommandError> {
 fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
     let signals = Signals::listen().map_err(BeaconCommandError::Signals)?;
     let config = match file {
-        Some(path) => file::load(path)?,
+        Some(path) => beacon_file::load(path)?,
         None => BeaconConfig::from_env()?,
     };
     let voice = Voice::new(io::stdout());

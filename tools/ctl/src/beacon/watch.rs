@@ -1,11 +1,11 @@
 //! `raftyard beacon watch`: prints each configuration, keeps a file up to date, or runs a command.
 
 use super::BeaconCommandError;
-use crate::cli::complain;
-use crate::cli::stdout::say;
 use bytes::Bytes;
 use clap::Args;
-use raftyard::beacon::{Client, ClientError, Configuration, Stamp, TlsFiles, Watched};
+use raftyard_beacon::{Client, ClientError, Configuration, Stamp, TlsFiles, Watched};
+use raftyard_terminal::complain;
+use raftyard_terminal::stdout::say;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::ffi::OsString;
 use std::fs::{self, File};

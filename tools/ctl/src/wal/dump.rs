@@ -4,7 +4,7 @@ use super::WalCommandError;
 use super::target::Target;
 use clap::Args;
 use line::Line;
-use raftyard::GroupId;
+use raftyard_node::GroupId;
 use raftyard_storage::format::BatchSeq;
 use raftyard_storage::format::echo::EchoState;
 use raftyard_storage::format::record::{EntriesIn, Record};
@@ -17,7 +17,7 @@ mod line;
 
 /// What to print.
 #[derive(Debug, Args)]
-pub(crate) struct DumpArgs {
+pub struct DumpArgs {
     #[command(flatten)]
     target: Target,
     /// Print only the records of this group.

@@ -3,21 +3,21 @@
 use super::WalCommandError;
 use super::target::{Found, Target};
 use super::words::{at, groups};
-use crate::cli::stdout::say;
-use crate::cli::table::Table;
-use crate::numbers::thousands;
 use clap::Args;
 use raftyard_raft::{DiskLoss, NodeId};
 use raftyard_storage::format::segment::BatchPlace;
 use raftyard_storage::starts::PeerStart;
 use raftyard_storage::wal::StoreId;
 use raftyard_storage::wal::tools::{GroupSummary, Inspection, SegmentState, SegmentSummary, inspect};
+use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::stdout::say;
+use raftyard_terminal::table::Table;
 use serde_json::{Value, json};
 use std::fmt::Write;
 
 /// What to show.
 #[derive(Debug, Args)]
-pub(crate) struct InspectArgs {
+pub struct InspectArgs {
     #[command(flatten)]
     target: Target,
     /// Also list the groups.

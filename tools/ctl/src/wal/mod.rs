@@ -10,14 +10,15 @@ mod verify;
 mod words;
 
 use clap::Subcommand;
-pub(crate) use probe::ProbeError;
+use probe::ProbeError;
 use raftyard_storage::wal::WalError;
+use raftyard_terminal::exit::{self, CommandError};
 use std::path::PathBuf;
 use target::TargetError;
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Wal {
+pub enum Wal {
     /// Summarize each log: its segments, last batch, checkpoints and groups.
     Inspect(inspect::InspectArgs),
     /// Read each log completely, and report any corruption and the affected groups. Exits with 0 if the logs are
@@ -32,7 +33,7 @@ pub(crate) enum Wal {
 
 impl Wal {
     /// The name of the command, as it is typed.
-    pub(crate) const fn name(&self) -> &'static str {
+    pub const fn name(&self) -> &'static str {
         match self {
             Wal::Inspect(_) => "wal inspect",
             Wal::Verify(_) => "wal verify",
@@ -82,7 +83,15 @@ pub(crate) enum WalCommandError {
 }
 
 /// Runs a command.
-pub(crate) fn run(command: &Wal) -> Result<(), WalCommandError> {
+pub fn run(command: &Wal) -> Result<(), CommandError> {
+    dispatch(command).map_err(|error| match error {
+        WalCommandError::Damaged { .. } => CommandError::new(error, exit::CORRUPT),
+        WalCommandError::Probe(ProbeError::Interrupted) => CommandError::new(error, exit::INTERRUPTED),
+        _ => CommandError::failed(error),
+    })
+}
+
+fn dispatch(command: &Wal) -> Result<(), WalCommandError> {
     match command {
         Wal::Inspect(args) => inspect::run(args),
         Wal::Verify(args) => verify::run(args),

@@ -4,19 +4,19 @@ use super::WalCommandError;
 use super::inspect::{describe, whose};
 use super::target::Target;
 use super::words::{at, groups};
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
-use crate::numbers::thousands;
 use clap::Args;
-use raftyard::GroupId;
+use raftyard_node::GroupId;
 use raftyard_storage::wal::tools::{Fault, Finding, Verification, VerifyStep, verify};
+use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::Instant;
 
 /// What to read.
 #[derive(Debug, Args)]
-pub(crate) struct VerifyArgs {
+pub struct VerifyArgs {
     #[command(flatten)]
     target: Target,
     /// Print JSON.

@@ -1,6 +1,6 @@
 //! Formatting helpers for terminal output.
 
-use raftyard::GroupId;
+use raftyard_node::GroupId;
 use raftyard_storage::io::FilePath;
 
 /// Maximum number of groups that are listed in one line. The rest are only counted, but `--json` lists all groups.

@@ -1,7 +1,7 @@
 //! The functions through which `library.lua` and a [marked](super::marks) script are charged.
 
 use super::{Meter, NUMBER_STEPS, marks};
-use crate::serve::machine::script::{Budget, compile, precompile};
+use crate::machine::script::{Budget, compile, precompile};
 use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Nil, Result, Table, Value};
 use std::sync::LazyLock;
@@ -13,7 +13,7 @@ const FORMATTED_STEPS: usize = 2 * NUMBER_STEPS;
 static LIBRARY: LazyLock<Vec<u8>> = LazyLock::new(|| precompile(include_str!("library.lua")));
 
 /// Compiles a guarded script, and enables metering for the script and for the interpreter's libraries.
-pub(in crate::serve::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &[u8]) -> Result<Function> {
+pub(in crate::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &[u8]) -> Result<Function> {
     let exports = Exports { lua, budget, table: lua.create_table()? };
     exports.add("charge", |meter, steps: f64| meter.budget.charge(steps as usize))?;
     exports.add("parsed", |meter, count| meter.parsed(count))?;

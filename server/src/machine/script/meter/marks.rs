@@ -1,4 +1,4 @@
-//! Makes a [guarded](crate::serve::machine::script::source) script report its assignments and concatenations to the
+//! Makes a [guarded](crate::machine::script::source) script report its assignments and concatenations to the
 //! meter.
 //!
 //! - `t[key] = ` becomes `t[store(key)] = `, and `t.name = ` becomes `t[store("name")] = `.
@@ -6,7 +6,7 @@
 //!   result.
 
 use super::skip;
-use crate::serve::machine::script::source::token_length;
+use crate::machine::script::source::token_length;
 use std::borrow::Cow;
 
 struct Token<'a> {

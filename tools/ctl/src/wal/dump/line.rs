@@ -1,6 +1,6 @@
 //! One line of a dump, which is printed as text or as a JSON object.
 
-use raftyard::{Configuration, GroupId, ReplicaId};
+use raftyard_node::{Configuration, GroupId, ReplicaId};
 use raftyard_raft::DiskLoss;
 use raftyard_raft::{HardState, LogPosition};
 use raftyard_storage::format::record::{GroupRecord, MoveStep, Record, State};

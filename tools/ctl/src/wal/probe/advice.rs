@@ -1,7 +1,7 @@
 //! Derives recommended node settings from the measurements.
 
 use super::cell::{Cell, DEPTHS, MODES, Measured, SIZES, mode_name};
-use raftyard::WriteMode;
+use raftyard_node::WriteMode;
 use serde::Serialize;
 use std::fmt;
 

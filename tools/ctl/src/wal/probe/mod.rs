@@ -7,14 +7,14 @@ mod busy;
 mod cell;
 mod table;
 
-use crate::cli::interrupt::Interrupt;
-use crate::cli::progress::Progress;
-use crate::cli::stdout::say;
 use advice::Advice;
 use busy::Busy;
 use cell::{Cell, Measured, Measurement};
 use clap::Args;
 use raftyard_storage::device::{self, RawFile, RawFileError};
+use raftyard_terminal::interrupt::Interrupt;
+use raftyard_terminal::progress::Progress;
+use raftyard_terminal::stdout::say;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ const PASSES: u64 = 2;
 
 /// What to measure.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ProbeArgs {
+pub struct ProbeArgs {
     /// A directory on the disk to measure
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,

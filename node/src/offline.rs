@@ -1,0 +1,107 @@
+//! Reads the data directory of a stopped node without modifying it.
+//!
+//! A recovery tool can use this module to find the newest intact replica of each group. Opening the node would not
+//! show that, because a node drops corrupt entries without an error and expects its peers to send them again.
+
+use crate::errors::{ManifestError, WalError};
+use crate::{GroupId, LogIndex, LogPosition, NodeId, Term};
+use raftyard_raft::DiskLoss;
+use raftyard_storage::device::ReadOnlyDisk;
+use raftyard_storage::io::WalId;
+use raftyard_storage::manifest::Manifest;
+use raftyard_storage::wal::tools::{Finding, inspect, verify};
+use std::path::{Path, PathBuf};
+
+/// The data directory of a stopped node.
+///
+/// This type does not lock the directory. The caller must ensure that the node does not run while it is read.
+///
+/// # Examples
+///
+/// ```no_run
+/// use raftyard::offline::StoppedNode;
+///
+/// let stopped = StoppedNode::open("data".as_ref())?.ok_or("no node has used this directory")?;
+/// for replica in stopped.replicas()? {
+///     println!("group {} is intact up to index {}", replica.group, replica.last_intact.index);
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct StoppedNode {
+    data_dir: PathBuf,
+    node: NodeId,
+    cluster: u64,
+    logs: Vec<WalId>,
+}
+
+/// The state of a replica's log on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredReplica {
+    /// The replica's group.
+    pub group: GroupId,
+    /// The last entry up to which the log is known to be intact. The term and the index are 0 if no entry is.
+    pub last_intact: LogPosition,
+    /// If the log has lost data, the last entry that it may have held before the loss. The term and the index are
+    /// `u64::MAX` if that entry is unknown.
+    pub lost_up_to: Option<LogPosition>,
+}
+
+impl StoppedNode {
+    /// Reads the manifest in `data_dir`. Returns `None` if the directory has no manifest.
+    ///
+    /// # Errors
+    /// Fails if the manifest cannot be read or is invalid.
+    pub fn open(data_dir: &Path) -> Result<Option<StoppedNode>, ManifestError> {
+        let manifest = Manifest::read(&mut ReadOnlyDisk::new(data_dir.to_owned()))?;
+        Ok(manifest.map(|manifest| StoppedNode {
+            data_dir: data_dir.to_owned(),
+            node: manifest.node,
+            cluster: manifest.cluster.0,
+            logs: manifest.wals,
+        }))
+    }
+
+    /// The id of the node that owns the directory.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The id of the node's cluster.
+    #[must_use]
+    pub fn cluster(&self) -> u64 {
+        self.cluster
+    }
+
+    /// Reads and verifies all logs, and returns the replicas in them. A group can appear more than once if the node
+    /// stopped while the group was moving between cores.
+    ///
+    /// # Errors
+    /// Fails if a log cannot be read. Corrupt entries are reported in the result instead.
+    pub fn replicas(&self) -> Result<Vec<StoredReplica>, WalError> {
+        let (mut disk, mut replicas) = (ReadOnlyDisk::new(self.data_dir.clone()), Vec::new());
+        for wal in &self.logs {
+            let findings = verify(&mut disk, *wal, &mut |_| ())?.findings;
+            for stored in inspect(&mut disk, *wal)?.groups.into_iter().map(|summary| summary.group) {
+                let (group, last) = (stored.group, stored.last);
+                let lost_up_to = match stored.limit {
+                    DiskLoss::None => None,
+                    DiskLoss::Bound(bound) => Some(LogPosition { index: bound.index, term: bound.term }),
+                    DiskLoss::Amnesia => Some(LogPosition { index: LogIndex(u64::MAX), term: Term(u64::MAX) }),
+                };
+                // Startup does not read the oldest entries, so it does not restrict a replica for losing them.
+                let is_unnoticed =
+                    |finding: &Finding| finding.lost.contains(&group) && !finding.limited.contains(&group);
+                replicas.push(if findings.iter().any(is_unnoticed) {
+                    let lost_up_to = lost_up_to.into_iter().chain([last]).max_by_key(|lost| (lost.term, lost.index));
+                    StoredReplica { group, last_intact: LogPosition::default(), lost_up_to }
+                } else {
+                    StoredReplica { group, last_intact: last, lost_up_to }
+                });
+            }
+        }
+        Ok(replicas)
+    }
+}

@@ -1,0 +1,24 @@
+//! The default assignment of groups to cores.
+
+use crate::{CoreId, GroupId};
+
+/// Returns the core that hosts `group` on any node with `cores` cores, unless the group was moved.
+///
+/// The result depends only on the arguments, so a program can use it to plan the placement of groups on other nodes.
+/// [`Node::core_of`](crate::Node::core_of) returns the current core of a group on a running node.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard::{CoreId, GroupId, default_core_of};
+///
+/// assert_eq!(default_core_of(GroupId(7), 1), CoreId(0));
+/// assert!(default_core_of(GroupId(7), 4).0 < 4);
+/// ```
+///
+/// # Panics
+/// Panics if `cores` is 0.
+#[must_use]
+pub fn default_core_of(group: GroupId, cores: u16) -> CoreId {
+    raftyard_runtime::core::core_of(group, cores)
+}
