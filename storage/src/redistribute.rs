@@ -9,7 +9,7 @@
 
 use crate::io::{Directory, Disk, FilePath, IoError, IoOp, IoOutput, WalId};
 use crate::manifest::{Manifest, ManifestError};
-use crate::wal::{Places, Recovered, RecoveredGroup, Settled, Wal, WalConfig, WalError, copy, read};
+use crate::wal::{Places, Recovered, RecoveredGroup, Settled, Wal, WalConfig, WalError, copy, copy_bytes, read};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, ConfigurationEntry, GroupId, NodeId};
 use std::collections::BTreeSet;
@@ -136,7 +136,8 @@ pub fn forget(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Resu
     forgotten.replace(disk)?;
     for (wal, recovered) in &mut logs {
         for group in recovered.groups.iter().filter(|group| is_shared(group, forgotten.node)) {
-            wal.forget_replica(disk, group.group, group.replica)?;
+            wal.make_room(disk)?;
+            wal.record_amnesia(group.group, group.replica);
         }
         wal.stop(disk)?;
     }
@@ -206,7 +207,7 @@ fn check_room(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), R
         let sources = logs.iter().filter(|(source, _)| source.config().wal != wal);
         let bytes: u64 = sources
             .flat_map(|(source, recovered)| {
-                movers(recovered, wal, plan).into_iter().map(|group| source.copy_bytes(group))
+                movers(recovered, wal, plan).into_iter().map(|group| copy_bytes(source, group))
             })
             .sum();
         let config = (plan.config)(wal, true);
@@ -224,7 +225,7 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
     let promise = logs.iter().map(|(wal, _)| wal.promise()).max().unwrap_or_default();
     let removed: Vec<_> = logs.iter().flat_map(|(wal, _)| wal.tombstones()).collect();
     for (wal, _) in logs.iter_mut() {
-        wal.keep_promise(disk, promise)?;
+        wal.raise_promise(disk, promise)?;
         let here = wal.config().wal;
         let home = |group: GroupId| (plan.home)(group) == here && !planted(Bug::RemovalsLeftBehind);
         for (group, replica) in removed.iter().filter(|(group, _)| home(*group)) {

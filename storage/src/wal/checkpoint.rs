@@ -6,15 +6,16 @@
 //! 1. A checkpoint counts as complete only when its last part is durable.
 //! 2. The last part is written only when all batches before the first part are durable.
 //! 3. After batches were lost, no checkpoint is written until the loss is durably recorded elsewhere
-//!    ([`Wal::note_loss`]).
+//!    ([`Wal::note_loss`](crate::wal::Wal::note_loss)).
 
 use crate::format::BatchSeq;
 use crate::format::StoreId;
 use crate::format::checkpoint::{Item, Part};
-use crate::format::record::{RECORD_OVERHEAD_BYTES_MAX, encode_checkpoint};
+use crate::format::record::RECORD_OVERHEAD_BYTES_MAX;
 use crate::format::segment::BatchPlace;
 use crate::starts::PeerStart;
-use crate::wal::Wal;
+use crate::wal::batch::{ActiveBatch, Recorder, Space};
+use crate::wal::config::WalConfig;
 use crate::wal::index::{Away, Index, Slot};
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
@@ -41,6 +42,15 @@ pub(super) struct Checkpoints {
     /// Whether checkpoints are suspended, because a checkpoint would hide the only evidence of lost batches from
     /// recovery.
     held: bool,
+}
+
+/// The facts about the log that determine when a checkpoint starts and how fast it is written.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conditions<'a> {
+    pub(super) space: Space<'a>,
+    pub(super) released: BatchSeq,
+    pub(super) is_closing: bool,
+    pub(super) is_disk_full: bool,
 }
 
 /// A checkpoint in progress.
@@ -82,10 +92,6 @@ impl Checkpoints {
         self.complete
     }
 
-    pub(super) fn is_making(&self) -> bool {
-        self.making.is_some()
-    }
-
     /// Returns whether a checkpoint is in progress or about to start.
     pub(super) fn is_under_way(&self) -> bool {
         self.wanted || self.making.is_some()
@@ -125,13 +131,11 @@ impl Checkpoints {
         self.written >= bytes.max(GROWTH * self.size)
     }
 
-    pub(super) fn handle_batch(&mut self, place: BatchPlace) {
+    /// Notes that a batch of `bytes` bytes was submitted at `place`.
+    pub(super) fn handle_submitted(&mut self, place: BatchPlace, bytes: u64) {
         if let Some(making) = self.making.as_mut().filter(|making| making.number == Some(place.sequence)) {
             making.begin = Some(place);
         }
-    }
-
-    pub(super) fn handle_written(&mut self, bytes: u64) {
         self.written += bytes;
     }
 
@@ -143,113 +147,96 @@ impl Checkpoints {
             self.complete = [made.begin, self.complete[0]];
         }
     }
-}
 
-impl Wal {
     /// Requests a checkpoint during a clean shutdown, so that the next startup has little to read. Does nothing if
     /// little was written since the last checkpoint.
-    pub(super) fn begin_checkpoint_to_close(&mut self) {
-        let little = self.checkpoints.written < self.config.segment_bytes / 64;
-        if !self.checkpoints.is_making() && !little {
-            self.checkpoints.want();
+    pub(super) fn handle_close(&mut self, config: &WalConfig) {
+        let little = self.written < config.segment_bytes / 64;
+        if self.making.is_none() && !little {
+            self.want();
         }
     }
 
-    /// Starts a checkpoint if one is due, and adds the next part to the active batch.
-    pub(super) fn advance_checkpoint(&mut self) {
-        if self.checkpoints.making.is_none() && self.is_checkpoint_due() {
-            self.checkpoints.wanted = false;
-            self.checkpoints.written = 0;
-            let stage = Stage::Groups(0);
-            let carry = Vec::new();
-            self.checkpoints.making =
-                Some(Making { number: None, begin: None, stage, carry, crowded_out: false, bytes: 0 });
+    /// Starts a checkpoint if one is due, and adds the next part to the active batch. Returns the number of bytes added.
+    pub(super) fn advance(&mut self, recorder: &mut Recorder<'_>, conditions: Conditions<'_>) -> u32 {
+        let Conditions { space, is_closing, is_disk_full, .. } = conditions;
+        if self.making.is_none() && self.is_due(is_closing, space.config) {
+            (self.wanted, self.written) = (false, 0);
+            let (stage, carry) = (Stage::Groups(0), Vec::new());
+            self.making = Some(Making { number: None, begin: None, stage, carry, crowded_out: false, bytes: 0 });
         }
-        let Some(mut making) = self.checkpoints.making.take() else { return };
-        // If the batch has other records, the part is about as large as they are. Otherwise, it may fill the batch.
-        let alone = self.is_closing() || self.is_full() || !making.carry.is_empty() || making.crowded_out;
-        if alone || !self.batch.is_empty() {
-            let room = self.part_room();
-            let share = self.batch.records_len().max(STEP_BYTES_MIN);
-            self.checkpoint_part(&mut making, if alone { room } else { share.min(room) });
+        let may_fill_batch = is_closing || is_disk_full || self.is_exclusive();
+        let Some(making) = &mut self.making else { return 0 };
+        if !may_fill_batch && recorder.batch().is_empty() {
+            return 0;
         }
-        self.checkpoints.making = Some(making);
+        // Unless the part may fill the batch, it is about as large as the batch's other records.
+        let share = if may_fill_batch { usize::MAX } else { recorder.batch().records_len().max(STEP_BYTES_MIN) };
+        making.record_part(recorder, conditions, share, self.complete[0]).unwrap_or(0)
     }
 
-    fn is_checkpoint_due(&self) -> bool {
-        let Checkpoints { wanted, held, .. } = self.checkpoints;
-        wanted || (!held && !self.is_closing() && self.checkpoints.is_worth_it(self.config.checkpoint_bytes))
+    /// Returns whether [`advance`](Self::advance) has anything to do.
+    pub(super) fn has_work(&self, is_closing: bool, config: &WalConfig) -> bool {
+        self.making.is_some() || self.is_due(is_closing, config)
     }
 
-    /// Returns the maximum size in bytes of the items of a part in the active batch.
-    fn part_room(&self) -> usize {
-        let beside = self.batch.len() + RECORD_OVERHEAD_BYTES_MAX + PART_HEAD_BYTES;
-        let room = self.config.batch_bytes_hard_max().saturating_sub(beside);
-        // In an otherwise empty batch, allow at least one byte, so that the checkpoint always makes progress.
-        let least = usize::from(self.batch.is_empty());
-        room.max(least).min(self.config.batch_bytes_max).min(self.bytes_left_for_checkpoints())
+    fn is_due(&self, is_closing: bool, config: &WalConfig) -> bool {
+        self.wanted || (!self.held && !is_closing && self.is_worth_it(config.checkpoint_bytes))
     }
+}
 
-    /// Records the next part, of about `wanted` bytes.
-    fn checkpoint_part(&mut self, making: &mut Making, wanted: usize) {
-        if matches!(making.stage, Stage::Written(_)) {
-            return;
+impl Making {
+    /// Records the next part, of about `share` bytes. `previous` is the last complete checkpoint. Returns the size of the
+    /// record, if one was added.
+    fn record_part(
+        &mut self,
+        recorder: &mut Recorder<'_>,
+        conditions: Conditions<'_>,
+        share: usize,
+        previous: Option<BatchPlace>,
+    ) -> Option<u32> {
+        if matches!(self.stage, Stage::Written(_)) {
+            return None;
         }
-        let room = self.part_room();
-        making.crowded_out = room == 0;
-        if making.crowded_out {
-            return;
+        let room = part_bytes_max(conditions.space, recorder.batch());
+        self.crowded_out = room == 0;
+        if self.crowded_out {
+            return None;
         }
-        let first = making.number.is_none();
-        let number = *making.number.get_or_insert(self.batch.sequence());
-        let mut items = std::mem::take(&mut making.carry);
+        let first = self.number.is_none();
+        let number = *self.number.get_or_insert(recorder.batch().sequence());
+        let mut items = std::mem::take(&mut self.carry);
         let mut last = false;
         // The last part must not start with the remainder of a split item, and it needs the location of the first part.
-        if items.is_empty() && making.stage == Stage::Last {
-            let ends = |begin: &BatchPlace| {
-                begin.sequence <= self.writes.released().next() || planted(Bug::CheckpointEndsEarly)
-            };
-            let Some(begin) = making.begin.filter(ends) else { return };
-            self.last_items(begin, &mut items);
-            making.crowded_out = !self.batch.is_empty() && items.len() > room;
-            if making.crowded_out {
-                return;
+        if items.is_empty() && self.stage == Stage::Last {
+            let ends =
+                |begin: &BatchPlace| begin.sequence <= conditions.released.next() || planted(Bug::CheckpointEndsEarly);
+            let begin = self.begin.filter(ends)?;
+            last_items(recorder.index(), begin, previous, &mut items);
+            self.crowded_out = !recorder.batch().is_empty() && items.len() > room;
+            if self.crowded_out {
+                return None;
             }
-            making.stage = Stage::Written(self.batch.sequence());
+            self.stage = Stage::Written(recorder.batch().sequence());
             last = true;
         } else {
-            making.next_items(&self.index, wanted, &mut items);
+            self.next_items(recorder.index(), share.min(room), &mut items);
         }
         if items.is_empty() && !first && !last {
-            return;
+            return None;
         }
         let cut = !last && items.len() > room;
         if cut {
-            making.carry = items.split_off(room);
+            self.carry = items.split_off(room);
         }
         let part = Part { first, last, cut, checkpoint: number, items: &items };
         let mut body = Vec::with_capacity(PART_HEAD_BYTES + items.len());
         body.extend_from_slice(&part.checkpoint.0.to_le_bytes());
         body.extend_from_slice(part.items);
-        making.bytes += body.len() as u64;
-        let bytes_max = RECORD_OVERHEAD_BYTES_MAX + body.len();
-        let part = self.record(bytes_max, |out| encode_checkpoint(out, part.flags(), 0, &body));
-        self.gc.add_own(part.map_or(0, |part| part.len));
+        self.bytes += body.len() as u64;
+        recorder.record_checkpoint(part.flags(), &body)
     }
 
-    fn last_items(&self, begin: BatchPlace, items: &mut Vec<u8>) {
-        Item::Promise { wait: self.index.promise }.write(items);
-        let is_retired = |node| self.index.peers.get(&node) == Some(&StoreId::RETIRED);
-        for (&node, &store) in &self.index.peers {
-            if !PeerStart::recorded(node, store).is_some_and(|(node, _)| is_retired(node)) {
-                Item::Peer { node, store }.write(items);
-            }
-        }
-        Item::End { begin, previous: self.checkpoints.complete[0] }.write(items);
-    }
-}
-
-impl Making {
     /// Appends items until `items` has `wanted` bytes or only the last part remains.
     fn next_items(&mut self, index: &Index, wanted: usize, items: &mut Vec<u8>) {
         while items.len() < wanted {
@@ -286,4 +273,25 @@ impl Making {
             }
         }
     }
+}
+
+/// Returns the maximum size in bytes of the items of a part in the active batch.
+fn part_bytes_max(space: Space<'_>, batch: &ActiveBatch) -> usize {
+    let beside = batch.len() + RECORD_OVERHEAD_BYTES_MAX + PART_HEAD_BYTES;
+    let room = space.config.batch_bytes_hard_max().saturating_sub(beside);
+    // In an otherwise empty batch, allow at least one byte, so that the checkpoint always makes progress.
+    let least = usize::from(batch.is_empty());
+    room.max(least).min(space.config.batch_bytes_max).min(space.internal_bytes_left(batch))
+}
+
+/// Appends the items of the last part.
+fn last_items(index: &Index, begin: BatchPlace, previous: Option<BatchPlace>, items: &mut Vec<u8>) {
+    Item::Promise { wait: index.promise }.write(items);
+    let is_retired = |node| index.peers.get(&node) == Some(&StoreId::RETIRED);
+    for (&node, &store) in &index.peers {
+        if !PeerStart::recorded(node, store).is_some_and(|(node, _)| is_retired(node)) {
+            Item::Peer { node, store }.write(items);
+        }
+    }
+    Item::End { begin, previous }.write(items);
 }

@@ -3,10 +3,11 @@
 //! until they move in, so copying can be repeated after a crash at any point.
 
 use crate::io::Disk;
+use crate::wal::batch::StateChange;
 use crate::wal::error::WalError;
-use crate::wal::index::{Run, Slot};
+use crate::wal::index::Run;
 use crate::wal::load::{Loaded, load_runs};
-use crate::wal::{StateChange, Wal};
+use crate::wal::log::Wal;
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
@@ -27,7 +28,7 @@ const GROUP_BYTES: u64 = 1024;
 /// startup, [`Wal::settle_moves`] determines which of the two has the group.
 pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
     copy(disk, from, to, groups)?;
-    let here = groups.iter().filter_map(|group| Some((*group, from.index.at(from.index.slot(*group)?).replica)));
+    let here = groups.iter().filter_map(|group| Some((*group, from.index().group(*group)?.replica)));
     let here: Vec<_> = here.collect();
     for (group, replica) in &here {
         to.make_room(disk)?;
@@ -38,7 +39,7 @@ pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSe
     }
     for (group, replica) in here {
         from.make_room(disk)?;
-        from.record_moved_out(group, replica, to.epoch(group), to.config.wal);
+        from.record_moved_out(group, replica, to.epoch(group), to.config().wal);
     }
     from.flush(disk)?;
     to.flush(disk)
@@ -49,9 +50,9 @@ pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSe
 pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
     let (mut runs, mut bytes) = (Vec::new(), 0);
     for group in groups {
-        let Some(slot) = from.index.slot(*group) else { continue };
+        let Some(tracked) = from.index().group(*group) else { continue };
         begin(disk, from, to, *group)?;
-        for run in from.index.at(slot).runs.iter() {
+        for run in tracked.runs.iter() {
             bytes += u64::from(run.location.len);
             runs.push((*run, *group));
             if bytes >= BYTES_MAX {
@@ -68,10 +69,10 @@ pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTree
 fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Result<(), WalError> {
     let known = from.describe(group).expect("the source log holds the group");
     to.make_room(disk)?;
-    to.record_arrival(group, known.replica, from.epoch(group), from.config.wal);
+    to.record_arrival(group, known.replica, from.epoch(group), from.config().wal);
     if let Some((position, _)) = known.snapshot {
         let bytes = from.load_snapshot(disk, group)?;
-        let piece_bytes_max = PIECE_BYTES_MAX.min(to.config.entry_bytes_max);
+        let piece_bytes_max = PIECE_BYTES_MAX.min(to.config().entry_bytes_max);
         for (at, piece) in bytes.chunks(piece_bytes_max).enumerate() {
             to.make_room(disk)?;
             to.record_chunk(group, known.replica, position, (at * piece_bytes_max) as u64, piece);
@@ -84,9 +85,9 @@ fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Resul
 
 fn copy_entries(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, runs: Vec<(Run, GroupId)>) -> Result<(), WalError> {
     let mut loaded = Loaded::new();
-    load_runs(disk, from.config.wal, runs, &mut loaded)?;
+    load_runs(disk, from.config().wal, runs, &mut loaded)?;
     for (group, entries) in loaded {
-        let replica = to.index.at(to.index.slot(group).expect("the group's arrival was recorded")).replica;
+        let replica = to.index().group(group).expect("the group's arrival was recorded").replica;
         let mut rest = &entries[..];
         while !rest.is_empty() {
             to.make_room(disk)?;
@@ -98,12 +99,8 @@ fn copy_entries(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, runs: Vec<(Run, G
     Ok(())
 }
 
-impl Wal {
-    /// About how many bytes a copy of a group takes in another log.
-    pub(crate) fn copy_bytes(&self, group: GroupId) -> u64 {
-        let Some(slot): Option<Slot> = self.index.slot(group) else { return 0 };
-        let tracked = self.index.at(slot);
-        let entries: u64 = tracked.runs.iter().map(|run| u64::from(run.location.len)).sum();
-        GROUP_BYTES + entries + tracked.snapshot().map_or(0, |snapshot| snapshot.bytes)
-    }
+/// Returns the approximate number of bytes that a copy of a group takes in another log.
+pub(crate) fn copy_bytes(from: &Wal, group: GroupId) -> u64 {
+    let Some(tracked) = from.index().group(group) else { return 0 };
+    GROUP_BYTES + from.entry_bytes(group) + tracked.snapshot().map_or(0, |snapshot| snapshot.bytes)
 }

@@ -2,7 +2,6 @@
 
 use crate::format::record::{Record, decode_any};
 use crate::io::{BLOCK_BYTES, Disk, WalId};
-use crate::wal::Wal;
 use crate::wal::error::WalError;
 use crate::wal::files::path;
 use crate::wal::index::{Index, Location, Run};
@@ -33,33 +32,12 @@ impl Reading {
     }
 }
 
-impl Wal {
-    /// Like [`Reading::load`], for a running log. All recorded batches must already be durable.
-    ///
-    /// # Errors
-    /// The same as for [`Reading::load`].
-    pub fn load(&self, disk: &mut dyn Disk) -> Result<Loaded, WalError> {
-        load(&self.index, disk, self.config.wal)
-    }
-
-    /// Like [`Reading::load_snapshot`], for a running log. All recorded batches must already be durable.
-    ///
-    /// # Errors
-    /// The same as for [`Reading::load`].
-    pub fn load_snapshot(&self, disk: &mut dyn Disk, group: GroupId) -> Result<Vec<u8>, WalError> {
-        load_snapshot(&self.index, disk, self.config.wal, group)
-    }
-
-    /// Returns the total size in bytes of the records that hold a group's entries. Takes time linear in the number of
-    /// records.
-    #[must_use]
-    pub fn entry_bytes(&self, group: GroupId) -> u64 {
-        let tracked = self.index.slot(group).map(|slot| self.index.at(slot));
-        tracked.map_or(0, |tracked| tracked.runs.iter().map(|run| u64::from(run.location.len)).sum())
-    }
-}
-
-fn load_snapshot(index: &Index, disk: &mut dyn Disk, wal: WalId, group: GroupId) -> Result<Vec<u8>, WalError> {
+pub(super) fn load_snapshot(
+    index: &Index,
+    disk: &mut dyn Disk,
+    wal: WalId,
+    group: GroupId,
+) -> Result<Vec<u8>, WalError> {
     let mut bytes = Vec::new();
     let Some(tracked) = index.slot(group).map(|slot| index.at(slot)) else { return Ok(bytes) };
     for (offset, location) in tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks) {
@@ -95,7 +73,7 @@ fn load_chunk(
     read
 }
 
-fn load(index: &Index, disk: &mut dyn Disk, wal: WalId) -> Result<Loaded, WalError> {
+pub(super) fn load(index: &Index, disk: &mut dyn Disk, wal: WalId) -> Result<Loaded, WalError> {
     let mut loaded: Loaded = index.groups().map(|tracked| (tracked.group, Vec::new())).collect();
     let runs = index.groups().flat_map(|tracked| tracked.runs.iter().map(|run| (*run, tracked.group)));
     load_runs(disk, wal, runs.collect(), &mut loaded)?;

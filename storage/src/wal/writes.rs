@@ -20,6 +20,8 @@ use crate::format::BatchSeq;
 use crate::io::{BLOCK_BYTES, FileId, IoOp, SegmentNumber, WriteMode};
 use crate::wal::config::WalConfig;
 use crate::wal::operations::{Operations, Purpose};
+use crate::wal::segments::Extent;
+use raftyard_raft::planted::{Bug, planted};
 use std::collections::VecDeque;
 
 /// A batch that is not released yet.
@@ -50,6 +52,8 @@ pub(super) struct Writes {
     buffers: Vec<AlignedBuf>,
     /// Whether the last released batch held a huge entry.
     last_was_huge: bool,
+    /// The total size of the submitted batches.
+    submitted_bytes: u64,
 }
 
 impl Writes {
@@ -62,6 +66,7 @@ impl Writes {
             short_of_room: false,
             buffers: Vec::with_capacity(depth + 1),
             last_was_huge: false,
+            submitted_bytes: 0,
         }
     }
 
@@ -94,8 +99,26 @@ impl Writes {
         self.buffers.pop().unwrap_or_default()
     }
 
-    /// Notes that the write of the next batch was issued.
-    pub(super) fn submit(&mut self, sequence: BatchSeq, file: FileId, starts: (u32, u32)) {
+    /// Returns the total size of the batches that were submitted.
+    pub(super) fn submitted_bytes(&self) -> u64 {
+        self.submitted_bytes
+    }
+
+    /// Issues the write of the next batch.
+    pub(super) fn submit(
+        &mut self,
+        sequence: BatchSeq,
+        buffer: AlignedBuf,
+        extent: Extent,
+        config: &WalConfig,
+        io: &mut Operations,
+    ) {
+        let Extent { file, start: starts, needs_fsync, .. } = extent;
+        let mode = if needs_fsync { WriteMode::LinkedSync } else { config.mode };
+        let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { mode };
+        self.submitted_bytes += buffer.len() as u64;
+        let purpose = Purpose::Batch { sequence, segment: extent.segment() };
+        io.issue(purpose, IoOp::Write { file, offset: extent.offset(), buffer, mode });
         self.submitted.push_back(Submitted { sequence, file, starts, complete: false, again: false, buffer: None });
     }
 

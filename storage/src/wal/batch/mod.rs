@@ -1,17 +1,22 @@
 //! The active batch, which collects records until it is written. A record is added either completely or not at all.
+//!
+//! [`Space`] decides whether the batch accepts a record. [`Recorder`] adds the record and applies it to the index.
 
 mod recorder;
 mod space;
+mod state_change;
 
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::batch::{BATCH_HEADER_BYTES, BatchHeader, seal_with_records};
 use crate::format::echo::ECHO_BYTES;
 use crate::format::segment::ChecksumSeed;
-use crate::io::SegmentNumber;
+use crate::io::{BLOCK_BYTES, SegmentNumber};
 use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
-pub use recorder::StateChange;
+pub(super) use recorder::Recorder;
+pub(super) use space::Space;
+pub use state_change::StateChange;
 use std::ops::Range;
 
 /// From this length on, it is cheaper to derive a record's share of the batch's checksum from the record's own checksum
@@ -66,7 +71,7 @@ impl ActiveBatch {
     }
 
     #[inline]
-    pub(super) fn record_count(&self) -> u32 {
+    fn record_count(&self) -> u32 {
         self.content.record_count
     }
 
@@ -84,7 +89,7 @@ impl ActiveBatch {
 
     /// Calls `encode` to add a record, and returns the record's location.
     #[inline(always)]
-    pub(super) fn record(&mut self, encode: impl FnOnce(&mut AlignedBuf)) -> Location {
+    fn record(&mut self, encode: impl FnOnce(&mut AlignedBuf)) -> Location {
         let (at, len) = self.content.record(encode);
         let short = |bytes: usize| u32::try_from(bytes).expect("a batch is smaller than 4 GiB");
         Location { segment: IN_ACTIVE_BATCH, offset: short(at), len: short(len) }
@@ -92,18 +97,18 @@ impl ActiveBatch {
 
     /// Notes that a record with entries starting at `first` was added.
     #[inline]
-    pub(super) fn note_entries(&mut self, slot: Slot, first: LogIndex) {
+    fn note_entries(&mut self, slot: Slot, first: LogIndex) {
         self.entries.push((slot, first));
     }
 
     /// Notes that a snapshot chunk was added.
-    pub(super) fn note_chunk(&mut self, slot: Slot) {
+    fn note_chunk(&mut self, slot: Slot) {
         self.chunks.push(slot);
     }
 
     /// Schedules an echo of this group in the next batch.
     #[inline]
-    pub(super) fn touch(&mut self, index: &mut Index, slot: Slot) {
+    fn touch(&mut self, index: &mut Index, slot: Slot) {
         let tracked = index.at_mut(slot);
         if tracked.touched_in != self.sequence {
             tracked.touched_in = self.sequence;
@@ -112,17 +117,17 @@ impl ActiveBatch {
     }
 
     /// Schedules an echo of a group that this log no longer holds.
-    pub(super) fn touch_absent(&mut self, group: GroupId, replica: ReplicaId) {
+    fn touch_absent(&mut self, group: GroupId, replica: ReplicaId) {
         self.touched.push((Slot::MAX, group, replica));
     }
 
     /// Schedules a peer to be recorded again. Called when it is first recorded, and when the repetition did not fit.
-    pub(super) fn note_peer(&mut self, node: NodeId) {
+    fn note_peer(&mut self, node: NodeId) {
         self.peers.push((node, self.sequence));
     }
 
     /// Takes the peers that are recorded only in an earlier batch. The caller must record them again.
-    pub(super) fn take_peers(&mut self) -> Vec<NodeId> {
+    fn take_peers(&mut self) -> Vec<NodeId> {
         let earlier = self.peers.extract_if(.., |(_, sequence)| *sequence < self.sequence);
         earlier.map(|(node, _)| node).collect()
     }
@@ -174,6 +179,11 @@ impl ActiveBatch {
     pub(super) fn clear(&mut self) {
         self.content = Content::empty();
     }
+}
+
+/// The length in bytes, rounded up to whole blocks.
+pub(super) fn padded(bytes: usize) -> u64 {
+    bytes.next_multiple_of(BLOCK_BYTES) as u64
 }
 
 /// A buffer that holds space for a batch header, then the echoes of the previous batch, then the records.

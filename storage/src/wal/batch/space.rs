@@ -4,95 +4,67 @@
 //! segment. The batch can therefore always be written, votes and terms can still be recorded for a long time, and the
 //! log can be shut down.
 
+use super::{ActiveBatch, padded};
 use crate::format::record::{ENTRY_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES_MAX};
 use crate::io::BLOCK_BYTES;
-use crate::wal::Wal;
-use crate::wal::write::Closing;
+use crate::wal::config::WalConfig;
 
 /// The space in the last segment that checkpoints and rewritten records leave free for votes.
 const VOTES_BYTES: usize = 32 << 10;
 
-impl Wal {
-    /// Returns whether the active batch accepts another record. The limits on bytes and records are soft.
-    ///
-    /// The result is false while a checkpoint needs a whole batch. It is permanently false after the log has failed. For a
-    /// full disk, see [`Wal::has_room_for`].
-    #[inline]
-    #[must_use]
-    pub fn has_room(&self) -> bool {
-        self.has_room_for(self.config.entry_bytes_max)
+/// The limits of the active batch. Adding records does not change them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space<'a> {
+    pub(crate) config: &'a WalConfig,
+    /// False after the log has failed, and while a checkpoint needs the whole batch.
+    pub(crate) accepts_records: bool,
+    /// Whether the batch must fit in the active segment, because the disk has no space for another segment.
+    pub(crate) is_confined: bool,
+    /// The unused bytes of the active segment.
+    pub(crate) segment_bytes_left: u64,
+}
+
+impl Space<'_> {
+    /// Returns whether the batch accepts another record with `entry_bytes` bytes of entries.
+    #[inline(always)]
+    pub(crate) fn accepts(&self, batch: &ActiveBatch, entry_bytes: usize) -> bool {
+        self.accepts_records
+            && batch.records_len() < self.config.batch_bytes_max
+            && (batch.record_count() as usize) < self.config.batch_groups_max
+            && (!self.is_confined
+                || entry_bytes + ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES_MAX <= self.bytes_left(batch))
     }
 
-    /// Returns how many bytes of entries ([`raftyard_raft::Entry::cost`]) the next [`Wal::record_group`] may add. While
-    /// [`Wal::has_room`] is true, a single entry of up to `entry_bytes_max` is allowed even if it exceeds this number.
-    #[inline]
-    #[must_use]
-    pub fn room_bytes(&self) -> usize {
-        if self.has_room_for(0) {
-            (self.config.batch_bytes_max - self.batch.records_len()).min(self.bytes_left())
+    /// Returns how many bytes of entries the next record may have.
+    #[inline(always)]
+    pub(crate) fn entry_bytes_left(&self, batch: &ActiveBatch) -> usize {
+        if self.accepts(batch, 0) {
+            (self.config.batch_bytes_max - batch.records_len()).min(self.bytes_left(batch))
         } else {
             0
         }
     }
 
-    /// Like [`Wal::has_room`], for a record with `entry_bytes` bytes of entries ([`raftyard_raft::Entry::cost`]). The
-    /// results differ only while [`Wal::is_cramped`] is true.
-    #[inline]
-    #[must_use]
-    pub fn has_room_for(&self, entry_bytes: usize) -> bool {
-        self.failure.is_none()
-            && !self.checkpoints.is_exclusive()
-            && self.batch.records_len() < self.config.batch_bytes_max
-            && (self.batch.record_count() as usize) < self.config.batch_groups_max
-            && (!self.is_cramped()
-                || entry_bytes + ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES_MAX <= self.bytes_left())
+    /// Returns how many bytes checkpoints and rewritten records may add to the batch. They must leave space for votes.
+    pub(crate) fn internal_bytes_left(&self, batch: &ActiveBatch) -> usize {
+        self.bytes_left(batch).saturating_sub(VOTES_BYTES)
     }
 
-    /// Returns whether new records must fit in the active segment, because the disk has no space for another segment.
-    /// [`Wal::has_room`] may then stay false for a long time. Work that adds no record must therefore not wait for
-    /// `has_room`.
-    #[inline]
-    #[must_use]
-    pub fn is_cramped(&self) -> bool {
-        self.writes.are_short_of_room() || self.pipeline.is_refused()
-    }
-
-    /// Returns whether the disk has no space for another segment. While it is full, record only what frees space or is
-    /// essential for progress. The condition clears automatically when segments are freed or [`Wal::retry`] finds
-    /// space.
-    #[inline]
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.pipeline.found_no_room(&self.config, &self.files) || self.is_cramped()
+    /// Returns whether the batch, with `bytes` more bytes, fits in the active segment or in a segment of the configured
+    /// length.
+    pub(crate) fn fits_segment(&self, batch: &ActiveBatch, bytes: usize) -> bool {
+        let bytes = batch.len() + bytes;
+        bytes <= self.config.batch_bytes_hard_max() || padded(bytes) <= self.segment_bytes_left
     }
 
     /// Returns how many more bytes the active batch may take if it must fit in the active segment. The last block is
     /// reserved for the batch that marks a clean shutdown.
     #[inline]
-    pub(crate) fn bytes_left(&self) -> usize {
-        if !self.is_cramped() {
+    fn bytes_left(&self, batch: &ActiveBatch) -> usize {
+        if !self.is_confined {
             return usize::MAX;
         }
-        let left = usize::try_from(self.segment.bytes_left()).unwrap_or(usize::MAX);
-        left.saturating_sub(self.batch.len() + BLOCK_BYTES)
-    }
-
-    /// Like `bytes_left`, but for checkpoints and rewritten records, which must leave space for votes.
-    pub(crate) fn bytes_left_for_checkpoints(&self) -> usize {
-        self.bytes_left().saturating_sub(VOTES_BYTES)
-    }
-
-    /// Returns whether a batch is waiting for disk space.
-    #[must_use]
-    pub fn awaits_room(&self) -> bool {
-        self.writes.are_short_of_room() || (self.pipeline.is_awaited() && self.is_cramped())
-    }
-
-    /// Finishes a shutdown that would otherwise wait for disk space. The next startup then recovers as after a crash.
-    /// This is safe because the unwritten records were never acknowledged.
-    pub(crate) fn close_without_room(&mut self) {
-        if self.is_closing() && self.awaits_room() {
-            self.closing = Closing::Mark(self.writes.released());
-        }
+        let left = usize::try_from(self.segment_bytes_left).unwrap_or(usize::MAX);
+        left.saturating_sub(batch.len() + BLOCK_BYTES)
     }
 }

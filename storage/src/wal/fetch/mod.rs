@@ -10,14 +10,14 @@ mod windows;
 
 use crate::aligned::AlignedBuf;
 use crate::io::IoError;
-use crate::wal::Wal;
 use crate::wal::files::{Files, ReadFor, Span};
 use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location};
 use crate::wal::operations::Operations;
 use crate::wal::reader::tells_of_medium;
 use raftyard_raft::{Entry, GroupId, LogIndex};
 use read_errors::Refusals;
-use records::{Fetch, Wanted, What};
+pub(super) use records::What;
+use records::{Fetch, Wanted};
 use rustc_hash::FxHashMap;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -92,11 +92,11 @@ type Turn = (u32, u32, u64);
 
 /// The parts of the log that fetches borrow.
 pub(super) struct Source<'a> {
-    index: &'a Index,
-    files: &'a mut Files,
-    io: &'a mut Operations,
+    pub(super) index: &'a Index,
+    pub(super) files: &'a mut Files,
+    pub(super) io: &'a mut Operations,
     /// The segment and byte offset at which the first unreleased batch starts or will start.
-    unreleased_from: (u32, u32),
+    pub(super) unreleased_from: (u32, u32),
 }
 
 impl Source<'_> {
@@ -120,36 +120,9 @@ impl Source<'_> {
     }
 }
 
-impl Wal {
-    /// Requests a group's entries from `first` to at most `last`. The result has at least one entry and is limited to
-    /// about `bytes_max` bytes. [`Wal::poll_fetched`] returns it.
-    pub fn fetch(&mut self, group: GroupId, first: LogIndex, last: LogIndex, bytes_max: usize) -> FetchId {
-        let (fetches, mut source) = self.fetches();
-        fetches.want(group, What::Entries { first, last, bytes_max }, &mut source)
-    }
-
-    /// Requests the chunk of a group's snapshot at byte `offset`.
-    pub fn fetch_chunk(&mut self, group: GroupId, offset: u64) -> FetchId {
-        let (fetches, mut source) = self.fetches();
-        fetches.want(group, What::Chunk { offset }, &mut source)
-    }
-
-    /// Returns the next completed fetch. Call it after every I/O completion, because it also starts queued fetches.
-    pub fn poll_fetched(&mut self) -> Option<Fetched> {
-        let (fetches, mut source) = self.fetches();
-        fetches.poll(&mut source)
-    }
-
-    /// Borrows the fetches together with the parts of the log that they read from.
-    pub(super) fn fetches(&mut self) -> (&mut Fetches, Source<'_>) {
-        let unreleased_from = self.unreleased_from();
-        let Wal { index, files, io, fetches, .. } = self;
-        (fetches, Source { index, files, io, unreleased_from })
-    }
-}
-
 impl Fetches {
-    fn want(&mut self, group: GroupId, what: What, source: &mut Source<'_>) -> FetchId {
+    /// Starts a fetch. [`poll`](Self::poll) returns its result.
+    pub(super) fn want(&mut self, group: GroupId, what: What, source: &mut Source<'_>) -> FetchId {
         let id = FetchId(self.next_number());
         self.begin(Wanted { id, group, what, again: false }, source);
         id
@@ -160,7 +133,8 @@ impl Fetches {
         self.last_number
     }
 
-    fn poll(&mut self, source: &mut Source<'_>) -> Option<Fetched> {
+    /// Starts queued fetches, and returns the next completed fetch.
+    pub(super) fn poll(&mut self, source: &mut Source<'_>) -> Option<Fetched> {
         while self.under_way.len() < FETCHES_MAX
             && let Some(next) = self.next_waiting()
         {

@@ -29,7 +29,7 @@ pub(super) struct Wanted {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum What {
+pub(crate) enum What {
     Entries { first: LogIndex, last: LogIndex, bytes_max: usize },
     Chunk { offset: u64 },
 }

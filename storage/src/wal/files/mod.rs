@@ -6,10 +6,12 @@ mod pipeline;
 mod preparation;
 mod reading;
 
-use crate::io::{BLOCK_BYTES, FileId, FilePath, SegmentNumber, WalId};
+use crate::io::{BLOCK_BYTES, FileId, FilePath, IoOp, SegmentNumber, WalId};
 use crate::wal::config::WalConfig;
+use crate::wal::operations::{Operations, Purpose};
 pub(crate) use pipeline::Pipeline;
 pub(crate) use preparation::Preparation;
+use raftyard_raft::planted::{Bug, planted};
 use reading::Awaiting;
 pub(crate) use reading::{ReadFor, Span, lacks_descriptors};
 use rustc_hash::FxHashMap;
@@ -104,11 +106,6 @@ impl Files {
         self.first = SegmentNumber(u64::from(segment));
     }
 
-    /// Returns whether this process created the segment.
-    pub(crate) fn is_own(&self, segment: u32) -> bool {
-        SegmentNumber(u64::from(segment)) >= self.own_from
-    }
-
     /// How many files wait to become segments.
     pub(crate) fn free_count(&self) -> usize {
         self.free.len()
@@ -119,12 +116,14 @@ impl Files {
         self.free.pop_front()
     }
 
-    /// Takes the free file that is last in line, so that the caller can remove it.
-    pub(crate) fn take_newest_free(&mut self) -> Option<FilePath> {
-        self.free.pop_back()
+    /// Removes the free file that is last in line, to free disk space.
+    pub(crate) fn remove_newest_free(&mut self, io: &mut Operations) {
+        if let Some(free) = self.free.pop_back() {
+            io.issue(Purpose::Discard, IoOp::Remove(free));
+        }
     }
 
-    pub(crate) fn add_free(&mut self, file: FilePath) {
+    fn add_free(&mut self, file: FilePath) {
         let is_segment = |file: &FilePath| file.name.segment().is_some();
         let at = if is_segment(&file) { self.free.partition_point(is_segment) } else { self.free.len() };
         self.free.insert(at, file);
@@ -168,11 +167,26 @@ impl Files {
         self.segments.range(segment + 1..).next().map(|(number, _)| *number)
     }
 
-    pub(crate) fn remove(&mut self, segment: u32) -> Option<SegmentFile> {
-        let removed = self.segments.remove(&segment)?;
+    /// Frees a segment that has become garbage. Its file is kept for recycling while the log's files are smaller than
+    /// `bytes_wanted` plus one segment, and is removed otherwise.
+    pub(crate) fn free_segment(&mut self, segment: u32, bytes_wanted: u64, config: &WalConfig, io: &mut Operations) {
+        let Some(file) = self.segments.remove(&segment) else { return };
         self.open.retain(|open| *open != segment);
-        self.bytes -= removed.bytes;
-        Some(removed)
+        self.bytes -= file.bytes;
+        if let Handle::Open(file) = file.handle {
+            io.issue(Purpose::Discard, IoOp::Close(file));
+        }
+        let path = path(self.wal, segment);
+        // Several segments become free at once after each checkpoint, and the log needs all of them again before the
+        // next checkpoint.
+        let used = self.bytes + self.free.len() as u64 * config.segment_bytes;
+        let is_wanted = self.free.len() < config.reserve_segments + 2 || used < bytes_wanted + config.segment_bytes;
+        let is_own = SegmentNumber(u64::from(segment)) >= self.own_from || planted(Bug::EarlierFileReused);
+        if is_wanted && is_own && file.bytes == config.segment_bytes && !planted(Bug::SourceFreedEarly) {
+            self.add_free(path);
+        } else {
+            io.issue(Purpose::Discard, IoOp::Remove(path));
+        }
     }
 
     /// Returns the total size of all segments.

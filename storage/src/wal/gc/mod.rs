@@ -8,17 +8,26 @@
 //! 2. Two complete checkpoints start after it, so that recovery never needs to read it.
 //! 3. Two durable batches name a later segment as the first segment of the log, so that one corrupt batch cannot make
 //!    the freed segment look lost.
+//!
+//! This module chooses the segment and decides when it may be freed. `rewrite` scans the segment, and `relocation` appends
+//! its live records. None of them issues I/O: they return what they need as a [`Progress`].
 
+mod relocation;
 mod rewrite;
 
+use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::BatchPlace;
-use crate::io::SegmentNumber;
-use crate::wal::Wal;
-use crate::wal::files::short;
+use crate::io::{IoError, SegmentNumber};
+use crate::wal::batch::{Recorder, Space};
+use crate::wal::checkpoint::Checkpoints;
+use crate::wal::config::WalConfig;
+use crate::wal::files::{Files, Span};
+use crate::wal::index::Index;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex};
-use rewrite::Rewrite;
+use relocation::Relocation;
+use rewrite::{Rewrite, Step};
 use std::collections::VecDeque;
 
 /// For each byte that groups write, this many bytes of an old segment may be read.
@@ -48,10 +57,44 @@ pub(super) struct GarbageCollection {
     /// The garbage that the last round could not reclaim: overhead between records, and unused space in the active
     /// segment.
     left: u64,
-    /// The extra length in bytes that the next segment needs for an oversized record that must be rewritten.
-    longer: u64,
-    /// For each group with unreadable live records, the first lost entry. [`Wal::poll_lost`] drains this list.
+    /// For each group with unreadable live records, the first lost entry.
     lost: Vec<(GroupId, LogIndex)>,
+}
+
+/// The read-only facts about the log that determine which segment is rewritten, and how fast.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conditions<'a> {
+    pub(super) space: Space<'a>,
+    pub(super) files: &'a Files,
+    pub(super) checkpoints: &'a Checkpoints,
+    pub(super) active_segment: u32,
+    /// The length of the next segment in bytes, or 0 if it is not ready.
+    pub(super) next_segment_bytes: u64,
+    pub(super) released: BatchSeq,
+    pub(super) is_disk_full: bool,
+}
+
+/// The result of [`GarbageCollection::advance`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Progress {
+    pub(super) next: Next,
+    /// If set, a live record fits in no available segment, and a future segment must be this many bytes longer.
+    pub(super) extra_segment_bytes: Option<u64>,
+}
+
+/// What the caller must do for garbage collection to continue.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Next {
+    /// Nothing can be done until the next batch or completion.
+    Wait,
+    /// Request a checkpoint, because the oldest segment cannot be freed without one.
+    Checkpoint,
+    /// Read these bytes, and pass the result to [`GarbageCollection::handle_read`].
+    Read(Span),
+    /// Advance again, because the segment needs a second scan.
+    Rescan,
+    /// Free the segments that [`GarbageCollection::poll_garbage`] returns, and advance again.
+    Free,
 }
 
 impl GarbageCollection {
@@ -73,15 +116,6 @@ impl GarbageCollection {
         !self.outside.is_empty()
     }
 
-    /// Returns the extra length in bytes that the next segment needs.
-    pub(super) fn longer(&self) -> u64 {
-        self.longer
-    }
-
-    pub(super) fn set_longer(&mut self, bytes: u64) {
-        self.longer = bytes;
-    }
-
     /// Allows a failed read to be retried immediately.
     pub(super) fn retry(&mut self) {
         self.rewrite.iter_mut().for_each(Rewrite::retry);
@@ -91,138 +125,163 @@ impl GarbageCollection {
     fn newest_rewritten(&self) -> Option<u32> {
         self.rewritten.back().or(self.outside.back()).map(|(segment, _)| *segment)
     }
-}
 
-impl Wal {
-    /// Returns the next group that has lost a live entry, and the index of the first lost entry. The core must stop the
-    /// group's replica and record a restriction for it.
-    pub fn poll_lost(&mut self) -> Option<(GroupId, LogIndex)> {
-        self.gc.lost.pop()
+    /// Returns the next group that has lost a live entry, and the index of the first lost entry.
+    pub(super) fn poll_lost(&mut self) -> Option<(GroupId, LogIndex)> {
+        self.lost.pop()
     }
 
-    /// Continues rewriting the oldest segments, if that is due.
-    pub(super) fn advance_gc(&mut self) {
-        while !self.is_closing() && self.failure.is_none() && self.rewrite_oldest() {}
+    /// Continues rewriting the oldest segment, if that is due.
+    pub(super) fn advance(&mut self, recorder: &mut Recorder<'_>, conditions: &Conditions<'_>) -> Progress {
+        let mut relocation = Relocation::new(recorder, conditions);
+        let next = self.rewrite_oldest(&mut relocation, conditions);
+        self.own += relocation.bytes;
+        Progress { next, extra_segment_bytes: relocation.extra_segment_bytes }
     }
 
-    /// Continues rewriting the oldest segment. Returns whether a pass over the segment was completed.
-    fn rewrite_oldest(&mut self) -> bool {
-        if self.gc.rewrite.is_none() {
-            self.gc.rewrite = self.choose_segment();
+    fn rewrite_oldest(&mut self, relocation: &mut Relocation<'_, '_>, conditions: &Conditions<'_>) -> Next {
+        if self.rewrite.is_none() {
+            match self.choose_segment(relocation.recorder(), conditions) {
+                Ok(rewrite) => self.rewrite = Some(rewrite),
+                Err(next) => return next,
+            }
         }
-        let Some(mut rewrite) = self.gc.rewrite.take() else { return false };
-        let urgent = self.is_full() && self.gc.round.is_some();
-        while rewrite.can_go_on() && (urgent || self.gc.budget > 0) {
-            if self.index.live_bytes(rewrite.segment()) == 0 {
+        let rewrite = self.rewrite.as_mut().expect("a segment was chosen above");
+        let segment = rewrite.segment();
+        let urgent = conditions.is_disk_full && self.round.is_some();
+        while rewrite.can_go_on() && (urgent || self.budget > 0) {
+            if relocation.recorder().index().live_bytes(segment) == 0 {
                 rewrite.skip_rest();
                 break;
             }
-            if !self.has_room_for(0) || !self.rewrite_batch(&mut rewrite) {
+            if !relocation.has_space() {
                 break;
             }
+            match rewrite.step(relocation, conditions.released, conditions.space.config) {
+                Step::Scanned(bytes) => self.budget = self.budget.saturating_sub(bytes),
+                Step::Read(span) => return Next::Read(span),
+                Step::Wait => break,
+            }
         }
-        let segment = rewrite.segment();
         if !rewrite.is_over() {
-            self.gc.rewrite = Some(rewrite);
-            return false;
+            return Next::Wait;
         }
-        if !rewrite.is_second() && self.index.live_bytes(segment) > 0 {
+        let recorder = relocation.recorder();
+        if !rewrite.is_second() && recorder.index().live_bytes(segment) > 0 {
             // A read may have been misdirected, so scan the segment a second time before reporting records as lost.
-            self.gc.rewrite = Some(rewrite.second());
-            return true;
+            *rewrite = rewrite.second();
+            return Next::Rescan;
         }
-        self.find_lost(segment);
-        self.gc.rewritten.push_back((segment, self.batch.sequence()));
-        self.free_segments();
-        true
+        self.rewrite = None;
+        self.find_lost(segment, recorder.index());
+        self.rewritten.push_back((segment, recorder.batch().sequence()));
+        Next::Free
     }
 
-    /// Returns the total size of the segments above which old segments are rewritten.
-    ///
-    /// Echoes and padding alone make a log of small records half as long again as its live data. Rewriting such a log
-    /// gains little, and compaction usually frees its segments soon anyway.
-    pub(super) fn segment_bytes_wanted(&self) -> u64 {
-        2 * self.index.live_bytes_total() + self.config.segment_bytes * self.config.spare_segments as u64
+    /// Handles the result of a [`Next::Read`]. Returns the bytes to read next, if more are needed.
+    pub(super) fn handle_read(
+        &mut self,
+        result: Result<AlignedBuf, IoError>,
+        released: BatchSeq,
+        config: &WalConfig,
+    ) -> Option<Span> {
+        self.rewrite.as_mut()?.handle_read(result, released, config)
+    }
+
+    /// Notes that the requested read could not be issued. The next call of [`advance`](Self::advance) requests it again.
+    pub(super) fn cancel_read(&mut self) {
+        self.rewrite.iter_mut().for_each(Rewrite::cancel_read);
     }
 
     /// Chooses the oldest segment that has not been rewritten, if rewriting it is worthwhile and allowed.
-    fn choose_segment(&mut self) -> Option<Rewrite> {
-        let newest = self.gc.newest_rewritten();
-        let oldest = newest.map_or(self.files.oldest(), |newest| self.files.after(newest))?;
-        let file = self.files.get(oldest).filter(|_| oldest != short(self.segment.number()))?;
-        let (all, live) = (self.files.bytes_from(oldest), self.index.live_bytes(oldest));
-        let too_long = all > self.segment_bytes_wanted();
-        let in_round = self.is_in_round(oldest, all);
+    fn choose_segment(&mut self, recorder: &Recorder<'_>, conditions: &Conditions<'_>) -> Result<Rewrite, Next> {
+        let Conditions { space, files, checkpoints, active_segment, .. } = *conditions;
+        let index = recorder.index();
+        let oldest = self.newest_rewritten().map_or(files.oldest(), |newest| files.after(newest)).ok_or(Next::Wait)?;
+        let file = files.get(oldest).filter(|_| oldest != active_segment).ok_or(Next::Wait)?;
+        let (all, live) = (files.bytes_from(oldest), index.live_bytes(oldest));
+        let too_long = all > log_bytes_wanted(index, space.config);
+        let in_round = self.is_in_round(oldest, all.saturating_sub(index.live_bytes_total()), conditions);
         // If there is no next segment, a partial rewrite would only use up the remaining space.
-        let fits = live < self.bytes_left_for_checkpoints() as u64;
+        let fits = live < space.internal_bytes_left(recorder.batch()) as u64;
         if !fits || (live > 0 && !too_long && !in_round) {
-            return None;
+            return Err(Next::Wait);
         }
-        let behind =
+        let is_later =
             |place: Option<BatchPlace>| place.is_some_and(|place| place.segment > SegmentNumber(u64::from(oldest)));
-        if !(self.checkpoints.complete().into_iter().all(behind) || planted(Bug::CheckpointNotAwaited)) {
+        if !(checkpoints.complete().into_iter().all(is_later) || planted(Bug::CheckpointNotAwaited)) {
             // The segment can be freed after one or two more checkpoints.
-            if in_round || (too_long && self.checkpoints.is_worth_it(self.config.segment_bytes / 2)) {
-                self.checkpoints.want();
-            }
-            return None;
+            let is_worthwhile = in_round || (too_long && checkpoints.is_worth_it(space.config.segment_bytes / 2));
+            return Err(if is_worthwhile { Next::Checkpoint } else { Next::Wait });
         }
-        Some(Rewrite::new(oldest, file.bytes))
+        Ok(Rewrite::new(oldest, file.bytes))
     }
 
     /// Returns whether the disk is full and a round is in progress. A round rewrites every segment once and ignores the
-    /// pace. `all` is the total size of the segments from `oldest` on.
+    /// pace. `garbage` is the number of dead bytes in the segments from `oldest` on.
     ///
     /// A round can only free space if there is at least a segment's worth of garbage. A new round therefore starts only
     /// when the garbage exceeds the remainder of the last round by that much. Otherwise, a full log would rewrite
     /// itself forever.
-    fn is_in_round(&mut self, oldest: u32, all: u64) -> bool {
-        let garbage = all.saturating_sub(self.index.live_bytes_total());
-        let (full, active) = (self.is_full(), short(self.segment.number()));
-        let GarbageCollection { round, left, .. } = &mut self.gc;
+    fn is_in_round(&mut self, oldest: u32, garbage: u64, conditions: &Conditions<'_>) -> bool {
+        let (full, active) = (conditions.is_disk_full, conditions.active_segment);
+        let GarbageCollection { round, left, .. } = self;
         if let Some((_, before)) = round.take_if(|(last, _)| *last < oldest) {
             *left = before;
         }
         *left = garbage.min(*left);
-        if full && round.is_none() && garbage >= *left + self.config.segment_bytes {
+        if full && round.is_none() && garbage >= *left + conditions.space.config.segment_bytes {
             *round = Some((active, garbage));
         }
         full && round.is_some()
     }
 
     /// Reports the live records that remain in a completely scanned segment as lost.
-    fn find_lost(&mut self, segment: u32) {
-        if self.index.live_bytes(segment) == 0 {
+    fn find_lost(&mut self, segment: u32, index: &Index) {
+        if index.live_bytes(segment) == 0 {
             return;
         }
-        for tracked in self.index.groups() {
+        for tracked in index.groups() {
             let lost = tracked.runs.iter().find(|run| run.location.segment == segment).map(|run| run.first);
             let snapshots = tracked.snapshot().into_iter().chain(tracked.incoming());
             let chunks = snapshots.flat_map(|snapshot| &snapshot.chunks);
             let lost = lost.or(chunks.filter(|(_, location)| location.segment == segment).map(|_| LogIndex(0)).next());
             if let Some(first) = lost {
-                self.gc.lost.push((tracked.group, first));
+                self.lost.push((tracked.group, first));
             }
         }
     }
 
-    /// Frees the segments that may be freed now.
-    pub(super) fn free_segments(&mut self) {
-        while let Some((segment, after)) = self.gc.rewritten.front().copied()
-            && (after <= self.writes.released() || planted(Bug::SourceFreedEarly))
-            && self.gc.lost.is_empty()
-            && let Some(next) = self.files.after(segment)
+    /// Removes the rewritten segments whose records are durable from the log. Returns the log's new first segment, which the
+    /// batch `active` and all later batches must name.
+    pub(super) fn advance_first_segment(&mut self, files: &Files, active: BatchSeq, released: BatchSeq) -> Option<u32> {
+        let mut first = None;
+        while let Some((segment, after)) = self.rewritten.front().copied()
+            && (after <= released || planted(Bug::SourceFreedEarly))
+            && self.lost.is_empty()
+            && let Some(next) = files.after(segment)
         {
-            self.gc.rewritten.pop_front();
-            self.files.set_first(next);
-            self.gc.outside.push_back((segment, self.batch.sequence()));
+            self.rewritten.pop_front();
+            self.outside.push_back((segment, active));
+            first = Some(next);
         }
-        while let Some((segment, named)) = self.gc.outside.front().copied()
-            && (named.next() <= self.writes.released() || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
-            && self.files.get(segment).is_none_or(|file| file.reads == 0)
-        {
-            self.gc.outside.pop_front();
-            self.free_segment(segment);
-        }
+        first
     }
+
+    /// Returns the next segment whose file may be freed now.
+    pub(super) fn poll_garbage(&mut self, files: &Files, released: BatchSeq) -> Option<u32> {
+        let may_free = |(segment, named): &mut (u32, BatchSeq)| {
+            (named.next() <= released || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
+                && files.get(*segment).is_none_or(|file| file.reads == 0)
+        };
+        self.outside.pop_front_if(may_free).map(|(segment, _)| segment)
+    }
+}
+
+/// Returns the total size of the segments above which old segments are rewritten.
+///
+/// Echoes and padding alone make a log of small records half as long again as its live data. Rewriting such a log
+/// gains little, and compaction usually frees its segments soon anyway.
+pub(super) fn log_bytes_wanted(index: &Index, config: &WalConfig) -> u64 {
+    2 * index.live_bytes_total() + config.segment_bytes * config.spare_segments as u64
 }

@@ -3,6 +3,7 @@
 //!
 //! The index also tracks the live bytes of each segment. It must never read from disk or decide what a group records.
 
+mod description;
 mod live;
 mod members;
 mod moved;
@@ -14,6 +15,7 @@ use crate::format::checkpoint::GroupItem;
 use crate::format::echo::{ECHO_BYTES, Echo, EchoState};
 use crate::format::record::{EntryIn, RecordFault, State};
 use crate::prefetch::prefetch;
+pub use description::RecoveredGroup;
 use live::{Amount, Live};
 use members::Shared;
 pub(crate) use moved::Away;
@@ -51,6 +53,11 @@ impl Index {
     #[inline]
     pub(crate) fn slot(&self, group: GroupId) -> Option<Slot> {
         self.by_group.get(&group).copied()
+    }
+
+    /// Returns the state of a group, if the index has the group.
+    pub(crate) fn group(&self, group: GroupId) -> Option<&Tracked> {
+        self.slot(group).map(|slot| self.at(slot))
     }
 
     /// Prefetches a group's slot into the CPU cache.
@@ -110,6 +117,13 @@ impl Index {
 
     pub(crate) fn forget_segment(&mut self, segment: u32) {
         self.live.forget(segment);
+    }
+
+    /// Returns whether the index has neither a replica of the group nor a removal of this or a higher replica id.
+    pub(crate) fn may_create(&self, group: GroupId, replica: ReplicaId) -> bool {
+        let used = self.removed.get(&group).is_some_and(|gone| replica <= *gone);
+        // If the group moved away, only the log that it moved to knows which ids were used.
+        !used && self.slot(group).is_none() && !self.away.contains_key(&group)
     }
 
     pub(crate) fn create(

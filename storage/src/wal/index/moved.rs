@@ -70,6 +70,16 @@ impl Index {
         self.away.insert(group, away);
     }
 
+    /// Returns the number of times that a group has moved on this node, or 0 if the index does not have the group.
+    pub(crate) fn epoch(&self, group: GroupId) -> u32 {
+        self.group(group).map_or(0, |tracked| tracked.epoch)
+    }
+
+    /// Returns the log to which a group moved, unless that log is no longer one of the node's `logs` logs.
+    pub(crate) fn moved_to(&self, group: GroupId, logs: u16) -> Option<WalId> {
+        self.away.get(&group).map(|away| away.to).filter(|to| to.0 < logs)
+    }
+
     /// The groups that moved, sorted.
     pub(crate) fn moves(&self) -> Vec<MovedGroup> {
         let here = self.groups().filter(|tracked| tracked.epoch > 0 || tracked.arriving.is_some()).map(|tracked| {

@@ -33,7 +33,7 @@ pub struct Places {
     /// The store ids of other nodes.
     peers: Vec<(NodeId, StoreId)>,
     /// The log's last durable batch.
-    pub(super) end: BatchSeq,
+    end: BatchSeq,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,39 +78,34 @@ pub(super) enum Outcome {
 pub struct Settled {
     groups: FxHashMap<GroupId, Outcome>,
     /// How many logs there are.
-    pub(super) logs: u16,
+    pub(crate) logs: u16,
     /// The store ids of other nodes, and the latest start of each node that any core has seen. Cores exchange this
     /// information, but the node may have stopped before every log recorded it.
     peers: BTreeMap<NodeId, StoreId>,
-    pub(super) first_log_end: BatchSeq,
-}
-
-impl Index {
-    pub(super) fn places(&self, wal: WalId) -> Places {
-        let replicas = self.groups().map(|tracked| {
-            let at = tracked.arriving.map_or(At::Here, |from| At::Arriving(Some(from)));
-            Known { group: tracked.group, replica: tracked.replica, epoch: tracked.epoch, at }
-        });
-        let away = self.away.iter().map(|(group, away)| {
-            let Away { replica, epoch, to } = *away;
-            Known { group: *group, replica, epoch, at: At::Away(to) }
-        });
-        let removed = self.removed.iter().filter(|(group, _)| self.slot(**group).is_none());
-        let removed =
-            removed.map(|(group, replica)| Known { group: *group, replica: *replica, epoch: 0, at: At::Removed });
-        let peers = self.peers.iter().map(|(node, store)| (*node, *store)).collect();
-        Places { peers, ..Places::new(wal, replicas.chain(away).chain(removed).collect()) }
-    }
+    pub(crate) first_log_end: BatchSeq,
 }
 
 impl Places {
+    /// Returns the view of the log `wal`, whose last durable batch is `end`.
+    pub(crate) fn of(index: &Index, wal: WalId, doubtful: bool, end: BatchSeq) -> Places {
+        let replicas = index.groups().map(|tracked| {
+            let at = tracked.arriving.map_or(At::Here, |from| At::Arriving(Some(from)));
+            Known { group: tracked.group, replica: tracked.replica, epoch: tracked.epoch, at }
+        });
+        let away = index.away.iter().map(|(group, away)| {
+            let Away { replica, epoch, to } = *away;
+            Known { group: *group, replica, epoch, at: At::Away(to) }
+        });
+        let removed = index.removed.iter().filter(|(group, _)| index.slot(**group).is_none());
+        let removed =
+            removed.map(|(group, replica)| Known { group: *group, replica: *replica, epoch: 0, at: At::Removed });
+        let peers = index.peers.iter().map(|(node, store)| (*node, *store)).collect();
+        Places { peers, doubtful, end, ..Places::new(wal, replicas.chain(away).chain(removed).collect()) }
+    }
+
     fn new(wal: WalId, mut known: Vec<Known>) -> Places {
         known.sort_unstable();
         Places { wal, known, doubtful: false, peers: Vec::new(), end: BatchSeq(0) }
-    }
-
-    pub(super) fn doubted(self, doubtful: bool) -> Places {
-        Places { doubtful, ..self }
     }
 
     /// Treats all copies as moved in. Called when the manifest states that all copies are complete
@@ -266,7 +261,7 @@ impl Settled {
     }
 
     /// Returns a view in which groups that were lost in a log that no longer exists count as lost in their home log.
-    pub(super) fn at_home(&self, home: &dyn Fn(GroupId) -> WalId) -> Cow<'_, Settled> {
+    pub(crate) fn at_home(&self, home: &dyn Fn(GroupId) -> WalId) -> Cow<'_, Settled> {
         let strays = self.groups.iter().filter_map(|(group, outcome)| match outcome {
             Outcome::Lost(placement) if placement.wal.0 >= self.logs => {
                 Some((*group, Placement { wal: home(*group), ..*placement }))

@@ -1,176 +1,177 @@
-//! Reconciles a log that was just opened with the other logs of its node. Blocking.
+//! Determines the records that bring one log into agreement with the other logs of its node. The functions only read the
+//! log's index. The caller records the corrections of one step before it asks for those of the next step.
 
 use super::ownership::{Outcome, Placement, Settled};
-use crate::io::{Disk, WalId};
-use crate::wal::error::WalError;
-use crate::wal::index::Away;
-use crate::wal::recovery::Recovered;
-use crate::wal::{StateChange, Wal};
+use crate::format::StoreId;
+use crate::io::WalId;
+use crate::starts::PeerStart;
+use crate::wal::index::{Away, Index, RecoveredGroup};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{DiskLoss, GroupId, ReplicaId};
+use raftyard_raft::{GroupId, NodeId, ReplicaId};
 
-impl Wal {
-    /// Reconciles a newly opened log with the other logs of its node. Keeps the copies that have moved in, removes all
-    /// other copies, and records peer information that only the other logs have. This call blocks, and its changes are
-    /// durable when it returns.
-    ///
-    /// `home` returns the log that a group belongs to. Requests for the group go to that log first. It must therefore know
-    /// where the group is, even if it has lost the record of the move.
-    ///
-    /// Returns the groups that this log has lost. These groups are missing here, although another log records that they
-    /// moved here. Their replicas are recreated with an unknown log ([`DiskLoss::Amnesia`]).
-    ///
-    /// # Errors
-    /// Fails if the disk fails.
-    pub fn settle_moves(
-        &mut self,
-        disk: &mut dyn Disk,
-        recovered: &mut Recovered,
-        settled: &Settled,
-        home: &dyn Fn(GroupId) -> WalId,
-    ) -> Result<Vec<GroupId>, WalError> {
-        self.logs = settled.logs;
-        let settled = &*settled.at_home(home);
-        let mut here = self.reconcile_copies(disk, settled)?;
-        self.remove_stale(disk, recovered, settled)?;
-        self.record_outcomes(disk, settled, home)?;
-        recovered.first_log_end = settled.first_log_end;
-        self.inherit_peers(disk, &mut recovered.peers, settled)?;
-        self.flush(disk)?;
-        let lost = self.remember(disk, settled)?;
-        here.extend(&lost);
-        recovered.groups.extend(here.into_iter().filter_map(|group| self.describe(group)));
-        recovered.groups.sort_unstable_by_key(|group| group.group);
-        recovered.moves = self.index.moves();
-        Ok(lost)
+/// A record that a log must add.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Correction {
+    /// The copy in this log is the replica.
+    MovedIn(GroupId, ReplicaId),
+    /// The replica or copy in this log is obsolete, because the replica is in another log.
+    MovedOut(GroupId, Away),
+    /// The replica or copy in this log was removed or superseded.
+    Removed(GroupId, ReplicaId),
+    /// A group that this log does not hold is in another log.
+    Elsewhere(GroupId, Away),
+    /// A replica that this log does not hold was removed.
+    Tombstone(GroupId, ReplicaId),
+    /// Another log has newer information about a peer.
+    Peer(NodeId, StoreId),
+    /// This log has lost the replica, which had this epoch.
+    Placeholder(GroupId, ReplicaId, u32),
+}
+
+impl Correction {
+    /// Returns the group whose replica this correction adds to the replicas that recovery found.
+    pub(crate) fn added_group(&self) -> Option<GroupId> {
+        match *self {
+            Correction::MovedIn(group, _) | Correction::Placeholder(group, ..) => Some(group),
+            _ => None,
+        }
     }
+}
 
-    /// Keeps the copies that have moved in according to all logs, and removes the other copies. Returns the groups that
-    /// moved in.
-    fn reconcile_copies(&mut self, disk: &mut dyn Disk, settled: &Settled) -> Result<Vec<GroupId>, WalError> {
-        let wal = self.config.wal;
-        let copies = self.index.groups().filter_map(|tracked| {
+/// Compares the index of the log `wal` with the result of comparing all logs.
+#[derive(Clone, Copy)]
+pub(crate) struct Reconciliation<'a> {
+    pub(crate) wal: WalId,
+    pub(crate) settled: &'a Settled,
+}
+
+impl Reconciliation<'_> {
+    /// Keeps the copies that have moved in according to all logs, and removes the other copies.
+    pub(crate) fn resolve_copies(&self, index: &Index) -> Vec<Correction> {
+        let wal = self.wal;
+        let copies = index.groups().filter_map(|tracked| {
             let from = tracked.arriving?;
             Some((tracked.group, Placement { replica: tracked.replica, epoch: tracked.epoch, wal }, from))
         });
         let mut copies: Vec<_> = copies.collect();
         copies.sort_unstable_by_key(|(group, ..)| *group);
-        let mut here = Vec::new();
-        for (group, copy, from) in copies {
-            self.make_room(disk)?;
-            match settled.outcome(group) {
-                Some(Outcome::At(placement)) if placement == copy => {
-                    self.record_moved_in(group, copy.replica);
-                    here.push(group);
-                }
-                // This copy is a placeholder for a replica that this log lost. `remember` records it again.
-                Some(Outcome::Lost(placement)) if placement.wal == wal => {}
-                outcome => {
-                    let stayed = Placement { epoch: copy.epoch.saturating_sub(1), wal: from, ..copy };
-                    self.remove_copy(group, outcome, stayed);
-                }
-            }
-        }
-        Ok(here)
+        let corrections = copies.into_iter().filter_map(|(group, copy, from)| match self.settled.outcome(group) {
+            Some(Outcome::At(placement)) if placement == copy => Some(Correction::MovedIn(group, copy.replica)),
+            // This copy is a placeholder for a replica that this log lost. `placeholders` records it again.
+            Some(Outcome::Lost(placement)) if placement.wal == wal => None,
+            _ => Some(self.remove_copy(group, Placement { epoch: copy.epoch.saturating_sub(1), wal: from, ..copy })),
+        });
+        corrections.collect()
     }
 
-    /// Removes replicas that are in another log, or were removed in one.
-    fn remove_stale(
-        &mut self,
-        disk: &mut dyn Disk,
-        recovered: &mut Recovered,
-        settled: &Settled,
-    ) -> Result<(), WalError> {
-        let wal = self.config.wal;
-        let mut stale = Vec::new();
-        recovered.groups.retain(|group| {
-            if self.index.replica(group.group, group.replica).is_err() {
-                // This was a placeholder for a replica that this log lost, and `reconcile_copies` removed it.
+    /// Removes the replicas that are in another log, or were removed in one. Also removes them from `groups`.
+    pub(crate) fn remove_stale(&self, index: &Index, groups: &mut Vec<RecoveredGroup>) -> Vec<Correction> {
+        let wal = self.wal;
+        let mut corrections = Vec::new();
+        groups.retain(|&RecoveredGroup { group, replica, .. }| {
+            if index.replica(group, replica).is_err() {
+                // This was a placeholder for a replica that this log lost, and `resolve_copies` removed it.
                 return false;
             }
-            let is_here = match settled.outcome(group.group) {
+            let is_here = match self.settled.outcome(group) {
                 Some(Outcome::At(placement)) => placement.wal == wal,
-                Some(Outcome::Removed(removed)) => removed < group.replica,
+                Some(Outcome::Removed(removed)) => removed < replica,
                 Some(Outcome::Lost(_)) | None => true,
             };
             let is_here = is_here || planted(Bug::BothReplicas);
-            stale.extend((!is_here).then_some((group.group, Placement { replica: group.replica, epoch: 1, wal })));
+            corrections.extend((!is_here).then(|| self.remove_copy(group, Placement { replica, epoch: 1, wal })));
             is_here
         });
-        for (group, copy) in stale {
-            self.make_room(disk)?;
-            self.remove_copy(group, settled.outcome(group), copy);
-        }
-        Ok(())
+        corrections
     }
 
     /// Records the location of groups that are in another log but whose requests reach this log. Also records removals
     /// that happened in another log.
-    fn record_outcomes(
-        &mut self,
-        disk: &mut dyn Disk,
-        settled: &Settled,
-        home: &dyn Fn(GroupId) -> WalId,
-    ) -> Result<(), WalError> {
-        let wal = self.config.wal;
-        for (group, outcome) in settled.all() {
+    pub(crate) fn redirect(&self, index: &Index, home: &dyn Fn(GroupId) -> WalId) -> Vec<Correction> {
+        let corrections = self.settled.all().into_iter().filter_map(|(group, outcome)| {
             // Requests for a group also reach a log that has a removal of the group.
-            let removed = self.index.removed.contains_key(&group);
-            let is_asked = removed || home(group) == wal;
+            let removed = index.removed.contains_key(&group);
+            let gets_requests = removed || home(group) == self.wal;
             match outcome {
                 Outcome::At(Placement { replica, epoch, wal: to })
-                    if is_asked && to != wal && self.moved_to(group) != Some(to) =>
+                    if gets_requests && to != self.wal && index.moved_to(group, self.settled.logs) != Some(to) =>
                 {
-                    self.make_room(disk)?;
-                    self.record_elsewhere(group, Away { replica, epoch: epoch.max(1), to });
+                    Some(Correction::Elsewhere(group, Away { replica, epoch: epoch.max(1), to }))
                 }
-                Outcome::Removed(highest) if removed => self.inherit_tombstone(disk, group, highest)?,
-                _ => {}
+                Outcome::Removed(highest) if removed => tombstone(index, group, highest),
+                _ => None,
             }
-        }
-        Ok(())
+        });
+        corrections.collect()
     }
 
-    /// Removes a replica or a copy from this log. Records a removal if the replica was removed or superseded.
-    /// Otherwise, records that the replica is at the location in `outcome`, or at `stayed` if the outcome does not
-    /// locate it.
-    fn remove_copy(&mut self, group: GroupId, outcome: Option<Outcome>, stayed: Placement) {
+    /// Records placeholders for the replicas that this log has lost according to the other logs. A placeholder arrives
+    /// but never moves in, so every startup detects the loss again until the replica is replaced. This is necessary
+    /// because the node may stop before it has acted on the loss.
+    pub(crate) fn placeholders(&self, index: &Index) -> Vec<Correction> {
+        let corrections = self.settled.all().into_iter().filter_map(|(group, outcome)| match outcome {
+            Outcome::Lost(Placement { replica, epoch, wal })
+                if wal == self.wal && !remembers(index, group, replica) =>
+            {
+                Some(Correction::Placeholder(group, replica, epoch))
+            }
+            _ => None,
+        });
+        corrections.collect()
+    }
+
+    /// Removes a replica or a copy from this log. The correction is a removal if the replica was removed or superseded.
+    /// Otherwise, it states where the replica is. That is `stayed` if no log locates the replica.
+    fn remove_copy(&self, group: GroupId, stayed: Placement) -> Correction {
         let replica = stayed.replica;
-        let at = match outcome {
+        let at = match self.settled.outcome(group) {
             Some(Outcome::Removed(removed)) if removed >= replica => None,
             Some(Outcome::At(placement) | Outcome::Lost(placement)) if placement.replica > replica => None,
             Some(Outcome::At(placement) | Outcome::Lost(placement)) if placement.replica == replica => Some(placement),
             _ => Some(stayed),
         };
         match at {
-            Some(placement) => self.record_moved_out(group, replica, placement.epoch.max(1), placement.wal),
-            None => self.record_removal(group, replica),
-        };
-    }
-
-    /// Records placeholders for the replicas that this log has lost according to the other logs. A placeholder arrives
-    /// but never moves in, so every startup detects the loss again until the replica is replaced. This is necessary
-    /// because the node may stop before it has acted on the loss.
-    fn remember(&mut self, disk: &mut dyn Disk, settled: &Settled) -> Result<Vec<GroupId>, WalError> {
-        let lost = settled.all().into_iter().filter_map(|(group, outcome)| match outcome {
-            Outcome::Lost(placement) if placement.wal == self.config.wal => Some((group, placement)),
-            _ => None,
-        });
-        let lost: Vec<_> = lost.filter(|(group, placement)| !self.remembers(*group, placement.replica)).collect();
-        for (group, Placement { replica, epoch, wal }) in &lost {
-            self.make_room(disk)?;
-            self.record_arrival(*group, *replica, *epoch, *wal);
-            let limit = Some(DiskLoss::Amnesia);
-            self.record_state(*group, *replica, StateChange { limit, reset: true, ..StateChange::default() });
+            Some(at) => Correction::MovedOut(group, Away { replica, epoch: at.epoch.max(1), to: at.wal }),
+            None => Correction::Removed(group, replica),
         }
-        self.flush(disk)?;
-        Ok(lost.into_iter().map(|(group, _)| group).collect())
     }
+}
 
-    /// Returns whether this log holds or has removed this replica or a later one.
-    fn remembers(&self, group: GroupId, replica: ReplicaId) -> bool {
-        let here = self.index.slot(group).map(|slot| self.index.at(slot)).filter(|tracked| tracked.arriving.is_none());
-        let removed = self.index.removed.get(&group).copied();
-        here.map(|tracked| tracked.replica).max(removed) >= Some(replica)
+/// Records the peer information that only other logs of this node have, or for which they have a newer value. Also updates
+/// `peers`.
+pub(crate) fn inherit_peers(settled: &Settled, peers: &mut Vec<(NodeId, StoreId)>) -> Vec<Correction> {
+    let mut corrections = Vec::new();
+    for (node, store) in settled.peers().filter(|_| !planted(Bug::PeersLeftBehind)) {
+        let known = peers.iter_mut().find(|(known, _)| *known == node);
+        match known {
+            Some((_, known)) if !PeerStart::is_later(node, store, *known) => continue,
+            Some((_, known)) => *known = store,
+            None => peers.push((node, store)),
+        }
+        corrections.push(Correction::Peer(node, store));
     }
+    corrections
+}
+
+/// Records that a replica was removed in another log, unless this log holds the group or already has the removal.
+pub(crate) fn tombstone(index: &Index, group: GroupId, replica: ReplicaId) -> Option<Correction> {
+    let is_known = index.removed.get(&group).is_some_and(|known| *known >= replica);
+    (!is_known && index.slot(group).is_none()).then_some(Correction::Tombstone(group, replica))
+}
+
+/// Records, for every group that moved away, that it is now in its home log. If the log `wal` is the home log, no log holds
+/// the group, so its replica is recorded as removed.
+pub(crate) fn point_home(index: &Index, wal: WalId, home: &dyn Fn(GroupId) -> WalId) -> Vec<Correction> {
+    let corrections = index.away.iter().filter_map(|(&group, &away)| match home(group) {
+        to if to == away.to => None,
+        to if to == wal => tombstone(index, group, away.replica),
+        to => Some(Correction::Elsewhere(group, Away { to, ..away })),
+    });
+    corrections.collect()
+}
+
+/// Returns whether the log holds or has removed this replica or a later one.
+fn remembers(index: &Index, group: GroupId, replica: ReplicaId) -> bool {
+    let here = index.group(group).filter(|tracked| tracked.arriving.is_none());
+    here.map(|tracked| tracked.replica).max(index.removed.get(&group).copied()) >= Some(replica)
 }

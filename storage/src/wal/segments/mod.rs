@@ -1,126 +1,172 @@
 //! The life cycle of segments. Batches are written to the active segment while the next segment is prepared. A segment
 //! that has become garbage is recycled or removed.
+//!
+//! A batch normally fits in a segment of the configured length ([`WalConfig::check`]). However, the configured limits can
+//! change across restarts. An entry that was once allowed must still be rewritten when its segment is collected or its
+//! group moves to another log. The next segment is then made as long as that batch requires. The disk may have no space
+//! for such a segment, so a batch must never wait for it unless a core added the oversized record.
 
+mod active;
 mod zeroing;
 
 use crate::format::segment::{BATCHES_OFFSET, BatchPlace, ChecksumSeed, PreviousSegment, SegmentHeader};
 use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
-use crate::io::{BLOCK_BYTES, FileId, IoOp, IoResult, SegmentNumber};
-use crate::wal::Wal;
+use crate::io::{FileId, FilePath, IoOp, IoResult, SegmentNumber};
+use crate::wal::batch::padded;
+use crate::wal::config::WalConfig;
 use crate::wal::error::{WalFailure, is_no_room};
-use crate::wal::files::{Handle, Preparation, path, short};
-use crate::wal::operations::Purpose;
+use crate::wal::files::{Files, Handle, Pipeline, Preparation, path, short};
+use crate::wal::operations::{Operations, Purpose};
+pub(super) use active::ActiveSegment;
 use raftyard_raft::planted::{Bug, planted};
-pub(super) use zeroing::Zeroing;
+use zeroing::Zeroing;
 
 /// A new segment is normally at most this many times as long as the active segment. The first segment after startup is
 /// short.
 const GROWTH_MAX: u64 = 4;
 
-/// The segment that batches are written to.
+/// The active segment and the preparation of its successor.
+#[derive(Debug)]
+pub(super) struct Segments {
+    active: ActiveSegment,
+    zeroing: Zeroing,
+    pipeline: Pipeline,
+    /// The extra length in bytes that the next segment needs for an oversized record that must be rewritten.
+    extra_bytes: u64,
+}
+
+/// The facts about the log that determine the length and the header of a new segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ActiveSegment {
-    number: SegmentNumber,
-    file: FileId,
-    checksum_seed: ChecksumSeed,
-    segment_bytes: u64,
-    /// Where the next batch goes. Invariant: at most `segment_bytes`.
-    offset: u64,
+pub(super) struct LogState {
+    /// The size of the active batch in bytes, rounded up to whole blocks.
+    pub(super) batch_bytes: u64,
+    pub(super) durable_upto: BatchSeq,
+    /// The last two durable checkpoints, newest first.
+    pub(super) checkpoints: [Option<BatchPlace>; 2],
+    /// The segment of the oldest write in flight.
+    pub(super) oldest_write: Option<u32>,
 }
 
-impl ActiveSegment {
-    /// Creates the active segment from its header. The next batch will be written at `offset`.
-    pub(super) fn new(header: &SegmentHeader, file: FileId, offset: u64) -> ActiveSegment {
-        ActiveSegment {
-            number: header.number,
-            file,
-            checksum_seed: header.checksum_seed(),
-            segment_bytes: header.segment_bytes,
-            offset,
-        }
+/// The part of a segment that is allocated to one batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Extent {
+    pub(super) file: FileId,
+    /// The segment and the byte offset.
+    pub(super) start: (u32, u32),
+    pub(super) checksum_seed: ChecksumSeed,
+    /// Whether the batch needs an fsync of the whole file, because zero-filling has changed the file's metadata.
+    pub(super) needs_fsync: bool,
+}
+
+impl Extent {
+    pub(super) fn segment(&self) -> SegmentNumber {
+        SegmentNumber(self.start.0.into())
     }
 
-    pub(super) fn number(&self) -> SegmentNumber {
-        self.number
-    }
-
-    pub(super) fn bytes_left(&self) -> u64 {
-        self.segment_bytes - self.offset
-    }
-
-    /// Returns the segment number and byte offset of the next batch.
-    pub(super) fn end(&self) -> (u32, u32) {
-        (short(self.number), u32::try_from(self.offset).expect("a segment fits 32 bits"))
-    }
-
-    pub(super) fn file(&self) -> FileId {
-        self.file
-    }
-
-    pub(super) fn checksum_seed(&self) -> ChecksumSeed {
-        self.checksum_seed
-    }
-
-    /// Returns the address of the next batch.
-    pub(super) fn place(&self, sequence: BatchSeq) -> BatchPlace {
-        BatchPlace { segment: self.number, offset: self.offset, sequence }
-    }
-
-    /// Allocates `bytes` bytes for the next batch.
-    pub(super) fn extend(&mut self, bytes: u64) {
-        assert!(self.offset + bytes <= self.segment_bytes, "a batch ends within its segment");
-        self.offset += bytes;
+    pub(super) fn offset(&self) -> u64 {
+        self.start.1.into()
     }
 }
 
-impl Wal {
-    /// Makes the next segment active. Returns false if it is not ready or is too short for a batch of `bytes` bytes.
-    pub(super) fn roll_over(&mut self, bytes: u64) -> bool {
+impl Segments {
+    pub(super) fn new(active: ActiveSegment, pipeline: Pipeline) -> Segments {
+        Segments { active, zeroing: Zeroing::new(), pipeline, extra_bytes: 0 }
+    }
+
+    #[inline]
+    pub(super) fn active(&self) -> &ActiveSegment {
+        &self.active
+    }
+
+    /// Returns the state of the files that are being prepared.
+    #[inline]
+    pub(super) fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
+    /// Returns whether a batch of `batch_bytes` bytes has to wait for the next segment or for zero-filling.
+    pub(super) fn blocks(&self, batch_bytes: u64) -> bool {
+        (self.pipeline.is_awaited() && self.pipeline.ready().is_none()) || self.is_zeroing_within(batch_bytes)
+    }
+
+    /// Returns whether a batch of `batch_bytes` bytes would reach or pass a write of zeroes that is in flight.
+    pub(super) fn is_zeroing_within(&self, batch_bytes: u64) -> bool {
+        self.zeroing.blocks(self.active.offset + batch_bytes)
+    }
+
+    /// Allocates the next `bytes` bytes of the active segment to a batch.
+    pub(super) fn allocate(&mut self, bytes: u64) -> Extent {
+        let ActiveSegment { file, checksum_seed, offset, .. } = self.active;
+        let start = self.active.end();
+        self.active.extend(bytes);
+        self.pipeline.handle_written(bytes);
+        Extent { file, start, checksum_seed, needs_fsync: self.zeroing.handle_batch(offset..offset + bytes) }
+    }
+
+    /// Notes whether the caller is waiting for the next segment.
+    pub(super) fn set_awaited(&mut self, awaited: bool) {
+        self.pipeline.set_awaited(awaited);
+    }
+
+    /// Makes the next segment that is started `bytes` bytes longer than configured.
+    pub(super) fn request_extra_bytes(&mut self, bytes: u64) {
+        self.extra_bytes = bytes;
+    }
+
+    /// Makes the next segment active. Returns false if it is not ready or is too short for the active batch. The batch
+    /// then waits for a suitable segment.
+    pub(super) fn roll_over(
+        &mut self,
+        log: LogState,
+        config: &WalConfig,
+        files: &mut Files,
+        io: &mut Operations,
+    ) -> bool {
+        self.pipeline.set_awaited(true);
         let Some((header, file)) = self.pipeline.ready() else { return false };
         let (number, segment_bytes) = (short(header.number), header.segment_bytes);
-        if BATCHES_OFFSET + bytes > segment_bytes && !planted(Bug::SegmentTooShort) {
+        if BATCHES_OFFSET + log.batch_bytes > segment_bytes && !planted(Bug::SegmentTooShort) {
             // The segment can be removed, because it has no batch and no other segment refers to it.
-            self.io.issue(Purpose::Discard, IoOp::Close(file));
-            self.io.issue(Purpose::Discard, IoOp::Remove(path(self.config.wal, number)));
-            self.pipeline.set_awaited(true);
-            self.begin_segment(u64::from(number) + 1);
+            io.issue(Purpose::Discard, IoOp::Close(file));
+            io.issue(Purpose::Discard, IoOp::Remove(path(config.wal, number)));
+            self.prepare(u64::from(number) + 1, log, config, files);
             return false;
         }
-        self.segment = ActiveSegment::new(header, file, BATCHES_OFFSET);
+        self.active = ActiveSegment::new(header, file, BATCHES_OFFSET);
         self.zeroing.handle_segment(self.pipeline.is_next_blank());
-        self.files.add(self.segment.number, Handle::Open(file), segment_bytes);
+        files.add(self.active.number, Handle::Open(file), segment_bytes);
         self.pipeline.handle_taken();
-        self.files.close_surplus(self.unreleased_from().0, &mut self.io);
-        self.begin_next();
+        files.close_surplus(log.oldest_write.unwrap_or(number), io);
+        self.prepare_next(log, config, files);
         true
     }
 
     /// Starts preparing the segment that follows the active segment. Recycles a free file if possible.
-    pub(super) fn begin_next(&mut self) {
+    pub(super) fn prepare_next(&mut self, log: LogState, config: &WalConfig, files: &mut Files) {
         // A next segment that ran out of space was never renamed, so its number can be used again.
-        self.begin_segment((self.segment.number.0 + 1).max(self.pipeline.next_segment().0));
+        self.prepare((self.active.number.0 + 1).max(self.pipeline.next_segment().0), log, config, files);
     }
 
-    fn begin_segment(&mut self, number: u64) {
-        let wanted = self.next_segment_bytes();
-        self.gc.set_longer(0);
-        let usual = wanted == self.config.segment_bytes;
-        let free = if usual { self.files.take_free() } else { None };
+    fn prepare(&mut self, number: u64, log: LogState, config: &WalConfig, files: &mut Files) {
+        let wanted = self.next_segment_bytes(log.batch_bytes, config);
+        self.extra_bytes = 0;
+        let usual = wanted == config.segment_bytes;
+        let free = if usual { files.take_free() } else { None };
         if free.is_none() {
             self.pipeline.handle_reserve_empty();
         }
         let header = SegmentHeader {
             version: FORMAT_VERSION,
-            wal: self.config.wal,
+            wal: config.wal,
             number: SegmentNumber(number),
-            segment_bytes: if usual && free.is_none() { self.grown_bytes() } else { wanted },
+            segment_bytes: if usual && free.is_none() { self.grown_bytes(log.batch_bytes, config) } else { wanted },
             salt: self.pipeline.salt(number),
             // The real end of the active segment is not known yet, so its full length is recorded. Recovery uses the
             // chain of sequence numbers and checksums to distinguish an intact end from a torn write.
-            previous: Some(PreviousSegment { number: self.segment.number, end: self.segment.segment_bytes }),
-            durable_upto: self.writes.durable_upto(),
-            first: self.files.first(),
-            checkpoints: self.checkpoints.complete(),
+            previous: Some(PreviousSegment { number: self.active.number, end: self.active.segment_bytes }),
+            durable_upto: log.durable_upto,
+            first: files.first(),
+            checkpoints: log.checkpoints,
             writer: Writer::this(),
         };
         self.pipeline.begin(match free {
@@ -129,79 +175,89 @@ impl Wal {
         });
     }
 
+    /// Returns the length that the next segment needs for a waiting batch and for an oversized record that must be
+    /// rewritten.
+    fn next_segment_bytes(&self, batch_bytes: u64, config: &WalConfig) -> u64 {
+        let waiting = if self.pipeline.is_awaited() { BATCHES_OFFSET + batch_bytes } else { 0 };
+        config.segment_bytes.max(waiting) + self.extra_bytes
+    }
+
     /// Returns the length of the next segment if it is a new file and no record is oversized. Segments grow
     /// gradually, so that a log with few writes uses little space. Each is long enough for the largest batch that a
     /// core may build.
-    fn grown_bytes(&self) -> u64 {
-        let asked = self.config.batch_bytes_asked().map_or(u64::MAX, padded).max(padded(self.batch.len()));
-        (GROWTH_MAX * self.segment.segment_bytes)
-            .max(BATCHES_OFFSET.saturating_add(asked))
-            .min(self.config.segment_bytes)
+    fn grown_bytes(&self, batch_bytes: u64, config: &WalConfig) -> u64 {
+        let asked = config.batch_bytes_asked().map_or(u64::MAX, padded).max(batch_bytes);
+        (GROWTH_MAX * self.active.segment_bytes).max(BATCHES_OFFSET.saturating_add(asked)).min(config.segment_bytes)
     }
 
-    /// Continues preparing the rest of the active segment, the next segment and the reserve.
-    pub(super) fn advance_preparations(&mut self) {
-        // Batches that ran out of space have priority.
-        if self.failure.is_some() || self.writes.are_short_of_room() {
-            return;
-        }
-        // If the next segment ran out of space, a free file may work now, or the configured length instead of a larger
-        // length.
-        let usual = self.config.segment_bytes;
-        let another = self.files.free_count() > 0 || self.pipeline.next_segment().1 > usual;
-        if self.pipeline.is_over() && another && self.next_segment_bytes() == usual {
-            self.begin_next();
-        }
-        let closing = self.is_closing();
-        self.pipeline.advance(&self.config, &self.files, closing, &mut self.io);
-        let unused = self.active_batch_end()..self.segment.segment_bytes;
-        let is_idle = self.is_idle();
-        if !closing && let Some(chunk) = self.zeroing.poll(&self.config, unused, is_idle) {
-            let op = IoOp::Zero { file: self.segment.file, offset: chunk.start, len: chunk.end - chunk.start };
-            self.io.issue(Purpose::Zero, op);
+    /// Returns whether the next segment ran out of space and another attempt may succeed now. That is the case if a free
+    /// file is available, or if the configured length is enough instead of a larger length.
+    pub(super) fn should_prepare_again(&self, batch_bytes: u64, config: &WalConfig, files: &Files) -> bool {
+        let usual = config.segment_bytes;
+        self.pipeline.is_over()
+            && (files.free_count() > 0 || self.pipeline.next_segment().1 > usual)
+            && self.next_segment_bytes(batch_bytes, config) == usual
+    }
+
+    /// Resumes the preparations that ran out of space or descriptors. Returns whether the caller must call
+    /// [`prepare_next`](Self::prepare_next).
+    pub(super) fn retry(&mut self) -> bool {
+        self.pipeline.retry();
+        self.pipeline.is_over()
+    }
+
+    /// Issues the next steps in preparing the next segment and the reserve.
+    pub(super) fn advance_preparations(
+        &mut self,
+        is_closing: bool,
+        config: &WalConfig,
+        files: &Files,
+        io: &mut Operations,
+    ) {
+        self.pipeline.advance(config, files, is_closing, io);
+    }
+
+    /// Zero-fills the next chunk after the active batch, if one is due. `is_idle` is true in a gap between batches.
+    pub(super) fn advance_zeroing(&mut self, batch_bytes: u64, is_idle: bool, config: &WalConfig, io: &mut Operations) {
+        let unused = self.active.offset + batch_bytes..self.active.segment_bytes;
+        if let Some(chunk) = self.zeroing.poll(config, unused, is_idle) {
+            let op = IoOp::Zero { file: self.active.file, offset: chunk.start, len: chunk.end - chunk.start };
+            io.issue(Purpose::Zero, op);
         }
     }
 
-    /// Returns the offset at which the active batch would end in the active segment, even if it does not fit.
-    pub(super) fn active_batch_end(&self) -> u64 {
-        self.segment.offset + padded(self.batch.len())
-    }
-
-    /// Handles the result of zero-filling a chunk of the active segment. Batches do not depend on the zeroes, so a lack
-    /// of space does not fail the log.
-    pub(super) fn handle_zeroed(&mut self, result: IoResult) {
-        self.zeroing.handle_completed(result.is_ok());
-        if let Err(error) = result
-            && !is_no_room(error)
+    /// Handles the result of a step in preparing a file. The segments from `first_written` on may have writes in flight. A
+    /// returned error is fatal for the log.
+    pub(super) fn handle_prepared(
+        &mut self,
+        purpose: Purpose,
+        result: IoResult,
+        first_written: u32,
+        config: &WalConfig,
+        files: &mut Files,
+        io: &mut Operations,
+    ) -> Result<(), WalFailure> {
+        if let Err(error) = &result
+            && self.pipeline.lacks_descriptor(purpose, error)
         {
-            self.fail(WalFailure { file: self.segment(), error });
+            // The operation had no effect, so the log does not fail.
+            if !files.close_idle(first_written, io) {
+                self.pipeline.wait(purpose, *error);
+            }
+            return Ok(());
         }
+        self.pipeline.handle(purpose, result, config, files, io)
     }
 
-    /// Frees a segment that has become garbage. Its file is either kept for recycling or removed.
-    pub(super) fn free_segment(&mut self, segment: u32) {
-        let Some(file) = self.files.remove(segment) else { return };
-        self.index.forget_segment(segment);
-        self.fetches.forget_segment(segment);
-        if let Handle::Open(file) = file.handle {
-            self.io.issue(Purpose::Discard, IoOp::Close(file));
-        }
-        let path = path(self.config.wal, segment);
-        // Several segments become free at once after each checkpoint, and the log needs all of them again before the
-        // next checkpoint.
-        let room = self.segment_bytes_wanted() + self.config.segment_bytes;
-        let taken = self.files.bytes() + self.files.free_count() as u64 * self.config.segment_bytes;
-        let wanted = self.files.free_count() < self.config.reserve_segments + 2 || taken < room;
-        let own = self.files.is_own(segment) || planted(Bug::EarlierFileReused);
-        if wanted && own && file.bytes == self.config.segment_bytes && !planted(Bug::SourceFreedEarly) {
-            self.files.add_free(path);
-        } else {
-            self.io.issue(Purpose::Discard, IoOp::Remove(path));
+    /// Handles the result of zero-filling a chunk of the active segment. A returned error is fatal for the log. Batches do
+    /// not depend on the zeroes, so a lack of space is not an error.
+    pub(super) fn handle_zeroed(&mut self, result: IoResult, config: &WalConfig) -> Result<(), WalFailure> {
+        self.zeroing.handle_completed(result.is_ok());
+        match result {
+            Err(error) if !is_no_room(error) => {
+                Err(WalFailure { file: FilePath::segment(config.wal, self.active.number), error })
+            }
+            _ => Ok(()),
         }
     }
-}
-
-/// The length in bytes, rounded up to whole blocks.
-pub(super) fn padded(bytes: usize) -> u64 {
-    bytes.next_multiple_of(BLOCK_BYTES) as u64
 }

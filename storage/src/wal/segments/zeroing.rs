@@ -26,7 +26,7 @@ const MEAN_BATCHES: u64 = 8;
 
 /// The state of zero-filling. All offsets refer to the active segment.
 #[derive(Debug)]
-pub(crate) struct Zeroing {
+pub(super) struct Zeroing {
     /// No block before this offset needs zero-filling.
     filled: u64,
     /// The chunks before this offset are covered by an fsync.
@@ -39,18 +39,18 @@ pub(crate) struct Zeroing {
 
 impl Zeroing {
     /// Creates the state for a segment whose blocks are all written.
-    pub(crate) fn new() -> Zeroing {
+    pub(super) fn new() -> Zeroing {
         Zeroing { filled: u64::MAX, synced: u64::MAX, in_flight: None, due: false, batch_bytes_mean: 0 }
     }
 
     /// Notes that another segment became active. `is_blank` is true if its blocks have never been written.
-    pub(crate) fn handle_segment(&mut self, is_blank: bool) {
+    pub(super) fn handle_segment(&mut self, is_blank: bool) {
         self.filled = if is_blank { 0 } else { u64::MAX };
         self.synced = self.filled;
     }
 
     /// Returns whether a batch that would end at offset `end` has to wait.
-    pub(crate) fn blocks(&self, end: u64) -> bool {
+    pub(super) fn blocks(&self, end: u64) -> bool {
         self.in_flight.as_ref().is_some_and(|chunk| end > chunk.start)
     }
 
@@ -58,7 +58,7 @@ impl Zeroing {
     ///
     /// The metadata that marks a chunk as written must be durable, or its blocks read as zeroes after a power failure.
     /// A write with `RWF_DSYNC` that overwrites blocks may skip the filesystem's fsync, so the log does not rely on it.
-    pub(crate) fn handle_batch(&mut self, batch: Range<u64>) -> bool {
+    pub(super) fn handle_batch(&mut self, batch: Range<u64>) -> bool {
         self.due = true;
         self.batch_bytes_mean = (self.batch_bytes_mean * (MEAN_BATCHES - 1) + (batch.end - batch.start)) / MEAN_BATCHES;
         let needs_fsync = self.synced < self.filled && self.synced < batch.end;
@@ -70,7 +70,7 @@ impl Zeroing {
 
     /// Returns the chunk to zero-fill now. `unused` is the part of the segment after all batches, including the active
     /// batch. `is_idle` is true in a gap between batches.
-    pub(crate) fn poll(&mut self, config: &WalConfig, unused: Range<u64>, is_idle: bool) -> Option<Range<u64>> {
+    pub(super) fn poll(&mut self, config: &WalConfig, unused: Range<u64>, is_idle: bool) -> Option<Range<u64>> {
         if !self.due || self.filled >= unused.end || self.in_flight.is_some() {
             return None;
         }
@@ -91,7 +91,7 @@ impl Zeroing {
     }
 
     /// Notes that the chunk in flight has completed. If it failed, the rest of the segment is not zero-filled.
-    pub(crate) fn handle_completed(&mut self, succeeded: bool) {
+    pub(super) fn handle_completed(&mut self, succeeded: bool) {
         let chunk = self.in_flight.take().expect("a chunk is in flight");
         // A failed chunk may be partly written, so it needs an fsync too.
         self.filled = if succeeded { chunk.end } else { u64::MAX };

@@ -5,8 +5,9 @@ use crate::format::segment::{BATCHES_OFFSET, BatchPlace};
 use crate::format::{BatchSeq, Writer};
 use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, WalId};
 use crate::wal::error::WalError;
+use crate::wal::index::RecoveredGroup;
 use crate::wal::reader::SegmentReader;
-use crate::wal::recovery::{Found, Reading, Recovered, RecoveredGroup, WINDOW_BYTES, look, read};
+use crate::wal::recovery::{Found, Reading, Recovered, WINDOW_BYTES, look, read};
 
 /// A summary of a log.
 #[derive(Clone, Debug)]
