@@ -3,18 +3,16 @@
 //! hang or allocate unbounded memory.
 #![no_main]
 
-#[path = "../../storage/tests/rig/mod.rs"]
-mod rig;
-
 use libfuzzer_sys::fuzz_target;
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_storage::format::segment::{SegmentHeader, decode_header};
 use raftyard_storage::io::{Directory, Disk, FileName, FilePath, SegmentNumber};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig, read};
-use rig::image::Image;
-use rig::memory::MemDisk;
-use rig::{Model, Random, Step, WAL, config, entry};
+use raftyard_testkit::wal as fixture;
+use raftyard_testkit::wal::image::Image;
+use raftyard_testkit::wal::memory_disk::MemDisk;
+use raftyard_testkit::wal::{Model, Random, Step, WAL, config, entry};
 use std::sync::OnceLock;
 
 /// A mutated copy of a valid log.
@@ -266,7 +264,7 @@ fn image(seed: u64) -> Image {
                     model.record(&mut wal, step);
                 }
             }
-            rig::settle(&mut wal, &mut disk);
+            fixture::settle(&mut wal, &mut disk);
             // Make some logs long enough to have checkpoints and freed segments.
             if seed > 2 && round > 3 {
                 filler(&mut wal, &mut model, &mut disk);
@@ -274,7 +272,7 @@ fn image(seed: u64) -> Image {
         }
         if seed % 2 == 1 {
             wal.close();
-            rig::settle(&mut wal, &mut disk);
+            fixture::settle(&mut wal, &mut disk);
         }
     }
     Image::of(&disk, model)
@@ -289,8 +287,8 @@ fn filler(wal: &mut Wal, model: &mut Model, disk: &mut SimDisk) {
     for index in last + 1..last + 3 {
         let entries = vec![entry(1, index, &vec![7; 50_000])];
         model.record(wal, Step::Write { group, hard_state: None, entries });
-        rig::settle(wal, disk);
+        fixture::settle(wal, disk);
         model.record(wal, Step::Compact(group, LogIndex(index)));
-        rig::settle(wal, disk);
+        fixture::settle(wal, disk);
     }
 }

@@ -6,19 +6,27 @@
 //! | Waiting for another thread or process | [`wait_until`], [`eventually`], [`holds_within`], [`poll_within`] |
 //! | Free loopback ports | [`free_address`], [`free_addresses`], [`free_port_ranges`] |
 //! | Checking a history of reads and writes | [`linearizability`] |
+//! | Counting allocations | [`allocations`] |
+//! | Three Raft replicas without I/O | `three_replicas` (feature `raft`) |
+//! | A small write-ahead log and a model of its contents | `wal` (feature `wal`) |
 //! | A test that cannot run on this host | [`skip`] |
 //!
 //! This crate is not published. A published crate may use it only as a dev-dependency without a version, which cargo
 //! removes when it packages the crate. Every test build compiles this crate, so heavy dependencies belong behind features.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod addresses;
+pub mod allocations;
 pub mod linearizability;
 mod ports;
 mod rng;
 mod skip;
+#[cfg(feature = "raft")]
+pub mod three_replicas;
 mod wait;
+#[cfg(feature = "wal")]
+pub mod wal;
 
 pub use addresses::{free_address, free_addresses, free_port_ranges};
 pub use rng::Rng;

@@ -10,16 +10,12 @@
 //! A batch is proposed in one turn. raft-rs gets the batch as one message, which is cheaper than calling its `propose` for each
 //! command. The result with `propose` is printed on the next row.
 
-// The counting allocator and our three replicas are shared with the cost tests.
-#[path = "../../tests/cost/counting.rs"]
-mod counting;
 mod ours;
-#[path = "../../tests/cost/replicas.rs"]
-mod replicas;
 mod theirs;
 
 use bytes::Bytes;
-use replicas::Replicas as Ours;
+use raftyard_testkit::allocations;
+use raftyard_testkit::three_replicas::Replicas as Ours;
 use std::time::Instant;
 
 /// raft-rs with each batch proposed as one message.
@@ -28,7 +24,7 @@ type Theirs = theirs::Theirs<true>;
 type OneByOne = theirs::Theirs<false>;
 
 #[global_allocator]
-static ALLOCATOR: counting::Counting = counting::Counting;
+static ALLOCATOR: allocations::CountingAllocator = allocations::CountingAllocator;
 
 const COMMAND_BYTES: usize = 128;
 const GROUPS: usize = 10_000;
@@ -126,7 +122,7 @@ fn allocations<T: Trio>(batch: usize) -> f64 {
     let mut batches: Vec<Vec<Bytes>> = (0..2 * BATCHES).map(|_| (0..batch).map(|_| command()).collect()).collect();
     let (warm, counted) = batches.split_at_mut(BATCHES);
     warm.iter_mut().for_each(|commands| trio.propose(commands));
-    let count = counting::allocations(|| counted.iter_mut().for_each(|commands| trio.propose(commands)));
+    let count = allocations::count(|| counted.iter_mut().for_each(|commands| trio.propose(commands)));
     count as f64 / (BATCHES * batch) as f64
 }
 

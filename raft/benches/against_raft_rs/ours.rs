@@ -1,8 +1,8 @@
 //! Three replicas of this crate.
 
 use crate::Trio;
-use crate::replicas::{Replicas, Shared};
 use bytes::Bytes;
+use raftyard_testkit::three_replicas::{Replicas, Shared};
 
 impl Trio for Replicas {
     type Shared = Shared;

@@ -5,6 +5,7 @@ use crate::Trio;
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Entry, HardState, Message, MessageType};
 use raft::{Config, Error, GetEntriesContext, RaftState, RawNode, StateRole, Storage, StorageError};
+use raftyard_testkit::allocations;
 use std::hint::black_box;
 
 /// If `BATCHED` is set, each batch is proposed as one message.
@@ -132,7 +133,7 @@ impl<const BATCHED: bool> Trio for Theirs<BATCHED> {
         [leader, follower].map(|mut node| {
             // Exclude the log storage, which belongs to the caller in both implementations.
             *node.mut_store() = Store::default();
-            size_of::<RawNode<Store>>() + crate::counting::freed(|| drop(node))
+            size_of::<RawNode<Store>>() + allocations::freed_bytes(|| drop(node))
         })
     }
 }

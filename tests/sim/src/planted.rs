@@ -27,24 +27,24 @@ macro_rules! found_by_tests {
 }
 
 found_by_tests! {
-    "raft/tests/protocol/random.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
-    "raft/tests/protocol/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
+    "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
+    "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
     "runtime/tests/core/late.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame ToAndFro;
     "runtime/tests/core/cores.rs": AnsweredBeforeOut InstalledOvertaken ReplacedCopied;
     "runtime/tests/core/returning.rs": AnswerBeforeCover DigestAcknowledges;
     "runtime/tests/core/standing.rs": MembersOfOldLog PlaceNotFree HelpNotAwaited AnsweredOnce CutUnderSnapshot
         WaitForgotten NoneForEver LateSnapshotHeard OfferedAtOnce UncommittedStay EndNotContained MoveAwaited
         SameReplacement OpenedTwice HandedToFailed RemovedStays LearnerNotTold;
-    "storage/tests/moves.rs": MovedOutEarly BothReplicas CopyCounts RemovalForgotten;
-    "storage/tests/redistribute.rs": CopiedEarly PeersLeftBehind;
-    "storage/tests/checkpoints.rs": CheckpointEndsEarly CheckpointNamedEarly;
-    "storage/tests/lives/main.rs": AmidCutUndone SegmentTooShort RelocatedAppended SourceFreedEarly CheckpointNotAwaited
+    "storage/tests/integration/moves.rs": MovedOutEarly BothReplicas CopyCounts RemovalForgotten;
+    "storage/tests/integration/redistribution.rs": CopiedEarly PeersLeftBehind;
+    "storage/tests/integration/checkpoints.rs": CheckpointEndsEarly CheckpointNamedEarly;
+    "storage/tests/integration/random_workload/mod.rs": AmidCutUndone SegmentTooShort RelocatedAppended SourceFreedEarly CheckpointNotAwaited
         TombstoneDropped NoSync NoDirectorySync;
-    "storage/tests/losses.rs": LossForgotten;
-    "storage/tests/refusals.rs": RefusedIsLost;
-    "storage/tests/crash.rs": RelocatedAppended SourceFreedEarly CheckpointNotAwaited NoSync NoDirectorySync
+    "storage/tests/integration/loss_reporting.rs": LossForgotten;
+    "storage/tests/integration/transient_errors.rs": RefusedIsLost;
+    "storage/tests/integration/crashes.rs": RelocatedAppended SourceFreedEarly CheckpointNotAwaited NoSync NoDirectorySync
         EarlierFileReused;
-    "storage/tests/damage.rs": EchoIgnored TornTaken WholeCut;
+    "storage/tests/integration/corruption/mod.rs": EchoIgnored TornTaken WholeCut;
     "storage/src/device/queue.rs": PartedSyncCounts;
 }
 
