@@ -12,6 +12,7 @@ mod failed_fsync;
 mod fetching;
 mod golden_v1;
 mod golden_v2;
+mod layering;
 mod loss_reporting;
 mod moves;
 mod random_workload;

@@ -22,7 +22,6 @@ pub(super) struct Verdict {
     pub refused: bool,
     pub limited: usize,
     pub holes: usize,
-    pub recovered: Recovered,
 }
 
 /// The expected result of recovering a corrupt log.
@@ -52,7 +51,7 @@ pub(super) fn judge(image: &Image, disk: &mut MemDisk, hit: &Hit, load: bool) ->
     let expected = Expected::new(image, hit, &recovered);
     expected.check(&recovered, loaded.flatten_ref())?;
     let limited = recovered.groups.iter().filter(|group| group.limit != DiskLoss::None).count();
-    Ok(Verdict { refused: false, limited, holes: expected.holes.len(), recovered })
+    Ok(Verdict { refused: false, limited, holes: expected.holes.len() })
 }
 
 /// Returns whether recovery is allowed to reject the log with this error.
