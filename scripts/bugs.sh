@@ -15,11 +15,11 @@ export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARG
 simulated="$(tr ',' '\n' <<<"${1:-}" | grep -vxE '2|29|30|31|60|64|71|75|81|86|90|95|12[0-6]|14[0-9]|15[0-4]|157|158' | paste -sd, || true)"
 if [[ "$simulated" != "${1:-}" || -z "${1:-}" ]]; then
     cargo test -p raftyard-raft --release --locked --target-dir target/planted --test integration -- --nocapture \
-        --test-threads 1 planted_bugs_of_groups_are_found 2>&1 | grep -E "is found|is not found|^test |^error" >&2
+        --test-threads 1 planted_ 2>&1 | grep -E "is found|is not found|^test |^error" >&2
     cargo test -p raftyard-runtime --no-default-features --release --locked --target-dir target/planted --test core -- \
         --nocapture --test-threads 1 planted_bugs_of_cores_are_found 2>&1 | grep -E "is found|is not found|^test |^error" >&2
     cargo test -p raftyard-storage --release --locked --target-dir target/planted --lib --test integration -- \
-        --test-threads 1 planted a_sync_that_was_left_behind 2>&1 | grep -E "^test |^error" >&2
+        --test-threads 1 planted fsync_separated_from_its_write_is 2>&1 | grep -E "^test |^error" >&2
 fi
 if [[ -z "$simulated" && -n "${1:-}" ]]; then
     exit

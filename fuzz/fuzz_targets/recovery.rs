@@ -229,9 +229,9 @@ fn mend_batch(bytes: &mut [u8], seed: u32, previous: Option<u32>) -> u32 {
     bytes[44..48].fill(0);
     let header = crc32c::crc32c_append(seed, &bytes[..64]);
     bytes[44..48].copy_from_slice(&header.to_le_bytes());
-    let whole = around(seed, bytes, 28);
-    bytes[28..32].copy_from_slice(&whole.to_le_bytes());
-    whole
+    let intact = around(seed, bytes, 28);
+    bytes[28..32].copy_from_slice(&intact.to_le_bytes());
+    intact
 }
 
 fn around(seed: u32, bytes: &[u8], at: usize) -> u32 {

@@ -47,10 +47,10 @@ impl Raft {
     /// A peer acknowledged the heartbeat sent at `sent`.
     pub(crate) fn handle_heartbeat_answer(&mut self, replica: ReplicaId, sent: Instant, keeps_promises: bool) {
         if let Some(peer) = self.peer(replica)
-            && peer.heard(sent, keeps_promises)
+            && peer.note_heartbeat_ack(sent, keeps_promises)
         {
-            self.answer_asked();
-            self.raise_if_ready(replica);
+            self.respond_to_reads();
+            self.promote_if_ready(replica);
         }
     }
 
@@ -61,7 +61,7 @@ impl Raft {
     }
 
     /// Returns whether this replica currently supports a leader (possibly itself) and therefore ignores vote requests.
-    pub(crate) fn is_loyal(&self, now: Instant) -> bool {
+    pub(crate) fn supports_leader(&self, now: Instant) -> bool {
         match self.state {
             State::Leader(_) => self.is_alone() || now < self.confirmed().after(self.settings.election_timeout_min),
             _ => now < self.promise,
@@ -77,7 +77,7 @@ impl Raft {
         }
         let promised = self.agreed_round(Progress::promised);
         // A round's timestamp may be later than its real send time. The lease must count from the real send time.
-        let latest = Instant(now.0.saturating_add(u64::from(leadership.names_ahead)));
+        let latest = Instant(now.0.saturating_add(u64::from(leadership.round_lead_nanos)));
         let runs = planted(Bug::LeaseWithoutEnd) && promised > Instant(0);
         self.is_alone() || runs || (promised > Instant(0) && latest < promised.after(self.settings.lease()))
     }
@@ -90,7 +90,7 @@ impl Raft {
         }
         let timeout = self.settings.election_timeout_max;
         let (confirmed, alone) = (self.confirmed(), self.is_alone());
-        let behind = self.commit < self.log.last_index() && !self.waits_for_help(now);
+        let behind = self.commit < self.log.last_index() && !self.waits_for_catch_up(now);
         let State::Leader(leadership) = &mut self.state else { return };
         let first = leadership.progress_at == Instant(0);
         if !first && !alone && now.since(confirmed) >= timeout {
@@ -99,35 +99,37 @@ impl Raft {
         let stalled = leadership.stalled_for(now, behind) >= timeout.saturating_mul(STALLED_TIMEOUTS);
         if stalled && !alone {
             self.step_down(now);
-            return self.sit_out(now, timeout);
+            return self.defer_campaign(now, timeout);
         }
         // Check again one timeout after the last contact with a majority.
-        let heard = if first || alone { now } else { confirmed };
-        self.deadline = heard.after(timeout).max(Instant(now.0 + 1));
-        self.hasten_for_transfer();
-        self.note_enough();
+        let note_heartbeat_ack = if first || alone { now } else { confirmed };
+        self.deadline = note_heartbeat_ack.after(timeout).max(Instant(now.0 + 1));
+        self.advance_deadline_for_transfer();
+        self.set_promotion_target();
     }
 
     /// Returns whether commits are only waiting for followers that are catching up. That is the case if the reachable members
     /// that have all committed entries are not a majority, but would be one together with the followers that are catching up. No
     /// other leader could commit sooner, and a new leader would restart their snapshots. An unreachable follower does not count
     /// as catching up, because its snapshot may never start.
-    fn waits_for_help(&mut self, now: Instant) -> bool {
-        let (own, commit, timeout) = (self.seat.map(usize::from), self.commit, self.settings.election_timeout_max);
+    fn waits_for_catch_up(&mut self, now: Instant) -> bool {
+        let (own, commit, timeout) = (self.slot.map(usize::from), self.commit, self.settings.election_timeout_max);
         let State::Leader(leadership) = &mut self.state else { return false };
-        let heard = |peer: &Progress| now.since(peer.acked) < timeout.saturating_mul(2);
-        let (mut able, mut helped) = (0, 0);
-        for seat in 0..self.configuration.members().len() {
-            let peer = leadership.at_mut(own, seat);
-            able |= u32::from(peer.as_deref().is_none_or(|peer| heard(peer) && peer.matched >= commit)) << seat;
-            helped |= u32::from(peer.is_some_and(|peer| peer.take_help() && heard(peer))) << seat;
+        let note_heartbeat_ack = |peer: &Progress| now.since(peer.acked) < timeout.saturating_mul(2);
+        let (mut able, mut catching_up) = (0, 0);
+        for slot in 0..self.configuration.members().len() {
+            let peer = leadership.at_mut(own, slot);
+            able |= u32::from(peer.as_deref().is_none_or(|peer| note_heartbeat_ack(peer) && peer.matched >= commit))
+                << slot;
+            catching_up |=
+                u32::from(peer.is_some_and(|peer| peer.take_catching_up() && note_heartbeat_ack(peer))) << slot;
         }
-        let quorum = |seats| self.configuration.is_quorum(seats);
-        !quorum(able) && quorum(able | helped) && !planted(Bug::HelpNotAwaited)
+        let quorum = |slots| self.configuration.is_quorum(slots);
+        !quorum(able) && quorum(able | catching_up) && !planted(Bug::HelpNotAwaited)
     }
 
     /// Moves the leader's deadline forward to the deadline of a pending leadership transfer, if that is earlier.
-    pub(crate) fn hasten_for_transfer(&mut self) {
+    pub(crate) fn advance_deadline_for_transfer(&mut self) {
         let transfer = self.rare.as_ref().and_then(|rare| rare.transfer.as_ref());
         if let Some(transfer) = transfer {
             self.deadline = self.deadline.min(transfer.deadline);
@@ -147,9 +149,9 @@ impl Raft {
         if !due || !able {
             return false;
         }
-        let heard = self.is_loyal(now);
+        let note_heartbeat_ack = self.supports_leader(now);
         self.step_down(now);
-        if heard {
+        if note_heartbeat_ack {
             self.become_candidate(now, true);
         }
         true
@@ -163,8 +165,8 @@ impl Raft {
 
     /// Lets other replicas campaign first. This leader was in contact with a majority but could not commit, so its own disk may
     /// be at fault.
-    fn sit_out(&mut self, now: Instant, timeout: Duration) {
-        self.flags.raise(Flag::SitsOut);
+    fn defer_campaign(&mut self, now: Instant, timeout: Duration) {
+        self.flags.set(Flag::DefersCampaign);
         if self.deadline != Instant::NEVER {
             self.deadline = self.deadline.max(now.after(timeout.saturating_mul(2)));
         }
@@ -172,8 +174,8 @@ impl Raft {
 
     fn agreed_round(&self, of: impl Fn(&Progress) -> Instant) -> Instant {
         let State::Leader(leadership) = &self.state else { return Instant(0) };
-        let own = self.seat.map(usize::from);
-        self.configuration.agreed(|seat| match leadership.at(own, seat) {
+        let own = self.slot.map(usize::from);
+        self.configuration.agreed(|slot| match leadership.at(own, slot) {
             Some(peer) => of(peer),
             // The leader always agrees with itself. Its last round would be too low a value, because peers may have acknowledged
             // later coalesced heartbeats, which are not rounds.
@@ -187,7 +189,7 @@ impl Leadership {
     pub(crate) fn start_round(&mut self, now: Instant) {
         self.round = now.max(Instant(self.round.0 + 1));
         let ahead = u32::try_from(self.round.0 - now.0).unwrap_or(u32::MAX);
-        self.names_ahead = self.names_ahead.max(ahead);
+        self.round_lead_nanos = self.round_lead_nanos.max(ahead);
         self.round_unsent = true;
         for peer in &mut self.peers {
             peer.heartbeat = true;

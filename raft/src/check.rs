@@ -3,7 +3,7 @@
 
 use crate::codec::ConfigurationEntry;
 use crate::message::{Body, Message, Sender};
-use crate::raft::{NOBODY, Raft, State};
+use crate::raft::{NO_REPLICA, Raft, State};
 use crate::types::{Entry, EntryKind, GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 
 /// The reason why a message was rejected. A correct replica of the group never sends such a message to this replica.
@@ -194,7 +194,7 @@ impl Raft {
     /// A term has at most one leader (Raft paper, section 5.2, election safety).
     fn check_leader(&self, message: &Message<'_>) -> Result<(), MessageError> {
         let (from, term) = (message.from, message.term);
-        let follows_another = self.leader != NOBODY && self.leader != from;
+        let follows_another = self.leader != NO_REPLICA && self.leader != from;
         let another = matches!(self.state, State::Leader(_)) || follows_another;
         if term == self.term && another { Err(MessageError::SecondLeader { from, term }) } else { Ok(()) }
     }

@@ -5,7 +5,7 @@
 //! The caller must never pass on a heartbeat that does not cover this group.
 
 use crate::progress::Mode;
-use crate::raft::{NOBODY, Raft, State};
+use crate::raft::{NO_REPLICA, Raft, State};
 use crate::types::{Instant, LogIndex, ReplicaId};
 
 impl Raft {
@@ -13,7 +13,7 @@ impl Raft {
     /// heartbeat is one message that replaces the individual heartbeats of many groups. The effect is the same as that of an
     /// individual heartbeat at that time. Has no effect if the replica has no leader.
     pub fn handle_leader_heard(&mut self, at: Instant) {
-        if self.leader == NOBODY || !matches!(self.state, State::Follower(_)) {
+        if self.leader == NO_REPLICA || !matches!(self.state, State::Follower(_)) {
             return;
         }
         self.promise = self.promise.max(at.after(self.settings.election_timeout_min));
@@ -57,19 +57,19 @@ impl Raft {
         let last = self.log.last_index();
         let configuration = &self.configuration;
         let changing = configuration.is_joint() || configuration.promoting().next().is_some();
-        let busy = self.rare.as_ref().is_some_and(|rare| rare.transfer.is_some() || !rare.asked.is_empty());
+        let busy = self.rare.as_ref().is_some_and(|rare| rare.transfer.is_some() || !rare.pending_reads.is_empty());
         if self.commit < last || self.log.durable() < last || changing || busy {
             return 0;
         }
-        let own = self.seat.map(usize::from);
+        let own = self.slot.map(usize::from);
         let mut settled = self.own_bit();
-        for seat in 0..configuration.members().len() {
-            if let Some(peer) = leadership.at(own, seat)
+        for slot in 0..configuration.members().len() {
+            if let Some(peer) = leadership.at(own, slot)
                 && peer.matched == last
                 && peer.mode != Mode::Snapshot
                 && !(peer.heartbeat || peer.probe || peer.timeout_now)
             {
-                settled |= 1 << seat;
+                settled |= 1 << slot;
             }
         }
         settled
@@ -79,7 +79,7 @@ impl Raft {
     /// replica has acknowledged the whole log. Returns whether the commit index advanced.
     pub fn handle_all_committed(&mut self, last: LogIndex) -> bool {
         // A replica whose disk has lost entries may lack some that it had acknowledged.
-        let able = matches!(self.state, State::Follower(_)) && self.leader != NOBODY && !self.is_limited();
+        let able = matches!(self.state, State::Follower(_)) && self.leader != NO_REPLICA && !self.is_limited();
         let news = able && self.commit < last && last <= self.log.last_index();
         if news {
             self.commit_to(last);
@@ -91,7 +91,7 @@ impl Raft {
     /// there were any.
     pub fn remind(&mut self) -> bool {
         // Not `||`: both have to run.
-        self.ask_again() | self.fetch_again()
+        self.resend_read_request() | self.fetch_again()
     }
 
     /// Returns whether this replica has unanswered requests to its leader or its disk, or has committed entries to apply. If
@@ -101,7 +101,7 @@ impl Raft {
         let asks = self
             .rare
             .as_ref()
-            .is_some_and(|rare| rare.asking.is_some_and(|asking| asking.open) || !rare.pages.is_empty());
+            .is_some_and(|rare| rare.read_requests.is_some_and(|asking| asking.open) || !rare.pages.is_empty());
         asks || self.applied < self.commit
     }
 }

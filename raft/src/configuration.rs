@@ -1,7 +1,7 @@
 //! A group's members and quorums: voters, learners, and the two voter sets of a joint configuration (Raft paper, section 6). This
 //! module contains only values. `membership` decides when they may change.
 //!
-//! A member's "seat" is its index in the sorted list of members. Sets of members are bit masks by seat.
+//! A member's "slot" is its index in the sorted list of members. Sets of members are bit masks by slot.
 
 use crate::planted::{Bug, planted};
 use crate::types::{Member, NodeId, ReplicaId};
@@ -24,14 +24,14 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: Box<[Member]>,
-    /// The voters, as a bit mask by seat. In a joint configuration, this is the new set.
+    /// The voters, as a bit mask by slot. In a joint configuration, this is the new set.
     pub(crate) voters: u32,
     /// The old set of voters. It is empty unless the configuration is joint.
     pub(crate) outgoing: u32,
     /// The outgoing voters that stay in the group as learners.
     pub(crate) demoted: u32,
     /// The learners that are promoted as soon as they have caught up.
-    pub(crate) rising: u32,
+    pub(crate) promoting: u32,
     /// The highest replica id that this group ever had.
     highest: ReplicaId,
     /// The node of the preferred leader, or zero if there is none. That node always hosts a member.
@@ -47,11 +47,11 @@ enum Vote {
 }
 
 impl Vote {
-    /// Looks up the status of `seat` in the two bit masks.
-    fn of(seat: usize, voters: u32, rising: u32) -> Vote {
-        match 1 << seat {
+    /// Looks up the status of `slot` in the two bit masks.
+    fn of(slot: usize, voters: u32, promoting: u32) -> Vote {
+        match 1 << slot {
             bit if voters & bit != 0 => Vote::Yes,
-            bit if rising & bit != 0 => Vote::WhenCaughtUp,
+            bit if promoting & bit != 0 => Vote::WhenCaughtUp,
             _ => Vote::No,
         }
     }
@@ -170,9 +170,9 @@ impl Configuration {
     /// the members from the leader.
     #[must_use]
     pub fn joining() -> Configuration {
-        let (voters, outgoing, demoted, rising) = (0, 0, 0, 0);
+        let (voters, outgoing, demoted, promoting) = (0, 0, 0, 0);
         let (members, highest, preferred) = (Box::default(), ReplicaId(0), NodeId(0));
-        Configuration { members, voters, outgoing, demoted, rising, highest, preferred }
+        Configuration { members, voters, outgoing, demoted, promoting, highest, preferred }
     }
 
     /// Makes `node` the preferred leader. If `node` hosts no member, the result has no preferred leader.
@@ -194,8 +194,8 @@ impl Configuration {
     /// preferred leader.
     #[must_use]
     pub fn preferred_place(&self) -> u8 {
-        let seat = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
-        seat.map_or(0, |seat| u8::try_from(seat + 1).expect("at most MEMBERS_MAX members"))
+        let slot = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
+        slot.map_or(0, |slot| u8::try_from(slot + 1).expect("at most MEMBERS_MAX members"))
     }
 
     /// Sets the preferred leader from the value that [`preferred_place`](Configuration::preferred_place) returns.
@@ -203,8 +203,8 @@ impl Configuration {
     /// for that member's node.
     #[must_use]
     pub fn preferring_place(self, place: u8) -> Option<Configuration> {
-        let Some(seat) = usize::from(place).checked_sub(1) else { return Some(self) };
-        let node = self.members.get(seat)?.node;
+        let Some(slot) = usize::from(place).checked_sub(1) else { return Some(self) };
+        let node = self.members.get(slot)?.node;
         Some(self.preferring(node)).filter(|configuration| configuration.preferred_place() == place)
     }
 
@@ -231,7 +231,7 @@ impl Configuration {
 
     /// Returns the learners that will be promoted automatically once they have caught up.
     pub fn promoting(&self) -> impl Iterator<Item = Member> + '_ {
-        self.pick(self.rising)
+        self.pick(self.promoting)
     }
 
     /// Returns whether this is a joint configuration, in which every decision needs two majorities.
@@ -249,13 +249,13 @@ impl Configuration {
     /// Returns whether `replica` is a voter. In a joint configuration, both old and new voters count.
     #[must_use]
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|seat| (self.voters | self.outgoing) & (1 << seat) != 0)
+        self.member_index(replica).is_some_and(|slot| (self.voters | self.outgoing) & (1 << slot) != 0)
     }
 
     /// Returns whether `replica` will be a voter after the group leaves the joint configuration.
     #[must_use]
     pub fn keeps_vote(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|seat| self.voters & (1 << seat) != 0)
+        self.member_index(replica).is_some_and(|slot| self.voters & (1 << slot) != 0)
     }
 
     /// Returns whether `replica` is a learner.
@@ -267,7 +267,7 @@ impl Configuration {
     /// Returns whether `replica` is a learner that will be promoted automatically once it has caught up.
     #[must_use]
     pub fn is_promoting(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|seat| self.rising & (1 << seat) != 0)
+        self.member_index(replica).is_some_and(|slot| self.promoting & (1 << slot) != 0)
     }
 
     /// The former name of [`promoting`](Configuration::promoting).
@@ -314,8 +314,8 @@ impl Configuration {
     pub fn member_on(&self, node: NodeId) -> Option<Member> {
         let mut on_node = self.members.iter().enumerate().filter(|(_, m)| m.node == node);
         let first = on_node.next()?;
-        let stays = |seat: usize| !self.leaving() & (1 << seat) != 0;
-        let other = on_node.next().filter(|&(seat, _)| stays(seat) && !stays(first.0));
+        let stays = |slot: usize| !self.leaving() & (1 << slot) != 0;
+        let other = on_node.next().filter(|&(slot, _)| stays(slot) && !stays(first.0));
         Some(*other.unwrap_or(first).1)
     }
 
@@ -363,13 +363,13 @@ impl Configuration {
         let came = all.iter().filter(|(member, vote)| *vote == Vote::Yes && !before.contains(member)).count();
         let outgoing = if gone + came > 1 { &before[..] } else { &[] };
         let changed = Configuration::assemble(all, outgoing, self.highest)?;
-        self.check_places(&changed)?;
+        self.check_shared_nodes(&changed)?;
         Ok(changed.preferring(preferred.unwrap_or(self.preferred)))
     }
 
     /// Checks that a joint change can commit without the new replicas that replace a replica on the same node. A node hosts only
     /// one replica of a group, and the old replica stays until the change has committed, so the new replica cannot start earlier.
-    fn check_places(&self, joint: &Configuration) -> Result<(), ConfigurationError> {
+    fn check_shared_nodes(&self, joint: &Configuration) -> Result<(), ConfigurationError> {
         let replaces =
             |member: &&Member| self.member_index(member.replica).is_none() && self.member_on(member.node).is_some();
         let absent = |replica| joint.members.iter().filter(replaces).any(|member| member.replica == replica);
@@ -385,9 +385,9 @@ impl Configuration {
     /// Returns the configuration that follows this joint configuration: the new voters and the learners.
     #[must_use]
     pub fn left(&self) -> Configuration {
-        let stays = |seat: usize| !self.leaving() & (1 << seat) != 0;
-        let seats = self.members.iter().enumerate().filter(|(seat, _)| stays(*seat));
-        let all = seats.map(|(seat, &member)| (member, self.vote(seat))).collect();
+        let stays = |slot: usize| !self.leaving() & (1 << slot) != 0;
+        let slots = self.members.iter().enumerate().filter(|(slot, _)| stays(*slot));
+        let all = slots.map(|(slot, &member)| (member, self.vote(slot))).collect();
         let left = Configuration::assemble(all, &[], self.highest)
             .expect("the new voters and the learners are a valid configuration");
         left.preferring(self.preferred)
@@ -415,20 +415,20 @@ impl Configuration {
     /// Returns whether a majority of the voters satisfy the predicate `agrees`. A joint configuration needs a majority
     /// of both sets.
     pub fn has_quorum(&self, agrees: impl Fn(ReplicaId) -> bool) -> bool {
-        let seats = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
-        self.is_quorum(seats.fold(0, |bits, (seat, _)| bits | 1 << seat))
+        let slots = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
+        self.is_quorum(slots.fold(0, |bits, (slot, _)| bits | 1 << slot))
     }
 
-    /// Returns whether the given members are a majority. `seats` is a bit mask, in which bit `i` stands for the member
+    /// Returns whether the given members are a majority. `slots` is a bit mask, in which bit `i` stands for the member
     /// at position `i` in [`members`](Configuration::members). A joint configuration needs a majority of both sets.
     #[must_use]
-    pub fn is_quorum(&self, seats: u32) -> bool {
-        let most = |half: u32| (seats & half).count_ones() > half.count_ones() / 2;
-        most(self.voters) && (self.outgoing == 0 || most(self.outgoing) || planted(Bug::HalfOfJoint))
+    pub fn is_quorum(&self, slots: u32) -> bool {
+        let is_majority = |half: u32| (slots & half).count_ones() > half.count_ones() / 2;
+        is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing) || planted(Bug::HalfOfJoint))
     }
 
     /// Returns the highest value that a majority has reached, in both sets if the configuration is joint. `of` returns the value
-    /// for a seat.
+    /// for a slot.
     #[inline]
     pub(crate) fn agreed<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
         if self.voters == 0b111 && self.outgoing == 0 {
@@ -440,12 +440,12 @@ impl Configuration {
 
     #[inline(never)]
     fn agreed_by_sorting<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
-        let half = |mut seats: u32| {
+        let half = |mut slots: u32| {
             let mut values = [T::default(); Self::MEMBERS_MAX];
-            let count = seats.count_ones() as usize;
+            let count = slots.count_ones() as usize;
             for value in &mut values[..count] {
-                *value = of(seats.trailing_zeros() as usize);
-                seats &= seats - 1;
+                *value = of(slots.trailing_zeros() as usize);
+                slots &= slots - 1;
             }
             values[..count].sort_unstable_by(|a, b| b.cmp(a));
             values[count / 2]
@@ -457,18 +457,18 @@ impl Configuration {
         }
     }
 
-    /// Returns the seats of the members that leave the group when the joint configuration ends.
+    /// Returns the slots of the members that leave the group when the joint configuration ends.
     fn leaving(&self) -> u32 {
         self.outgoing & !self.voters & !self.demoted
     }
 
-    fn pick(&self, seats: u32) -> impl Iterator<Item = Member> + '_ {
-        self.members.iter().enumerate().filter(move |(seat, _)| seats & (1 << seat) != 0).map(|(_, member)| *member)
+    fn pick(&self, slots: u32) -> impl Iterator<Item = Member> + '_ {
+        self.members.iter().enumerate().filter(move |(slot, _)| slots & (1 << slot) != 0).map(|(_, member)| *member)
     }
 
-    /// Returns the voting status of the member at `seat`. In a joint configuration, this is its status in the new set.
-    fn vote(&self, seat: usize) -> Vote {
-        Vote::of(seat, self.voters, self.rising)
+    /// Returns the voting status of the member at `slot`. In a joint configuration, this is its status in the new set.
+    fn vote(&self, slot: usize) -> Vote {
+        Vote::of(slot, self.voters, self.promoting)
     }
 
     fn apply(&self, change: &MemberChange, all: &mut Vec<(Member, Vote)>) -> Result<(), ConfigurationError> {
@@ -529,15 +529,15 @@ impl Configuration {
         if members.len() > Self::MEMBERS_MAX {
             return Err(ConfigurationError::TooMany { count: members.len() });
         }
-        let seats = |belongs: &dyn Fn(&Member) -> bool| {
-            members.iter().enumerate().filter(|(_, m)| belongs(m)).fold(0, |bits, (seat, _)| bits | 1u32 << seat)
+        let slots = |belongs: &dyn Fn(&Member) -> bool| {
+            members.iter().enumerate().filter(|(_, m)| belongs(m)).fold(0, |bits, (slot, _)| bits | 1u32 << slot)
         };
-        let with = |vote| seats(&|m| all.contains(&(*m, vote)));
-        let old = seats(&|m| outgoing.contains(m));
-        let (voters, rising, demoted) = (with(Vote::Yes), with(Vote::WhenCaughtUp), old & with(Vote::No));
+        let with = |vote| slots(&|m| all.contains(&(*m, vote)));
+        let old = slots(&|m| outgoing.contains(m));
+        let (voters, promoting, demoted) = (with(Vote::Yes), with(Vote::WhenCaughtUp), old & with(Vote::No));
         let highest = members.last().map_or(highest, |last| highest.max(last.replica));
         let (members, preferred) = (members.into(), NodeId(0));
-        Ok(Configuration { members, voters, outgoing: old, demoted, rising, highest, preferred })
+        Ok(Configuration { members, voters, outgoing: old, demoted, promoting, highest, preferred })
     }
 }
 
@@ -582,10 +582,10 @@ pub(crate) struct Parts {
 }
 
 impl Configuration {
-    /// Combines `demoted` and `rising` in one bit mask. This is unambiguous because an outgoing voter never awaits promotion.
+    /// Combines `demoted` and `promoting` in one bit mask. This is unambiguous because an outgoing voter never awaits promotion.
     pub(crate) fn marked(&self) -> u32 {
-        assert!(self.demoted & self.rising == 0, "an outgoing voter never awaits promotion");
-        self.demoted | self.rising
+        assert!(self.demoted & self.promoting == 0, "an outgoing voter never awaits promotion");
+        self.demoted | self.promoting
     }
 }
 
@@ -597,22 +597,22 @@ impl Parts {
             let nothing = voters | outgoing | marked == 0 && highest.0 == 0 && preferred == 0;
             return nothing.then(Configuration::joining);
         }
-        let seated = u32::MAX.checked_shr(u32::BITS - u32::try_from(members.len()).ok()?)?;
-        if (voters | outgoing | marked) & !seated != 0 || marked & voters != 0 {
+        let is_member = u32::MAX.checked_shr(u32::BITS - u32::try_from(members.len()).ok()?)?;
+        if (voters | outgoing | marked) & !is_member != 0 || marked & voters != 0 {
             return None;
         }
-        let (demoted, rising) = (marked & outgoing, marked & !outgoing);
+        let (demoted, promoting) = (marked & outgoing, marked & !outgoing);
         let leaving = outgoing & !voters & !demoted;
-        let pick = |seats: u32| members.iter().enumerate().filter(move |(seat, _)| seats & (1 << seat) != 0);
-        let vote = |seat| Vote::of(seat, voters, rising);
-        let all = pick(seated & !leaving).map(|(seat, &member)| (member, vote(seat))).collect();
+        let pick = |slots: u32| members.iter().enumerate().filter(move |(slot, _)| slots & (1 << slot) != 0);
+        let vote = |slot| Vote::of(slot, voters, promoting);
+        let all = pick(is_member & !leaving).map(|(slot, &member)| (member, vote(slot))).collect();
         let old: Vec<Member> = pick(outgoing).map(|(_, &member)| member).collect();
         let whole = Configuration::assemble(all, &old, highest).ok()?;
         // The parts are valid and canonical only if the rebuilt configuration matches them exactly.
         let same = *whole.members == *members && whole.voters == voters && whole.outgoing == outgoing;
         let old_ids = old.iter().all(|m| m.replica.0 != 0 && m.node.0 != 0);
         let distinct = members.windows(2).all(|pair| pair[0].replica < pair[1].replica);
-        let marks = whole.demoted == demoted && whole.rising == rising;
+        let marks = whole.demoted == demoted && whole.promoting == promoting;
         let right = same && old_ids && distinct && marks && whole.highest == highest;
         whole.preferring_place(preferred).filter(|_| right)
     }
@@ -757,8 +757,8 @@ mod tests {
     fn joint_agreement_needs_both_voter_sets() {
         let changes = [MemberChange::Remove(ReplicaId(3)), MemberChange::AddVoter(member(4))];
         let joint = trio().changed(&changes).expect("a replacement");
-        // Seats: 1, 2, 3, 4.
-        assert_eq!(joint.agreed(|seat| [9, 5, 7, 3][seat]), 5, "9 5 7 agree on 7, 9 5 3 on 5");
+        // Slots: 1, 2, 3, 4.
+        assert_eq!(joint.agreed(|slot| [9, 5, 7, 3][slot]), 5, "9 5 7 agree on 7, 9 5 3 on 5");
         assert_eq!(Configuration::joining().agreed(|_| 9), 0);
         assert!(!Configuration::joining().is_quorum(u32::MAX));
     }

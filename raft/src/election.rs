@@ -8,15 +8,15 @@ use crate::configuration::Configuration;
 use crate::flags::Flag;
 use crate::leader::Leadership;
 use crate::limit::DiskLoss;
-use crate::output::OwedAnswer;
+use crate::output::QueuedReply;
 use crate::planted::{Bug, planted};
-use crate::raft::{Ballot, Following, NOBODY, Raft, State};
+use crate::raft::{Ballot, Following, NO_REPLICA, Raft, State};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::boxed::Box;
 use bytes::Bytes;
 
 /// Number of election timeouts without a leader after which a replica that cannot campaign asks whether it is still a member.
-const UNSURE_AFTER: u32 = 10;
+const MEMBERSHIP_QUERY_TIMEOUTS: u32 = 10;
 
 /// The reason why a replica cannot start an election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -115,26 +115,26 @@ impl Raft {
     pub(crate) fn handle_pre_vote(&mut self, now: Instant, peer: Member, term: Term, last: LogPosition, priority: u8) {
         let leads = matches!(self.state, State::Leader(_));
         let could = term > self.term || (term == self.term && self.may_vote_for(peer.replica));
-        let mut granted = could && now >= self.promise && !leads && self.is_new_enough(last);
-        if granted && self.is_rather_leader(last, priority) {
+        let mut granted = could && now >= self.promise && !leads && self.is_up_to_date(last);
+        if granted && self.outranks_candidate(last, priority) {
             granted = false;
             // A replica that rejects a pre-vote because of its own higher priority must campaign itself.
             self.deadline = self.deadline.min(now);
         }
         let answered = if granted { term } else { self.term };
-        self.owe(OwedAnswer::PreVote { to: peer, granted, term: answered });
+        self.queue_reply(QueuedReply::PreVote { to: peer, granted, term: answered });
         if !granted {
-            self.tell_stranger(peer);
+            self.notify_non_member(peer);
         }
     }
 
     /// Notifies a peer that it is not a member, as far as this replica knows. This replica's configuration may be outdated. The
     /// notice therefore only accompanies a rejection, and never replaces a vote that a new member needs.
-    fn tell_stranger(&mut self, peer: Member) {
+    fn notify_non_member(&mut self, peer: Member) {
         let (committed, index) = self.committed_configuration();
         let knows = |c: &Configuration| c.member_index(peer.replica).is_some();
         if index.0 > 0 && !knows(committed) && !knows(&self.configuration) {
-            self.owe(OwedAnswer::NotMember { to: peer, index });
+            self.queue_reply(QueuedReply::NotMember { to: peer, index });
         }
     }
 
@@ -160,14 +160,14 @@ impl Raft {
     /// A replica that cannot campaign normally sends nothing unprompted, so it would never learn of a removal that it missed.
     /// After a long time without a leader, it therefore sends a pre-vote request that claims an empty log. The voters reject the
     /// request, and add a `NotMember` notice if they do not know the replica.
-    pub(crate) fn ask_for_seat(&mut self) {
+    pub(crate) fn query_membership(&mut self) {
         if self.may_campaign() || planted(Bug::LearnerNotTold) {
             return;
         }
         self.forget_leader();
         let voters = self.other_voters();
         if voters != 0 {
-            self.rare().unsure = voters;
+            self.rare().membership_queries = voters;
         }
     }
 
@@ -177,7 +177,7 @@ impl Raft {
     pub(crate) fn handle_not_member(&mut self, index: LogIndex) {
         // A candidate ignores the notice, because a pre-vote majority or an operator has confirmed that it is a member.
         let waits = matches!(self.state, State::Follower(_) | State::PreCandidate(_));
-        if self.leader == NOBODY && waits {
+        if self.leader == NO_REPLICA && waits {
             self.handle_removal(index);
         }
     }
@@ -186,9 +186,9 @@ impl Raft {
     /// replica's own leader, or from a member that the caller asked on behalf of a stopped replica. The replica then starts
     /// no election until a leader contacts it. Has no effect if the replica has a later configuration.
     pub fn handle_removal(&mut self, index: LogIndex) {
-        if index > self.configuration_index || (index == self.configuration_index && self.seat.is_none()) {
+        if index > self.configuration_index || (index == self.configuration_index && self.slot.is_none()) {
             self.forget_leader();
-            self.flags.raise(Flag::Quiet);
+            self.flags.set(Flag::Quiet);
             self.state = State::Follower(Following::default());
             self.deadline = Instant::NEVER;
         }
@@ -199,17 +199,17 @@ impl Raft {
     /// leader blocks the vote, unless that leader requested the election.
     pub(crate) fn handle_vote(&mut self, now: Instant, peer: Member, last: LogPosition, transfer: bool) {
         let free = transfer || now >= self.promise;
-        let granted = free && self.may_vote_for(peer.replica) && self.is_new_enough(last);
+        let granted = free && self.may_vote_for(peer.replica) && self.is_up_to_date(last);
         if granted {
             if self.vote != peer.replica {
                 self.vote = peer.replica;
-                self.flags.raise(Flag::HardChanged);
+                self.flags.set(Flag::HardChanged);
             }
             // Only a granted vote resets the election timer (Raft paper, section 5.2), so a candidate that cannot win does not
             // delay other candidates.
             self.reset_deadline(now);
         }
-        self.owe(OwedAnswer::Vote { to: peer, granted });
+        self.queue_reply(QueuedReply::Vote { to: peer, granted });
     }
 
     /// Handles the current leader's request that this replica take over.
@@ -246,7 +246,7 @@ impl Raft {
         assert!(term > self.term, "terms never go back");
         self.term = term;
         self.vote = ReplicaId(0);
-        self.flags.raise(Flag::HardChanged);
+        self.flags.set(Flag::HardChanged);
         self.forget_leader();
     }
 
@@ -256,13 +256,13 @@ impl Raft {
         if !matches!(self.state, State::Follower(_)) {
             self.state = State::Follower(Following::default());
         }
-        self.flags.lower(Flag::Transfer);
+        self.flags.clear(Flag::Transfer);
         if let Some(rare) = &mut self.rare {
-            (rare.transfer, rare.forced, rare.enough) = (None, None, LogIndex(0));
-            rare.left = (LogIndex(0), 0);
-            rare.unsure = 0;
-            rare.asked.clear();
-            self.tidy();
+            (rare.transfer, rare.forced, rare.promotion_target) = (None, None, LogIndex(0));
+            rare.evicted_uncommitted = (LogIndex(0), 0);
+            rare.membership_queries = 0;
+            rare.pending_reads.clear();
+            self.free_rare_if_empty();
         }
         if led || self.deadline == Instant::NEVER {
             self.reset_deadline(now);
@@ -279,7 +279,7 @@ impl Raft {
         }
         let (min, max) = (self.settings.election_timeout_min, self.settings.election_timeout_max);
         if !self.may_campaign() {
-            self.deadline = now.after(max.saturating_mul(UNSURE_AFTER));
+            self.deadline = now.after(max.saturating_mul(MEMBERSHIP_QUERY_TIMEOUTS));
             return;
         }
         let (min, max) = (Instant(0).after(min).0, Instant(0).after(max).0);
@@ -289,14 +289,14 @@ impl Raft {
 
     /// Handles contact from the leader of the current term. This replica abandons any campaign (Raft paper, section 5.2) and
     /// promises not to elect another leader for the minimum election timeout.
-    pub(crate) fn hear_leader(&mut self, now: Instant, leader: Member) {
+    pub(crate) fn note_leader_contact(&mut self, now: Instant, leader: Member) {
         // A follower of this leader has nothing to abandon. Its leader is a member, because an outsider is in `rare`.
         let follows = self.leader == leader.replica && matches!(self.state, State::Follower(_));
         if !follows || self.rare.is_some() || self.deadline == Instant::NEVER {
             self.follow(now, leader);
         }
-        self.flags.lower(Flag::Quiet);
-        self.flags.lower(Flag::SitsOut);
+        self.flags.clear(Flag::Quiet);
+        self.flags.clear(Flag::DefersCampaign);
         self.promise = self.promise.max(now.after(self.settings.election_timeout_min));
         self.reset_deadline(now);
     }
@@ -309,35 +309,35 @@ impl Raft {
         let outsider = self.configuration.member_index(leader.replica).is_none().then_some(leader);
         if outsider.is_some() || self.rare.is_some() {
             self.rare().outsider = outsider;
-            self.tidy();
+            self.free_rare_if_empty();
         }
     }
 
     /// Forgets the current leader, and drops all pending replies and read requests.
     pub(crate) fn forget_leader(&mut self) {
-        self.leader = NOBODY;
-        self.flags.lower(Flag::AcceptedOwed);
-        self.flags.lower(Flag::PartOwed);
-        self.flags.lower(Flag::HeartbeatOwed);
+        self.leader = NO_REPLICA;
+        self.flags.clear(Flag::AcceptanceDue);
+        self.flags.clear(Flag::PartialAcceptanceDue);
+        self.flags.clear(Flag::HeartbeatReplyDue);
         if let State::Follower(following) = &mut self.state {
             *following = Following::default();
         }
         if let Some(rare) = &mut self.rare {
-            rare.answers = alloc::vec::Vec::new();
-            rare.unsure = 0;
-            rare.asking = None;
+            rare.replies = alloc::vec::Vec::new();
+            rare.membership_queries = 0;
+            rare.read_requests = None;
             rare.outsider = None;
-            self.tidy();
+            self.free_rare_if_empty();
         }
     }
 
-    /// Returns a member's bit in a mask of seats, or zero if `replica` is not a member.
+    /// Returns a member's bit in a mask of slots, or zero if `replica` is not a member.
     pub(crate) fn bit(&self, replica: ReplicaId) -> u32 {
-        self.configuration.member_index(replica).map_or(0, |seat| 1 << seat)
+        self.configuration.member_index(replica).map_or(0, |slot| 1 << slot)
     }
 
     pub(crate) fn own_bit(&self) -> u32 {
-        self.seat.map_or(0, |seat| 1 << seat)
+        self.slot.map_or(0, |slot| 1 << slot)
     }
 
     /// Returns whether this replica is a voter, or was a voter before a latest configuration that may be uncommitted. In the
@@ -361,20 +361,21 @@ impl Raft {
 
     fn may_vote_for(&self, candidate: ReplicaId) -> bool {
         match self.vote {
-            ReplicaId(0) => self.leader == NOBODY,
+            ReplicaId(0) => self.leader == NO_REPLICA,
             voted => voted == candidate,
         }
     }
 
     /// Returns whether a log that ends at `last` contains every entry that this replica may have helped to commit.
-    fn is_new_enough(&self, last: LogPosition) -> bool {
+    fn is_up_to_date(&self, last: LogPosition) -> bool {
         let newer = last.at_least_as_new_as(self.log.last()) && self.meets_bound(last);
         newer || planted(Bug::VoteForAnyLog)
     }
 
     /// Returns whether this replica should lead instead of the candidate, because it has an equal log and a higher priority.
-    fn is_rather_leader(&self, last: LogPosition, priority: u8) -> bool {
-        let able = matches!(self.state, State::Follower(_)) && self.may_campaign() && !self.flags.has(Flag::SitsOut);
+    fn outranks_candidate(&self, last: LogPosition, priority: u8) -> bool {
+        let able =
+            matches!(self.state, State::Follower(_)) && self.may_campaign() && !self.flags.has(Flag::DefersCampaign);
         able && self.priority > priority && last == self.log.last()
     }
 
@@ -386,9 +387,9 @@ impl Raft {
         self.enter_term(self.term.next());
         self.vote = self.replica;
         self.state = State::Candidate(Ballot { granted: 0, requests: self.other_voters() });
-        self.flags.lower(Flag::Transfer);
+        self.flags.clear(Flag::Transfer);
         if transfer {
-            self.flags.raise(Flag::Transfer);
+            self.flags.set(Flag::Transfer);
         }
         self.reset_deadline(now);
     }
@@ -396,19 +397,19 @@ impl Raft {
     fn become_leader(&mut self) {
         let uncommitted = self.log.bytes_between(self.commit, self.log.last_index());
         let next = self.log.last_index().next();
-        let peers = self.configuration.members().len() - usize::from(self.seat.is_some());
+        let peers = self.configuration.members().len() - usize::from(self.slot.is_some());
         self.state = State::Leader(Box::new(Leadership::new(peers, next, uncommitted)));
         self.leader = self.replica;
-        if self.seat.is_none() {
+        if self.slot.is_none() {
             // This replica was elected although it is being removed, because its removal is not committed yet.
             let node = self.former().and_then(|(_, former)| former.node_of(self.replica)).unwrap_or_default();
             self.rare().outsider = Some(Member { replica: self.replica, node });
         }
         // The candidate's deadline stays in place and triggers the new leader's first quorum check.
-        self.flags.lower(Flag::Transfer);
+        self.flags.clear(Flag::Transfer);
         if let Some(forced) = self.rare.as_mut().and_then(|rare| rare.forced.take()) {
-            self.give_up_bound(next);
-            self.tidy();
+            self.abandon_bound(next);
+            self.free_rare_if_empty();
             return self.append_configuration(forced, Bytes::new(), true);
         }
         // Entries of earlier terms are committed only together with an entry of the current term (Raft paper, sections 5.4.2 and

@@ -49,7 +49,7 @@ pub(crate) struct Page {
 enum Content {
     /// The fetch is in flight. The page stays until the caller completes it, even if the entries are no longer needed, so that
     /// there are never two fetches in flight for one purpose.
-    UnderWay,
+    InFlight,
     /// The read failed. It is retried after the next heartbeat.
     Failed,
     /// The fetched entries, starting at the first requested index, and their size in bytes.
@@ -87,7 +87,7 @@ impl Raft {
         let durable = self.log.durable();
         let bytes = self.log.bytes_between(self.commit, durable);
         if matches!(self.state, State::Leader(_)) && bytes > 0 {
-            let left = &mut self.rare().left;
+            let left = &mut self.rare().evicted_uncommitted;
             *left = (durable, left.1 + bytes);
         }
         self.log.evict(durable)
@@ -140,7 +140,7 @@ impl Raft {
         let (purpose, first, last) = self.wanted_to_apply().or_else(|| self.wanted_to_send())?;
         let (bytes_max, generation) = (self.settings.append_bytes_max, self.log.generation());
         let fetch = Fetch { first, last, bytes_max, purpose, generation };
-        self.rare().pages.push(Page { fetch, content: Content::UnderWay });
+        self.rare().pages.push(Page { fetch, content: Content::InFlight });
         Some(fetch)
     }
 
@@ -178,13 +178,13 @@ impl Raft {
         let held = |entry: &Entry| self.log.contains(entry.position());
         let good = !entries.is_empty() && entries.iter().enumerate().all(in_order) && entries.iter().all(held);
         let bytes = entries.iter().map(Entry::cost).sum();
-        self.answer_fetch(fetch, if good { Content::Held(entries, bytes) } else { Content::Failed });
+        self.complete_fetch(fetch, if good { Content::Held(entries, bytes) } else { Content::Failed });
     }
 
     /// Reports that the entries of `fetch` cannot be read now. They are requested again after the next heartbeat if they are
     /// still needed.
     pub fn handle_fetch_failed(&mut self, fetch: Fetch) {
-        self.answer_fetch(fetch, Content::Failed);
+        self.complete_fetch(fetch, Content::Failed);
     }
 
     /// Allows failed fetches to be retried. Called on every heartbeat. Returns whether there were any.
@@ -194,7 +194,7 @@ impl Raft {
         rare.pages.retain(|page| !matches!(page.content, Content::Failed));
         let again = rare.pages.len() < before;
         if again {
-            self.tidy();
+            self.free_rare_if_empty();
         }
         again
     }
@@ -231,9 +231,9 @@ impl Raft {
     }
 
     /// Records the result of a fetch. The result is discarded if the log has since been truncated, or compacted past its start.
-    fn answer_fetch(&mut self, fetch: Fetch, content: Content) {
+    fn complete_fetch(&mut self, fetch: Fetch, content: Content) {
         let Some(rare) = &mut self.rare else { return };
-        let asked = |page: &Page| page.fetch == fetch && matches!(page.content, Content::UnderWay);
+        let asked = |page: &Page| page.fetch == fetch && matches!(page.content, Content::InFlight);
         let Some(place) = rare.pages.iter().position(asked) else { return };
         let current = fetch.generation == self.log.generation() && fetch.first > self.log.base().index;
         if current {
@@ -241,7 +241,7 @@ impl Raft {
         } else {
             rare.pages.swap_remove(place);
         }
-        self.tidy();
+        self.free_rare_if_empty();
     }
 
     fn wanted_to_apply(&self) -> Option<(Purpose, LogIndex, LogIndex)> {
@@ -273,12 +273,12 @@ impl Raft {
             return;
         }
         let mut pages = core::mem::take(&mut rare.pages);
-        pages.retain(|page| !matches!(page.content, Content::Held(..)) || self.is_of_use(page));
+        pages.retain(|page| !matches!(page.content, Content::Held(..)) || self.is_needed(page));
         self.rare().pages = pages;
-        self.tidy();
+        self.free_rare_if_empty();
     }
 
-    fn is_of_use(&self, page: &Page) -> bool {
+    fn is_needed(&self, page: &Page) -> bool {
         let next = match page.fetch.purpose {
             Purpose::Apply => Some(self.applied.next()),
             Purpose::Append(replica) => match &self.state {
@@ -297,9 +297,9 @@ impl Raft {
         &'a self,
         leadership: &'a Leadership,
     ) -> impl Iterator<Item = (ReplicaId, &'a crate::progress::Progress)> {
-        let own = self.seat.map(usize::from);
+        let own = self.slot.map(usize::from);
         let members = self.configuration.members().iter().enumerate();
-        members.filter_map(move |(seat, member)| Some((member.replica, leadership.at(own, seat)?)))
+        members.filter_map(move |(slot, member)| Some((member.replica, leadership.at(own, slot)?)))
     }
 }
 

@@ -9,18 +9,18 @@ pub(crate) enum Flag {
     /// A snapshot has replaced the log, and the new base has not been handed out to be persisted yet.
     Reset = 1 << 1,
     /// The current leader is owed an acknowledgement of `accepted`.
-    AcceptedOwed = 1 << 2,
+    AcceptanceDue = 1 << 2,
     /// Only part of the accepted entries has been handed out to be persisted. That part is acknowledged without waiting for the
     /// rest.
-    PartOwed = 1 << 7,
+    PartialAcceptanceDue = 1 << 7,
     /// The current leader is owed a heartbeat response.
-    HeartbeatOwed = 1 << 3,
+    HeartbeatReplyDue = 1 << 3,
     /// The replica is campaigning at its leader's request.
     Transfer = 1 << 4,
     /// The replica was notified that it is no longer a member. It does not campaign until a leader contacts it.
     Quiet = 1 << 5,
     /// The replica could not commit anything as leader, so it lets other replicas campaign first.
-    SitsOut = 1 << 6,
+    DefersCampaign = 1 << 6,
 }
 
 /// A set of flags.
@@ -33,22 +33,22 @@ impl Flags {
     }
 
     /// Whether the current leader is owed any response.
-    pub(crate) const fn owes_leader(self) -> bool {
-        self.0 & (Flag::AcceptedOwed as u8 | Flag::PartOwed as u8 | Flag::HeartbeatOwed as u8) != 0
+    pub(crate) const fn has_reply_for_leader(self) -> bool {
+        self.0 & (Flag::AcceptanceDue as u8 | Flag::PartialAcceptanceDue as u8 | Flag::HeartbeatReplyDue as u8) != 0
     }
 
-    pub(crate) const fn raise(&mut self, flag: Flag) {
+    pub(crate) const fn set(&mut self, flag: Flag) {
         self.0 |= flag as u8;
     }
 
-    pub(crate) const fn lower(&mut self, flag: Flag) {
+    pub(crate) const fn clear(&mut self, flag: Flag) {
         self.0 &= !(flag as u8);
     }
 
     /// Clears the flag and returns whether it was set.
     pub(crate) const fn take(&mut self, flag: Flag) -> bool {
         let raised = self.has(flag);
-        self.lower(flag);
+        self.clear(flag);
         raised
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::flags::Flag;
 use crate::message::Body;
-use crate::output::OwedAnswer;
+use crate::output::QueuedReply;
 use crate::raft::{Raft, State};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member};
 use alloc::sync::Arc;
@@ -23,11 +23,11 @@ impl Raft {
     ) {
         if previous.index < self.log.base().index {
             // Entries below the base are committed, so the leader has them too (Raft paper, section 5.4.3).
-            return self.owe_accepted(self.commit);
+            return self.queue_acceptance(self.commit);
         }
         if !self.log.contains(previous) {
             let answer = self.rejection(peer, previous);
-            return self.owe(answer);
+            return self.queue_reply(answer);
         }
         let (mut matched, mut members) = (previous.index, None);
         for entry in entries {
@@ -44,7 +44,7 @@ impl Raft {
             self.reset_deadline(now);
         }
         self.lift_by_append(now, matched);
-        self.owe_accepted(matched);
+        self.queue_acceptance(matched);
         // After the range that this append verified, the log may still differ from the leader's log (Raft paper, figure 2).
         self.commit_to(commit.min(matched));
     }
@@ -53,36 +53,36 @@ impl Raft {
     pub(crate) fn handle_heartbeat(&mut self, commit: LogIndex, sent: Instant) {
         // Reply only to the latest heartbeat, because that reply covers the earlier heartbeats.
         if let State::Follower(following) = &mut self.state {
-            let before = if self.flags.has(Flag::HeartbeatOwed) { following.heartbeat } else { sent };
+            let before = if self.flags.has(Flag::HeartbeatReplyDue) { following.heartbeat } else { sent };
             following.heartbeat = sent.max(before);
-            self.flags.raise(Flag::HeartbeatOwed);
+            self.flags.set(Flag::HeartbeatReplyDue);
         }
         // The heartbeat's commit index relies on this replica's earlier acknowledgements, and its disk may have lost those
         // entries.
         if !self.is_limited() {
             self.commit_to(commit);
         }
-        self.ask_again();
+        self.resend_read_request();
         self.fetch_again();
     }
 
     /// Replies to a message from an earlier term, so that a stale leader or candidate learns the current term. Without this
     /// reply, a replica that reached a higher term during a partition could never rejoin: it rejects the leader, and the other
     /// replicas reject its pre-votes.
-    pub(crate) fn answer_stale(&mut self, peer: Member, body: &Body<'_>) {
+    pub(crate) fn reply_to_stale(&mut self, peer: Member, body: &Body<'_>) {
         match *body {
-            Body::Vote { .. } => self.owe(OwedAnswer::Vote { to: peer, granted: false }),
+            Body::Vote { .. } => self.queue_reply(QueuedReply::Vote { to: peer, granted: false }),
             Body::Append { previous, .. } => {
                 let answer = self.rejection(peer, previous);
-                self.owe(answer);
+                self.queue_reply(answer);
             }
             Body::Snapshot { last, .. } => {
                 let answer = self.rejection(peer, last);
-                self.owe(answer);
+                self.queue_reply(answer);
             }
             // Do not echo the timestamp. If the sender has become the leader of the current term by now, it would mistake the
             // reply for an acknowledgement in this term.
-            Body::Heartbeat { .. } => self.owe(OwedAnswer::Heartbeat { to: peer, sent: Instant(0) }),
+            Body::Heartbeat { .. } => self.queue_reply(QueuedReply::Heartbeat { to: peer, sent: Instant(0) }),
             // The other stale messages need no reply.
             _ => {}
         }
@@ -112,12 +112,12 @@ impl Raft {
         }
     }
 
-    fn rejection(&self, to: Member, previous: LogPosition) -> OwedAnswer {
+    fn rejection(&self, to: Member, previous: LogPosition) -> QueuedReply {
         let last = self.log.last_index();
         let from = previous.index.min(last);
         let agree = self.log.highest_at_most(from, previous.term);
         // Terms below the base are unknown, so the base is the lowest position that can serve as a hint.
         let hint = if agree < self.log.base().index { LogPosition::default() } else { self.log.position(agree) };
-        OwedAnswer::Rejected { to, rejected: previous.index, last, hint }
+        QueuedReply::Rejected { to, rejected: previous.index, last, hint }
     }
 }

@@ -16,15 +16,15 @@ use alloc::boxed::Box;
 /// The state that only a leader has.
 #[derive(Debug)]
 pub(crate) struct Leadership {
-    /// The progress of every member except the leader, in seat order.
+    /// The progress of every member except the leader, in slot order.
     pub(crate) peers: Box<[Progress]>,
     /// Size in bytes of the uncommitted entries that were in memory at the election or were appended since. This includes entries
-    /// that were evicted before they committed, which [`Rare::left`] tracks.
+    /// that were evicted before they committed, which [`Rare::evicted_uncommitted`] tracks.
     pub(crate) uncommitted_bytes: usize,
     /// The timestamp of the last heartbeat round. Every round has a distinct timestamp.
     pub(crate) round: Instant,
     /// The largest amount, in nanoseconds, by which a round's timestamp has been ahead of its real start time.
-    pub(crate) names_ahead: u32,
+    pub(crate) round_lead_nanos: u32,
     /// The time of the last quorum check at which the commit index had advanced or nothing was waiting to commit. It is zero
     /// before the first check with the current configuration.
     pub(crate) progress_at: Instant,
@@ -40,21 +40,21 @@ pub(crate) struct Leadership {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
     Heartbeat {
-        seat: usize,
+        slot: usize,
         commit: LogIndex,
         sent: Instant,
     },
     /// The entries after `previous`, up to `last`. The append is empty if the two are equal.
     Append {
-        seat: usize,
+        slot: usize,
         previous: LogIndex,
         last: LogIndex,
     },
     TimeoutNow {
-        seat: usize,
+        slot: usize,
     },
     Snapshot {
-        seat: usize,
+        slot: usize,
     },
 }
 
@@ -64,7 +64,7 @@ impl Leadership {
             peers: (0..peers).map(|_| Progress::new(next)).collect(),
             uncommitted_bytes,
             round: Instant(0),
-            names_ahead: 0,
+            round_lead_nanos: 0,
             progress_at: Instant(0),
             committed: false,
             round_unsent: false,
@@ -72,13 +72,13 @@ impl Leadership {
         }
     }
 
-    /// Returns the progress of the member at `seat`, or `None` if that is the leader's `own` seat.
-    pub(crate) fn at(&self, own: Option<usize>, seat: usize) -> Option<&Progress> {
-        place(own, seat).map(|place| &self.peers[place])
+    /// Returns the progress of the member at `slot`, or `None` if that is the leader's `own` slot.
+    pub(crate) fn at(&self, own: Option<usize>, slot: usize) -> Option<&Progress> {
+        peer_index(own, slot).map(|peer_index| &self.peers[peer_index])
     }
 
-    pub(crate) fn at_mut(&mut self, own: Option<usize>, seat: usize) -> Option<&mut Progress> {
-        place(own, seat).map(|place| &mut self.peers[place])
+    pub(crate) fn at_mut(&mut self, own: Option<usize>, slot: usize) -> Option<&mut Progress> {
+        peer_index(own, slot).map(|peer_index| &mut self.peers[peer_index])
     }
 
     /// Returns the next message to send. Each peer's heartbeat goes first, because it is small and prevents an election.
@@ -91,38 +91,38 @@ impl Leadership {
     ) -> Option<Next> {
         let base = log.base().index;
         for (i, peer) in self.peers.iter_mut().enumerate() {
-            let seat = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
+            let slot = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
             if core::mem::take(&mut peer.heartbeat) {
                 self.round_unsent = false;
-                return Some(Next::Heartbeat { seat, commit: commit.min(peer.matched), sent: self.round });
+                return Some(Next::Heartbeat { slot, commit: commit.min(peer.matched), sent: self.round });
             }
             let previous = peer.next.previous();
             // The earlier appends may have been lost, and their entries are compacted. A silent peer therefore gets the snapshot
             // without waiting for a reply to them.
-            let asked_again = peer.probe && peer.mode != Mode::Snapshot;
-            if previous < base && (asked_again || peer.may_send(settings)) {
+            let is_reprobing = peer.probe && peer.mode != Mode::Snapshot;
+            if previous < base && (is_reprobing || peer.may_send(settings)) {
                 peer.sent_snapshot(base);
-                return Some(Next::Snapshot { seat });
+                return Some(Next::Snapshot { slot });
             }
             if peer.probe && (previous >= base || peer.mode == Mode::Snapshot) {
                 peer.sent_probe();
                 let previous = previous.max(base);
-                return Some(Next::Append { seat, previous, last: previous });
+                return Some(Next::Append { slot, previous, last: previous });
             }
             if peer.next <= log.last_index() && peer.may_send(settings) {
                 if peer.next > log.floor().index {
                     let (last, bytes) = log.prefix(peer.next, log.last_index(), settings.append_bytes_max);
                     peer.sent(last, bytes);
-                    return Some(Next::Append { seat, previous, last });
+                    return Some(Next::Append { slot, previous, last });
                 }
-                if let Some(last) = send_paged(peer, members.members()[seat].replica, (log, rare), settings) {
-                    return Some(Next::Append { seat, previous, last });
+                if let Some(last) = send_paged(peer, members.members()[slot].replica, (log, rare), settings) {
+                    return Some(Next::Append { slot, previous, last });
                 }
             }
             // The log may have grown since the request was queued, by the entry that leaves a joint configuration. The peer would
             // ignore the request until it has that entry.
             if peer.matched >= log.last_index() && core::mem::take(&mut peer.timeout_now) {
-                return Some(Next::TimeoutNow { seat });
+                return Some(Next::TimeoutNow { slot });
             }
         }
         None
@@ -130,14 +130,14 @@ impl Leadership {
 
     /// Returns whether any peer has a message waiting to be sent.
     #[inline]
-    pub(crate) fn owes(&self, last: LogIndex, settings: &Settings) -> bool {
+    pub(crate) fn has_message_due(&self, last: LogIndex, settings: &Settings) -> bool {
         let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now;
         self.peers.iter().any(|peer| owed(peer) || (peer.next <= last && peer.may_send(settings)))
     }
 
     /// Rebuilds the progress list after a configuration change. Remaining members keep their progress, and new members start at
     /// `next`.
-    pub(crate) fn reseat(
+    pub(crate) fn reassign_slots(
         &mut self,
         (old, old_own): (&Configuration, Option<u8>),
         (new, new_own): (&Configuration, Option<u8>),
@@ -146,7 +146,7 @@ impl Leadership {
         let own = new_own.map(|own| new.members()[usize::from(own)].replica);
         let others = new.members().iter().filter(|member| Some(member.replica) != own);
         let mut progress = |replica: ReplicaId| {
-            let before = old.member_index(replica).and_then(|seat| self.at_mut(old_own.map(usize::from), seat));
+            let before = old.member_index(replica).and_then(|slot| self.at_mut(old_own.map(usize::from), slot));
             before.map(|known| core::mem::replace(known, Progress::new(next)))
         };
         self.peers = others.map(|m| progress(m.replica).unwrap_or_else(|| Progress::new(next))).collect();
@@ -173,11 +173,11 @@ fn send_paged(
     Some(last)
 }
 
-fn place(own: Option<usize>, seat: usize) -> Option<usize> {
+fn peer_index(own: Option<usize>, slot: usize) -> Option<usize> {
     match own {
-        Some(own) if seat == own => None,
-        Some(own) if seat > own => Some(seat - 1),
-        _ => Some(seat),
+        Some(own) if slot == own => None,
+        Some(own) if slot > own => Some(slot - 1),
+        _ => Some(slot),
     }
 }
 
@@ -213,9 +213,9 @@ impl Raft {
 
     /// Returns the progress of `replica`, if this replica is the leader and `replica` is one of its peers.
     pub(crate) fn peer(&mut self, replica: ReplicaId) -> Option<&mut Progress> {
-        let seat = self.configuration.member_index(replica)?;
+        let slot = self.configuration.member_index(replica)?;
         match &mut self.state {
-            State::Leader(leadership) => leadership.at_mut(self.seat.map(usize::from), seat),
+            State::Leader(leadership) => leadership.at_mut(self.slot.map(usize::from), slot),
             _ => None,
         }
     }
@@ -231,10 +231,10 @@ impl Raft {
     pub(crate) fn advance_commit(&mut self) {
         let State::Leader(leadership) = &self.state else { return };
         let durable = if planted(Bug::OwnMatchEarly) { self.log.last_index() } else { self.log.durable() };
-        let own = self.seat.map(usize::from);
-        let held = self.configuration.agreed(|seat| leadership.at(own, seat).map_or(durable, |peer| peer.matched));
+        let own = self.slot.map(usize::from);
+        let held = self.configuration.agreed(|slot| leadership.at(own, slot).map_or(durable, |peer| peer.matched));
         if held > self.commit && self.log.term(held) == Some(self.term) {
-            let bytes = self.log.bytes_between(self.commit, held) + self.take_left(held);
+            let bytes = self.log.bytes_between(self.commit, held) + self.take_evicted_uncommitted(held);
             self.commit = held;
             if let State::Leader(leadership) = &mut self.state {
                 leadership.committed = true;
@@ -246,9 +246,13 @@ impl Raft {
 
     /// Takes the byte count of the entries that were evicted while uncommitted, once all of them are committed. Returns zero
     /// until then.
-    fn take_left(&mut self, commit: LogIndex) -> usize {
-        let Some(rare) = self.rare.as_mut().filter(|rare| rare.left.1 > 0 && rare.left.0 <= commit) else { return 0 };
-        core::mem::take(&mut rare.left).1
+    fn take_evicted_uncommitted(&mut self, commit: LogIndex) -> usize {
+        let Some(rare) =
+            self.rare.as_mut().filter(|rare| rare.evicted_uncommitted.1 > 0 && rare.evicted_uncommitted.0 <= commit)
+        else {
+            return 0;
+        };
+        core::mem::take(&mut rare.evicted_uncommitted).1
     }
 
     /// Returns whether an entry of the current term is committed. Only then is the leader's commit index known to be up to date

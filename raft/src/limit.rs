@@ -157,13 +157,13 @@ impl Raft {
             return None;
         }
         self.rare().lifted = None;
-        self.tidy();
+        self.free_rare_if_empty();
         Some(DiskLoss::None)
     }
 
     /// Drops the restriction because an operator forced this replica to lead. The lost entries are abandoned, and the group's new
     /// history starts at `first`.
-    pub(crate) fn give_up_bound(&mut self, first: LogIndex) {
+    pub(crate) fn abandon_bound(&mut self, first: LogIndex) {
         if matches!(self.limit(), DiskLoss::Bound(_)) {
             let rare = self.rare();
             (rare.limit, rare.lifted) = (DiskLoss::None, Some(first));

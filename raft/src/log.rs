@@ -12,12 +12,12 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// A busy log does not shrink its buffer if the capacity is at most this many entries.
-const ROOM_KEPT: usize = 4;
+const CAPACITY_KEPT: usize = 4;
 
 /// A replica's log. The entries after the base, up to the floor, are only on disk. The entries after the floor are in memory.
 ///
 /// Invariant: entries are contiguous after the base, their terms never decrease, and
-/// `base.index <= floor.index <= durable <= durable + under_way <= last index`.
+/// `base.index <= floor.index <= durable <= durable + in_flight <= last index`.
 #[derive(Debug)]
 pub(crate) struct Log {
     entries: VecDeque<Entry>,
@@ -26,7 +26,7 @@ pub(crate) struct Log {
     bytes: usize,
     durable: LogIndex,
     /// Number of entries after `durable` that have been handed out to be persisted.
-    under_way: u32,
+    in_flight: u32,
     /// Incremented by every truncation and reset. A write that was handed out before a truncation proves nothing about the
     /// current entries: an entry with the same index and term may have been overwritten on disk since, and its rewrite may still
     /// be in flight.
@@ -53,7 +53,7 @@ impl Log {
     /// An empty log.
     fn new(base: LogPosition) -> Log {
         let entries = VecDeque::new();
-        Log { entries, floor: base, bytes: 0, durable: base.index, under_way: 0, generation: 0, paged: None }
+        Log { entries, floor: base, bytes: 0, durable: base.index, in_flight: 0, generation: 0, paged: None }
     }
 
     /// The newest entry, if it is in memory.
@@ -83,7 +83,7 @@ impl Log {
 
     /// Highest index that was handed out to be persisted.
     pub(crate) fn handed(&self) -> LogIndex {
-        LogIndex(self.durable.0 + u64::from(self.under_way))
+        LogIndex(self.durable.0 + u64::from(self.in_flight))
     }
 
     /// Highest index up to which all entries are durable on this replica.
@@ -238,7 +238,7 @@ impl Log {
         self.bytes -= self.bytes_between(self.floor.index, index);
         self.entries.drain(..(index.0 - self.floor.index.0) as usize);
         (self.floor, self.paged) = (base, None);
-        self.give_back_room();
+        self.shrink_buffer();
         self.free_if_empty();
     }
 
@@ -253,10 +253,10 @@ impl Log {
     /// Shrinks the buffer only when it is mostly empty. A busy log soon needs the capacity again, and moving its remaining
     /// entries would cost more than the memory is worth.
     #[inline]
-    fn give_back_room(&mut self) {
+    fn shrink_buffer(&mut self) {
         let (len, capacity) = (self.entries.len(), self.entries.capacity());
         // Under steady writes, a follower alternates between one and two entries.
-        if capacity > ROOM_KEPT && len <= capacity / 4 {
+        if capacity > CAPACITY_KEPT && len <= capacity / 4 {
             self.entries.shrink_to_fit();
         }
     }
@@ -277,7 +277,7 @@ impl Log {
             self.floor = entry.position();
         }
         self.bytes -= freed;
-        self.give_back_room();
+        self.shrink_buffer();
         freed
     }
 
@@ -305,7 +305,7 @@ impl Log {
     }
 
     fn set_handed(&mut self, index: LogIndex) {
-        self.under_way = u32::try_from(index.0 - self.durable.0).expect("fewer than 2^32 entries fit in memory");
+        self.in_flight = u32::try_from(index.0 - self.durable.0).expect("fewer than 2^32 entries fit in memory");
     }
 }
 
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn hints_skip_whole_terms() {
+    fn rejection_hints_skip_entire_terms() {
         let log = log(&[1, 1, 4, 4, 6]);
         assert_eq!(log.highest_at_most(LogIndex(5), Term(5)), LogIndex(4));
         assert_eq!(log.highest_at_most(LogIndex(5), Term(3)), LogIndex(2));
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_log_begins_at_its_base() {
+    fn compacted_log_starts_at_its_base() {
         let mut log = log(&[1, 1, 4, 4, 6]);
         let cost = log.bytes() / 5;
         log.hand_out(LogIndex(5));

@@ -11,7 +11,7 @@ use crate::election::CampaignError;
 use crate::flags::Flag;
 use crate::limit::DiskLoss;
 use crate::planted::{Bug, planted};
-use crate::raft::{Ballot, NOBODY, Raft, State, leader_hint, seat_of};
+use crate::raft::{Ballot, NO_REPLICA, Raft, State, leader_hint, slot_of};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -134,7 +134,7 @@ impl Raft {
         let node = self.configuration.node_of(self.replica).ok_or(ForceError::NotMember)?;
         let forced = self.configuration.forced(Member { replica: self.replica, node }, learners)?;
         // The replica's own vote is durable before it leads, so a second forced change cannot reuse the term.
-        self.flags.lower(Flag::Quiet);
+        self.flags.clear(Flag::Quiet);
         self.become_candidate(now, false);
         self.state = State::Candidate(Ballot::default());
         self.rare().forced = Some(forced);
@@ -191,7 +191,7 @@ impl Raft {
             let (index, configuration) = former.expect("the configuration at the base is always known");
             self.set_configuration(index, configuration);
         }
-        self.tidy();
+        self.free_rare_if_empty();
     }
 
     /// Forgets configurations that were replaced at or before the log's base.
@@ -205,7 +205,7 @@ impl Raft {
             if rare.former.is_empty() {
                 rare.former = Vec::new();
             }
-            self.tidy();
+            self.free_rare_if_empty();
         }
     }
 
@@ -232,22 +232,22 @@ impl Raft {
     }
 
     pub(crate) fn set_configuration(&mut self, index: LogIndex, configuration: Arc<Configuration>) {
-        let old_seat = self.seat;
+        let old_slot = self.slot;
         let leading = self.leading();
-        self.seat = seat_of(&configuration, self.replica);
+        self.slot = slot_of(&configuration, self.replica);
         if let State::Leader(leadership) = &mut self.state {
             // A new member's first append carries the entry that adds it, so it does not have to wait for a heartbeat.
             let next = self.log.last_index();
-            leadership.reseat((&self.configuration, old_seat), (&configuration, self.seat), next);
+            leadership.reassign_slots((&self.configuration, old_slot), (&configuration, self.slot), next);
             // New members have had no time to acknowledge anything, so the next quorum check counts as the first.
             leadership.progress_at = Instant(0);
         }
-        if let Some(rare) = self.rare.as_mut().filter(|_| configuration.rising == 0) {
-            rare.enough = LogIndex(0);
+        if let Some(rare) = self.rare.as_mut().filter(|_| configuration.promoting == 0) {
+            rare.promotion_target = LogIndex(0);
         }
         self.configuration = configuration;
         self.configuration_index = index;
-        if self.leader != NOBODY && self.configuration.member_index(self.leader).is_none() {
+        if self.leader != NO_REPLICA && self.configuration.member_index(self.leader).is_none() {
             // A removed leader keeps leading until its removal is committed.
             self.rare().outsider = Some(leading);
         }

@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 
 /// Maximum number of queued replies. A correct group needs at most one reply of each kind per member. Further replies, for
 /// example to a peer that invents replica ids, are dropped as if the network had lost them.
-const ANSWERS_MAX: usize = 128;
+const QUEUED_REPLIES_MAX: usize = 128;
 
 /// Identifies a write from [`Raft::poll_persist`]. Pass it to [`Raft::handle_persisted`] when the write is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct Persist<'a> {
 /// A queued reply, other than the frequent acknowledgements to the current leader. Only the latest reply of each kind is kept for
 /// each peer.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum OwedAnswer {
+pub(crate) enum QueuedReply {
     PreVote {
         to: Member,
         granted: bool,
@@ -95,8 +95,8 @@ impl Raft {
         let (handed, last) = (self.log.handed(), self.log.last_index());
         let end = if handed < last { self.log.prefix(handed.next(), last, bytes_max).0 } else { handed };
         self.log.hand_out(end);
-        if end < last && self.flags.has(Flag::AcceptedOwed) {
-            self.flags.raise(Flag::PartOwed);
+        if end < last && self.flags.has(Flag::AcceptanceDue) {
+            self.flags.set(Flag::PartialAcceptanceDue);
         }
         let base = self.flags.take(Flag::Reset).then(|| self.base());
         let hard = self.hard_state();
@@ -119,9 +119,9 @@ impl Raft {
     pub fn may_send(&self) -> bool {
         self.rare.is_some()
             || match &self.state {
-                State::Follower(_) => self.flags.owes_leader(),
+                State::Follower(_) => self.flags.has_reply_for_leader(),
                 State::PreCandidate(ballot) | State::Candidate(ballot) => ballot.requests != 0,
-                State::Leader(leadership) => leadership.owes(self.log.last_index(), &self.settings),
+                State::Leader(leadership) => leadership.has_message_due(self.log.last_index(), &self.settings),
             }
     }
 
@@ -135,7 +135,7 @@ impl Raft {
     fn next_message(&mut self) -> Option<Outgoing<'_>> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
-                (self.seat, &self.configuration),
+                (self.slot, &self.configuration),
                 (&self.log, self.rare.as_deref()),
                 self.commit,
                 &self.settings,
@@ -145,14 +145,14 @@ impl Raft {
         }
         let only_acknowledges = self.rare.is_none() && matches!(self.state, State::Follower(_));
         let (to, durability, term, body) =
-            if only_acknowledges { self.next_answer_to_leader() } else { self.next_draft() }?;
+            if only_acknowledges { self.next_reply_to_leader() } else { self.next_draft() }?;
         Some(self.outgoing(to, durability, term, body))
     }
 
     #[inline(never)]
     fn next_draft(&mut self) -> Option<Draft> {
-        let draft = self.next_request().or_else(|| self.next_answer_to_leader()).or_else(|| self.next_answer());
-        draft.or_else(|| self.next_doubt())
+        let draft = self.next_request().or_else(|| self.next_reply_to_leader()).or_else(|| self.next_reply());
+        draft.or_else(|| self.next_membership_query())
     }
 
     /// Returns the next entries to apply. They are committed and also locally durable, so that a state machine is never ahead of
@@ -178,7 +178,7 @@ impl Raft {
     pub fn limit_apply(&mut self, limit: Option<LogIndex>) {
         if limit.is_some() || self.rare.is_some() {
             self.rare().apply_limit = limit;
-            self.tidy();
+            self.free_rare_if_empty();
         }
     }
 
@@ -209,15 +209,15 @@ impl Raft {
     /// none.
     #[must_use]
     pub fn has_output(&self) -> bool {
-        let answers = self.flags.has(Flag::AcceptedOwed) || self.flags.has(Flag::HeartbeatOwed);
+        let replies = self.flags.has(Flag::AcceptanceDue) || self.flags.has(Flag::HeartbeatReplyDue);
         let applies = self.commit.min(self.log.durable()) > self.applied;
-        if answers || applies || self.rare.is_some() || !self.all_handed_out() {
+        if replies || applies || self.rare.is_some() || !self.all_handed_out() {
             return true;
         }
         match &self.state {
             State::Follower(_) => false,
             State::PreCandidate(ballot) | State::Candidate(ballot) => ballot.requests != 0,
-            State::Leader(leadership) => leadership.owes(self.log.last_index(), &self.settings),
+            State::Leader(leadership) => leadership.has_message_due(self.log.last_index(), &self.settings),
         }
     }
 
@@ -229,25 +229,26 @@ impl Raft {
     }
 
     /// Queues a reply. It replaces an earlier reply of the same kind to the same peer.
-    pub(crate) fn owe(&mut self, answer: OwedAnswer) {
-        let answers = &mut self.rare().answers;
-        match answers.iter().position(|other| other.replaced_by(&answer)) {
-            Some(place) => answers[place] = answer,
-            None if answers.len() < ANSWERS_MAX => answers.push(answer),
+    pub(crate) fn queue_reply(&mut self, answer: QueuedReply) {
+        let replies = &mut self.rare().replies;
+        match replies.iter().position(|other| other.replaced_by(&answer)) {
+            Some(place) => replies[place] = answer,
+            None if replies.len() < QUEUED_REPLIES_MAX => replies.push(answer),
             None => {}
         }
     }
 
     /// Queues an acknowledgement for the current leader, and drops any queued rejection that it makes obsolete.
-    pub(crate) fn owe_accepted(&mut self, matched: LogIndex) {
+    pub(crate) fn queue_acceptance(&mut self, matched: LogIndex) {
         let State::Follower(following) = &mut self.state else { return };
         following.accepted = following.accepted.max(matched);
-        self.flags.raise(Flag::AcceptedOwed);
+        self.flags.set(Flag::AcceptanceDue);
         let leader = self.leader;
         if let Some(rare) = &mut self.rare {
             let outdated = |rejected, to: Member| rejected <= matched && to.replica == leader;
-            rare.answers.retain(|a| !matches!(*a, OwedAnswer::Rejected { rejected, to, .. } if outdated(rejected, to)));
-            self.tidy();
+            rare.replies
+                .retain(|a| !matches!(*a, QueuedReply::Rejected { rejected, to, .. } if outdated(rejected, to)));
+            self.free_rare_if_empty();
         }
     }
 
@@ -263,7 +264,7 @@ impl Raft {
     }
 
     fn next_request(&mut self) -> Option<Draft> {
-        if let Some(id) = self.next_question() {
+        if let Some(id) = self.next_read_request() {
             return Some((self.leading(), Durability::Now, self.term, Body::ReadRequest { id }));
         }
         let all = self.all_handed_out();
@@ -288,34 +289,34 @@ impl Raft {
         Some((to, durability, term, body))
     }
 
-    /// Returns the next query about whether this replica is still a member ([`Raft::ask_for_seat`]).
-    fn next_doubt(&mut self) -> Option<Draft> {
-        let unsure = &mut self.rare.as_mut()?.unsure;
-        if *unsure == 0 {
+    /// Returns the next query about whether this replica is still a member ([`Raft::query_membership`]).
+    fn next_membership_query(&mut self) -> Option<Draft> {
+        let membership_queries = &mut self.rare.as_mut()?.membership_queries;
+        if *membership_queries == 0 {
             return None;
         }
-        let to = self.configuration.members()[unsure.trailing_zeros() as usize];
-        *unsure &= *unsure - 1;
-        self.tidy();
+        let to = self.configuration.members()[membership_queries.trailing_zeros() as usize];
+        *membership_queries &= *membership_queries - 1;
+        self.free_rare_if_empty();
         Some((to, Durability::Now, self.term.next(), Body::PreVote { last: LogPosition::default(), priority: u8::MAX }))
     }
 
     /// Returns the next reply to the current leader. Every reply waits for the term to be handed out. An acknowledgement also
     /// waits for the entries that it covers, but not for later entries, which may keep arriving.
     #[inline]
-    fn next_answer_to_leader(&mut self) -> Option<Draft> {
+    fn next_reply_to_leader(&mut self) -> Option<Draft> {
         let State::Follower(following) = &self.state else { return None };
         if !self.is_state_handed_out() {
             return None;
         }
         let handed = self.log.handed();
-        let body = if self.flags.has(Flag::AcceptedOwed) && following.accepted <= handed {
-            self.flags.lower(Flag::AcceptedOwed);
-            self.flags.lower(Flag::PartOwed);
+        let body = if self.flags.has(Flag::AcceptanceDue) && following.accepted <= handed {
+            self.flags.clear(Flag::AcceptanceDue);
+            self.flags.clear(Flag::PartialAcceptanceDue);
             Body::AppendAccepted { matched: following.accepted }
-        } else if self.flags.take(Flag::PartOwed) {
+        } else if self.flags.take(Flag::PartialAcceptanceDue) {
             Body::AppendAccepted { matched: handed }
-        } else if self.flags.take(Flag::HeartbeatOwed) {
+        } else if self.flags.take(Flag::HeartbeatReplyDue) {
             Body::HeartbeatAnswer { sent: following.heartbeat, lost: self.is_limited() }
         } else {
             return None;
@@ -323,47 +324,47 @@ impl Raft {
         Some((self.leading(), Durability::AfterPersist, self.term, body))
     }
 
-    fn next_answer(&mut self) -> Option<Draft> {
+    fn next_reply(&mut self) -> Option<Draft> {
         let (all, lost) = (self.all_handed_out(), self.is_limited());
-        let answers = &mut self.rare.as_mut()?.answers;
-        let place = answers.iter().position(|answer| all || !answer.needs_disk())?;
-        let answer = answers.remove(place);
-        if answers.is_empty() {
-            *answers = Vec::new();
-            self.tidy();
+        let replies = &mut self.rare.as_mut()?.replies;
+        let place = replies.iter().position(|answer| all || !answer.needs_disk())?;
+        let answer = replies.remove(place);
+        if replies.is_empty() {
+            *replies = Vec::new();
+            self.free_rare_if_empty();
         }
         let (to, term, body) = match answer {
-            OwedAnswer::PreVote { to, granted, term } => (to, term, Body::PreVoteAnswer { granted }),
-            OwedAnswer::Vote { to, granted } => (to, self.term, Body::VoteAnswer { granted }),
-            OwedAnswer::Rejected { to, rejected, last, hint } => {
+            QueuedReply::PreVote { to, granted, term } => (to, term, Body::PreVoteAnswer { granted }),
+            QueuedReply::Vote { to, granted } => (to, self.term, Body::VoteAnswer { granted }),
+            QueuedReply::Rejected { to, rejected, last, hint } => {
                 (to, self.term, Body::AppendRejected { rejected, last, hint, lost })
             }
-            OwedAnswer::Heartbeat { to, sent } => (to, self.term, Body::HeartbeatAnswer { sent, lost: false }),
-            OwedAnswer::NotMember { to, index } => (to, self.term, Body::NotMember { index }),
-            OwedAnswer::Read { to, id, index } => (to, self.term, Body::ReadAnswer { id, index }),
+            QueuedReply::Heartbeat { to, sent } => (to, self.term, Body::HeartbeatAnswer { sent, lost: false }),
+            QueuedReply::NotMember { to, index } => (to, self.term, Body::NotMember { index }),
+            QueuedReply::Read { to, id, index } => (to, self.term, Body::ReadAnswer { id, index }),
         };
         let durability = if answer.needs_disk() { Durability::AfterPersist } else { Durability::Now };
         Some((to, durability, term, body))
     }
 
     fn form(&self, next: Next) -> Outgoing<'_> {
-        let (seat, body) = match next {
-            Next::Heartbeat { seat, commit, sent } => (seat, Body::Heartbeat { commit, sent }),
-            Next::Append { seat, previous, last } => {
+        let (slot, body) = match next {
+            Next::Heartbeat { slot, commit, sent } => (slot, Body::Heartbeat { commit, sent }),
+            Next::Append { slot, previous, last } => {
                 let paged = last > previous && last <= self.log.floor().index;
                 let entries = match paged {
-                    true => self.fetched(self.configuration.members()[seat].replica, previous, last),
+                    true => self.fetched(self.configuration.members()[slot].replica, previous, last),
                     false => self.log.slice(previous.next(), last),
                 };
-                (seat, Body::Append { previous: self.log.position(previous), commit: self.commit, entries })
+                (slot, Body::Append { previous: self.log.position(previous), commit: self.commit, entries })
             }
-            Next::TimeoutNow { seat } => (seat, Body::TimeoutNow { last: self.log.last_index() }),
-            Next::Snapshot { seat } => {
+            Next::TimeoutNow { slot } => (slot, Body::TimeoutNow { last: self.log.last_index() }),
+            Next::Snapshot { slot } => {
                 let (configuration, configuration_index) = self.base_configuration();
-                (seat, Body::Snapshot { last: self.log.base(), configuration, configuration_index })
+                (slot, Body::Snapshot { last: self.log.base(), configuration, configuration_index })
             }
         };
-        self.outgoing(self.configuration.members()[seat], Durability::Now, self.term, body)
+        self.outgoing(self.configuration.members()[slot], Durability::Now, self.term, body)
     }
 
     pub(crate) fn outgoing<'a>(&self, to: Member, durability: Durability, term: Term, body: Body<'a>) -> Outgoing<'a> {
@@ -372,24 +373,24 @@ impl Raft {
     }
 }
 
-impl OwedAnswer {
+impl QueuedReply {
     /// Whether the reply reports state that a crash could undo: this replica's term, vote or log.
     const fn needs_disk(&self) -> bool {
-        matches!(self, OwedAnswer::Vote { .. } | OwedAnswer::Rejected { .. } | OwedAnswer::Heartbeat { .. })
+        matches!(self, QueuedReply::Vote { .. } | QueuedReply::Rejected { .. } | QueuedReply::Heartbeat { .. })
     }
 
     const fn to(&self) -> Member {
         match *self {
-            OwedAnswer::PreVote { to, .. }
-            | OwedAnswer::Vote { to, .. }
-            | OwedAnswer::Rejected { to, .. }
-            | OwedAnswer::Heartbeat { to, .. }
-            | OwedAnswer::NotMember { to, .. }
-            | OwedAnswer::Read { to, .. } => to,
+            QueuedReply::PreVote { to, .. }
+            | QueuedReply::Vote { to, .. }
+            | QueuedReply::Rejected { to, .. }
+            | QueuedReply::Heartbeat { to, .. }
+            | QueuedReply::NotMember { to, .. }
+            | QueuedReply::Read { to, .. } => to,
         }
     }
 
-    fn replaced_by(&self, other: &OwedAnswer) -> bool {
+    fn replaced_by(&self, other: &QueuedReply) -> bool {
         core::mem::discriminant(self) == core::mem::discriminant(other) && self.to() == other.to()
     }
 }

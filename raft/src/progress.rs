@@ -19,7 +19,7 @@ pub(crate) enum Mode {
     Snapshot,
 }
 
-/// The unit of [`Progress::lone`] in bytes.
+/// The unit of [`Progress::single_inflight`] in bytes.
 const UNIT_BYTES: usize = 16;
 
 /// The peer keeps its promise for [`Progress::acked`] across a restart.
@@ -54,8 +54,8 @@ pub(crate) struct Progress {
     pub(crate) acked: Instant,
     /// If exactly one append is in flight, its size in units of `UNIT_BYTES`, rounded up. That append ends just before `next`.
     /// Otherwise zero. Most groups never have more than one append in flight, so they need no allocation.
-    lone: u16,
-    /// The appends in flight, if `lone` cannot represent them.
+    single_inflight: u16,
+    /// The appends in flight, if `single_inflight` cannot represent them.
     inflight: Option<Box<Inflight>>,
 }
 
@@ -73,7 +73,7 @@ impl Progress {
             timeout_now: false,
             marks: 0,
             acked: Instant(0),
-            lone: 0,
+            single_inflight: 0,
             inflight: None,
         }
     }
@@ -83,8 +83,10 @@ impl Progress {
         match self.mode {
             Mode::Probe { outstanding } => !outstanding,
             Mode::Replicate => {
-                let lone = (usize::from(self.lone > 0), usize::from(self.lone) * UNIT_BYTES);
-                let (appends, bytes) = self.inflight.as_ref().map_or(lone, |all| (all.ends.len(), all.bytes));
+                let single_inflight =
+                    (usize::from(self.single_inflight > 0), usize::from(self.single_inflight) * UNIT_BYTES);
+                let (appends, bytes) =
+                    self.inflight.as_ref().map_or(single_inflight, |all| (all.ends.len(), all.bytes));
                 appends < settings.inflight_appends_max && bytes < settings.inflight_bytes_max
             }
             Mode::Snapshot => false,
@@ -98,13 +100,13 @@ impl Progress {
         match &mut self.mode {
             Mode::Probe { outstanding } => *outstanding = true,
             Mode::Replicate => {
-                match (self.lone, u16::try_from(bytes / UNIT_BYTES + 1)) {
-                    (0, Ok(units)) if self.inflight.is_none() => self.lone = units,
-                    (lone, _) => {
+                match (self.single_inflight, u16::try_from(bytes / UNIT_BYTES + 1)) {
+                    (0, Ok(units)) if self.inflight.is_none() => self.single_inflight = units,
+                    (single_inflight, _) => {
                         let inflight = self.inflight.get_or_insert_default();
-                        if lone > 0 {
-                            inflight.push(self.next.previous(), usize::from(lone) * UNIT_BYTES);
-                            self.lone = 0;
+                        if single_inflight > 0 {
+                            inflight.push(self.next.previous(), usize::from(single_inflight) * UNIT_BYTES);
+                            self.single_inflight = 0;
                         }
                         inflight.push(last, bytes);
                     }
@@ -141,7 +143,7 @@ impl Progress {
 
     /// Returns whether the peer is catching up: a snapshot is in flight and no snapshot has failed since the peer last made
     /// progress, or its match index has advanced since the last call.
-    pub(crate) fn take_help(&mut self) -> bool {
+    pub(crate) fn take_catching_up(&mut self) -> bool {
         let moved = self.marks & MOVED != 0;
         self.marks &= !MOVED;
         moved || (self.mode == Mode::Snapshot && self.marks & FAILED == 0)
@@ -156,7 +158,7 @@ impl Progress {
     }
 
     /// Records that the peer acknowledged the heartbeat sent at `sent`. Returns whether that is its latest acknowledgement.
-    pub(crate) fn heard(&mut self, sent: Instant, promises: bool) -> bool {
+    pub(crate) fn note_heartbeat_ack(&mut self, sent: Instant, promises: bool) -> bool {
         let news = sent > self.acked;
         if news {
             self.acked = sent;
@@ -190,7 +192,7 @@ impl Progress {
             Mode::Probe { .. } | Mode::Snapshot => {}
             Mode::Replicate => {
                 if self.matched.next() == self.next {
-                    // Free the queue, so that the next append uses `lone` and does not touch memory that is no longer cached.
+                    // Free the queue, so that the next append uses `single_inflight` and does not touch memory that is no longer cached.
                     self.nothing_inflight();
                 } else if let Some(inflight) = &mut self.inflight {
                     inflight.free(self.matched);
@@ -227,14 +229,14 @@ impl Progress {
 
     /// Handles a lost connection. Probing already assumes that appends may be lost, so it is unaffected. A snapshot uses a
     /// separate connection, and its sender reports a failure.
-    pub(crate) fn lost(&mut self) {
+    pub(crate) fn handle_disconnected(&mut self) {
         if self.mode == Mode::Replicate {
             self.become_probe();
         }
     }
 
     /// Handles a new connection. Nothing that was sent earlier is still in flight.
-    pub(crate) fn found(&mut self) {
+    pub(crate) fn handle_connected(&mut self) {
         match &mut self.mode {
             Mode::Replicate => self.become_probe(),
             Mode::Probe { outstanding } => *outstanding = false,
@@ -250,7 +252,7 @@ impl Progress {
     }
 
     fn nothing_inflight(&mut self) {
-        (self.lone, self.inflight) = (0, None);
+        (self.single_inflight, self.inflight) = (0, None);
     }
 
     /// Handles a heartbeat tick of the leader, whose last index is `last`. A lagging peer that has not replied for a whole
@@ -361,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_is_probed_after_a_whole_silent_interval() {
+    fn peer_is_probed_after_a_full_silent_interval() {
         let mut progress = replicating(&Settings::default());
         progress.beat(LogIndex(2));
         assert!(!progress.probe, "the peer has had no time to reply");
@@ -415,10 +417,10 @@ mod tests {
     #[test]
     fn promise_counts_only_if_the_latest_acknowledgement_made_it() {
         let mut progress = Progress::new(LogIndex(1));
-        assert!(progress.heard(Instant(5), true));
+        assert!(progress.note_heartbeat_ack(Instant(5), true));
         assert_eq!(progress.promised(), Instant(5));
-        assert!(progress.heard(Instant(9), false));
-        assert!(!progress.heard(Instant(7), true), "the acknowledgement is stale");
+        assert!(progress.note_heartbeat_ack(Instant(9), false));
+        assert!(!progress.note_heartbeat_ack(Instant(7), true), "the acknowledgement is stale");
         assert_eq!((progress.acked, progress.promised()), (Instant(9), Instant(0)));
     }
 }

@@ -26,29 +26,30 @@ impl Raft {
     pub fn release_promotion(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
             peer.set_promotion_held(false);
-            self.raise_if_ready(replica);
+            self.promote_if_ready(replica);
         }
     }
 
     /// Promotes `replica` if it awaits promotion and has caught up. It has just acknowledged a heartbeat, so it is alive. If the
     /// promotion is blocked now, a later heartbeat retries it.
     #[inline]
-    pub(crate) fn raise_if_ready(&mut self, replica: ReplicaId) {
-        if self.configuration.rising != 0 && self.configuration.is_promoting(replica) {
-            self.raise(replica);
+    pub(crate) fn promote_if_ready(&mut self, replica: ReplicaId) {
+        if self.configuration.promoting != 0 && self.configuration.is_promoting(replica) {
+            self.promote(replica);
         }
     }
 
     #[cold]
-    fn raise(&mut self, replica: ReplicaId) {
-        let enough = match self.rare.as_ref().map_or(LogIndex(0), |rare| rare.enough) {
+    fn promote(&mut self, replica: ReplicaId) {
+        let promotion_target = match self.rare.as_ref().map_or(LogIndex(0), |rare| rare.promotion_target) {
             LogIndex(0) => self.commit,
-            enough => enough,
+            promotion_target => promotion_target,
         };
         let settled = self.configuration_index <= self.commit && self.knows_commit();
         let may_change = !self.configuration.is_joint() && self.transferee().is_none();
-        let has_enough = self.peer(replica).is_some_and(|peer| peer.matched >= enough && !peer.is_promotion_held());
-        if has_enough && may_change && (settled || planted(Bug::RaisedTooEarly)) {
+        let has_caught_up =
+            self.peer(replica).is_some_and(|peer| peer.matched >= promotion_target && !peer.is_promotion_held());
+        if has_caught_up && may_change && (settled || planted(Bug::RaisedTooEarly)) {
             let raised = self.configuration.changed(&[MemberChange::Promote(replica)]);
             let raised = raised.expect("a learner of this configuration can be promoted");
             self.append_configuration(raised, Bytes::new(), false);
@@ -58,9 +59,9 @@ impl Raft {
     /// Records the current commit index as the target that a learner must reach. The leader calls this once per election timeout.
     /// Under load, a distant learner never has every committed entry at any one moment, but it does reach a target that is up to
     /// one timeout old.
-    pub(crate) fn note_enough(&mut self) {
-        if self.configuration.rising != 0 && matches!(self.state, State::Leader(_)) {
-            self.rare().enough = self.commit;
+    pub(crate) fn set_promotion_target(&mut self) {
+        if self.configuration.promoting != 0 && matches!(self.state, State::Leader(_)) {
+            self.rare().promotion_target = self.commit;
         }
     }
 }

@@ -12,10 +12,10 @@ use crate::leader::Leadership;
 use crate::limit::DiskLoss;
 use crate::log::Log;
 use crate::message::{Body, Message, Sender};
-use crate::output::{OwedAnswer, Receipt};
+use crate::output::{QueuedReply, Receipt};
 use crate::planted::{Bug, planted};
 use crate::random::Random;
-use crate::reads::{Asked, Asking};
+use crate::reads::{PendingRead, ReadRequests};
 use crate::restore::{RestoreError, Restored};
 use crate::settings::Settings;
 use crate::transfer::Transfer;
@@ -116,7 +116,7 @@ pub struct Raft {
     pub(crate) random: Random,
     pub(crate) rare: Option<Box<Rare>>,
     /// This replica's index in the configuration's members, if it is a member.
-    pub(crate) seat: Option<u8>,
+    pub(crate) slot: Option<u8>,
     /// If two replicas have equal logs, the replica with the higher priority should lead.
     pub(crate) priority: u8,
     pub(crate) flags: Flags,
@@ -126,29 +126,29 @@ pub struct Raft {
 #[derive(Debug, Default)]
 pub(crate) struct Rare {
     /// Queued replies, other than acknowledgements to the current leader. There is at most one of each kind per peer.
-    pub(crate) answers: Vec<OwedAnswer>,
+    pub(crate) replies: Vec<QueuedReply>,
     /// The earlier configurations with their indexes, oldest first, starting with the configuration in force at the log's base. A
     /// truncation reverts to one of them.
     pub(crate) former: Vec<(LogIndex, Arc<Configuration>)>,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// Read index requests from members, which wait until this leader has confirmed its leadership.
-    pub(crate) asked: Vec<Asked>,
+    pub(crate) pending_reads: Vec<PendingRead>,
     /// This follower's read index requests to its leader.
-    pub(crate) asking: Option<Asking>,
+    pub(crate) read_requests: Option<ReadRequests>,
     /// The configuration that an operator forced. The replica appends it as its first entry when it becomes the leader.
     pub(crate) forced: Option<Configuration>,
     /// The leader, if it is not a member of this replica's configuration.
     pub(crate) outsider: Option<Member>,
-    /// Voters that are still to be asked whether this replica is a member, by seat.
-    pub(crate) unsure: u32,
+    /// Voters that are still to be asked whether this replica is a member, by slot.
+    pub(crate) membership_queries: u32,
     /// Fetches of entries that are only on disk, at most one per purpose.
     pub(crate) pages: Vec<Page>,
     /// The index that a learner must reach to be promoted: the commit index at this leader's last quorum check. Zero means the
     /// current commit index.
-    pub(crate) enough: LogIndex,
+    pub(crate) promotion_target: LogIndex,
     /// The last index and the size of the uncommitted entries that this leader evicted. Their bytes still count as uncommitted.
-    pub(crate) left: (LogIndex, usize),
+    pub(crate) evicted_uncommitted: (LogIndex, usize),
     /// No entry after this index is handed out to be applied.
     pub(crate) apply_limit: Option<LogIndex>,
     /// The restriction that applies because the disk lost data.
@@ -175,7 +175,7 @@ pub(crate) struct Following {
     pub(crate) heartbeat: Instant,
 }
 
-/// The state of a campaign, as bit masks by seat.
+/// The state of a campaign, as bit masks by slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ballot {
     /// The members that granted their vote or pre-vote.
@@ -184,7 +184,7 @@ pub(crate) struct Ballot {
     pub(crate) requests: u32,
 }
 
-pub(crate) const NOBODY: ReplicaId = ReplicaId(0);
+pub(crate) const NO_REPLICA: ReplicaId = ReplicaId(0);
 
 /// Why a command was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -228,7 +228,7 @@ impl Raft {
         let mut raft = Raft {
             group,
             replica,
-            seat: seat_of(&base.configuration, replica),
+            slot: slot_of(&base.configuration, replica),
             configuration: base.configuration,
             configuration_index: base.configuration_index,
             settings,
@@ -236,7 +236,7 @@ impl Raft {
             term: hard_state.term,
             vote: hard_state.vote.unwrap_or_default(),
             state: State::Follower(Following::default()),
-            leader: NOBODY,
+            leader: NO_REPLICA,
             // The commit index is not persisted. Applied entries are known to be committed, and the rest is learned again.
             commit: applied,
             applied,
@@ -260,7 +260,7 @@ impl Raft {
                 // The snapshot was installed, but a crash lost its leader's term. The replica has sent nothing in that term.
                 raft.enter_term(machine.position.term);
             }
-            raft.begin_after(machine);
+            raft.reset_to(machine);
         }
         if limit != DiskLoss::None {
             raft.rare().limit = limit;
@@ -308,10 +308,10 @@ impl Raft {
             Body::VoteAnswer { granted: true } if planted(Bug::OldTermCounts) && message.term < self.term => {
                 self.count_vote(peer.replica);
             }
-            _ if message.term < self.term => self.answer_stale(peer, &message.body),
+            _ if message.term < self.term => self.reply_to_stale(peer, &message.body),
             // Do not even adopt the term, because that alone would depose the leader (Raft thesis, section 4.2.3).
             Body::Vote { transfer: false, .. }
-                if message.term > self.term && self.is_loyal(now) && !planted(Bug::Disturbance) => {}
+                if message.term > self.term && self.supports_leader(now) && !planted(Bug::Disturbance) => {}
             _ => {
                 // A higher term turns every role into a follower (Raft paper, section 5.1).
                 if message.term > self.term {
@@ -342,7 +342,7 @@ impl Raft {
             Body::Append { previous, commit, .. } if message.term == self.term && !self.is_limited() => {
                 self.check(from, &message.with_entries(entries))?;
                 let peer = Member { replica: message.from, node: from.node };
-                self.hear_leader(now, peer);
+                self.note_leader_contact(now, peer);
                 let taken = entries.iter_mut().map(|entry| Entry { data: core::mem::take(&mut entry.data), ..*entry });
                 self.handle_append(now, peer, previous, commit, taken);
                 Ok(())
@@ -360,9 +360,9 @@ impl Raft {
         if matches!(self.state, State::Leader(_)) {
             return self.check_leadership(now);
         }
-        self.flags.lower(Flag::SitsOut);
+        self.flags.clear(Flag::DefersCampaign);
         if self.campaign(now).is_err() {
-            self.ask_for_seat();
+            self.query_membership();
             self.reset_deadline(now);
         }
     }
@@ -384,7 +384,7 @@ impl Raft {
     /// append at a time until one is accepted. Has no effect unless this replica is the leader.
     pub fn handle_unreachable(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
-            peer.lost();
+            peer.handle_disconnected();
         }
     }
 
@@ -392,7 +392,7 @@ impl Raft {
     /// of waiting for heartbeats to detect the gap. Has no effect unless this replica is the leader.
     pub fn handle_reachable(&mut self, replica: ReplicaId) {
         if let Some(peer) = self.peer(replica) {
-            peer.found();
+            peer.handle_connected();
         }
     }
 
@@ -433,15 +433,15 @@ impl Raft {
                 }
             }
             Body::Append { previous, commit, entries } => {
-                self.hear_leader(now, peer);
+                self.note_leader_contact(now, peer);
                 self.handle_append(now, peer, previous, commit, entries.0.iter().chain(entries.1).cloned());
             }
             Body::Heartbeat { commit, sent } => {
-                self.hear_leader(now, peer);
+                self.note_leader_contact(now, peer);
                 self.handle_heartbeat(commit, sent);
             }
             Body::Snapshot { last, configuration, configuration_index } => {
-                self.hear_leader(now, peer);
+                self.note_leader_contact(now, peer);
                 self.handle_snapshot(now, last, configuration, configuration_index);
             }
             Body::TimeoutNow { last } => self.handle_timeout_now(now, peer, last),
@@ -480,26 +480,29 @@ impl Raft {
     }
 
     /// Frees the rarely used state if it is empty.
-    pub(crate) fn tidy(&mut self) {
+    pub(crate) fn free_rare_if_empty(&mut self) {
         self.rare.take_if(|rare| rare.is_empty());
     }
 }
 
 impl Rare {
     fn is_empty(&self) -> bool {
-        let nothing_owed =
-            self.answers.is_empty() && self.asked.is_empty() && self.asking.is_none() && self.unsure == 0;
+        let nothing_queued = self.replies.is_empty()
+            && self.pending_reads.is_empty()
+            && self.read_requests.is_none()
+            && self.membership_queries == 0;
         let nothing_planned = self.transfer.is_none() && self.forced.is_none() && self.outsider.is_none();
-        let nothing_planned = nothing_planned && self.enough == LogIndex(0) && self.left.1 == 0;
+        let nothing_planned =
+            nothing_planned && self.promotion_target == LogIndex(0) && self.evicted_uncommitted.1 == 0;
         let nothing_planned = nothing_planned && self.apply_limit.is_none();
         let intact = self.limit == DiskLoss::None && self.lifted.is_none();
-        nothing_owed && nothing_planned && intact && self.former.is_empty() && self.pages.is_empty()
+        nothing_queued && nothing_planned && intact && self.former.is_empty() && self.pages.is_empty()
     }
 }
 
-pub(crate) fn seat_of(configuration: &Configuration, replica: ReplicaId) -> Option<u8> {
-    let seat = configuration.member_index(replica)?;
-    Some(u8::try_from(seat).expect("a configuration has at most MEMBERS_MAX members"))
+pub(crate) fn slot_of(configuration: &Configuration, replica: ReplicaId) -> Option<u8> {
+    let slot = configuration.member_index(replica)?;
+    Some(u8::try_from(slot).expect("a configuration has at most MEMBERS_MAX members"))
 }
 
 pub(crate) fn leader_hint(leader: &Option<Member>) -> alloc::string::String {

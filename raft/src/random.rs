@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn covers_the_range_and_stays_inside() {
+    fn random_values_cover_exactly_their_range() {
         let mut random = Random::new(7);
         let mut seen = [0u32; 4];
         for _ in 0..4_000 {

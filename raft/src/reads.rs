@@ -5,9 +5,9 @@
 //! an earlier heartbeat does not prove current leadership (etcd-io/raft#397). The leader stores nothing for a local read, because
 //! the ticket identifies the heartbeat round that must be acknowledged.
 
-use crate::output::OwedAnswer;
+use crate::output::QueuedReply;
 use crate::planted::{Bug, planted};
-use crate::raft::{NOBODY, Raft, State, leader_hint};
+use crate::raft::{NO_REPLICA, Raft, State, leader_hint};
 use crate::types::{Instant, LogIndex, Member, Term};
 
 /// A read that is waiting for its read index. Call [`Raft::read_state`] after every turn.
@@ -59,13 +59,13 @@ pub enum ReadError {
 
 /// A follower's read index requests to its leader. One request is in flight at a time, and many readers share it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asking {
+pub(crate) struct ReadRequests {
     /// The id of the latest request, whether or not it has a response.
     id: u64,
     /// The request has no response yet.
     pub(crate) open: bool,
     /// The request must be sent or resent.
-    pub(crate) owed: bool,
+    pub(crate) must_send: bool,
     /// The request has been sent, so a new reader must wait for the next request.
     sent: bool,
     /// Readers are waiting for the next request.
@@ -76,7 +76,7 @@ pub(crate) struct Asking {
 
 /// A member's read index request that this leader has yet to confirm.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRead {
     to: Member,
     id: u64,
     round: Instant,
@@ -96,20 +96,20 @@ impl Raft {
             let (round, index) = self.confirm(now)?;
             return Ok(ReadTicket { term, wants: Wants::Round { round, index } });
         }
-        if self.leader == NOBODY {
+        if self.leader == NO_REPLICA {
             return Err(ReadError::NotLeader { leader: None });
         }
         // Mix in the time, so that a restarted replica uses different request ids.
         let first = now.0.rotate_left(32) ^ u64::from(self.random.next());
-        let asking = self.rare().asking.get_or_insert(Asking {
+        let requests = self.rare().read_requests.get_or_insert(ReadRequests {
             id: first,
             open: false,
-            owed: false,
+            must_send: false,
             sent: false,
             more: false,
             answer: None,
         });
-        Ok(ReadTicket { term, wants: Wants::Request { id: asking.join() } })
+        Ok(ReadTicket { term, wants: Wants::Request { id: requests.join() } })
     }
 
     /// Returns the state of a pending read.
@@ -126,9 +126,9 @@ impl Raft {
                 State::Leader(_) => ReadState::Waiting,
                 _ => ReadState::Lost,
             },
-            Wants::Request { id } => match self.rare.as_ref().and_then(|rare| rare.asking.as_ref()) {
+            Wants::Request { id } => match self.rare.as_ref().and_then(|rare| rare.read_requests.as_ref()) {
                 None => ReadState::Lost,
-                Some(asking) => asking.state(id),
+                Some(requests) => requests.state(id),
             },
         }
     }
@@ -154,63 +154,63 @@ impl Raft {
 
     /// Handles a member's request for a read index.
     pub(crate) fn handle_read_request(&mut self, now: Instant, peer: Member, id: u64) {
-        let known = |asked: &&Asked| asked.to == peer && asked.id == id;
-        if self.rare.as_ref().is_some_and(|rare| rare.asked.iter().any(|asked| known(&asked))) {
+        let known = |asked: &&PendingRead| asked.to == peer && asked.id == id;
+        if self.rare.as_ref().is_some_and(|rare| rare.pending_reads.iter().any(|asked| known(&asked))) {
             return;
         }
         match self.confirm(now) {
             Ok((round, index)) => {
-                let asked = &mut self.rare().asked;
+                let asked = &mut self.rare().pending_reads;
                 asked.retain(|asked| asked.to != peer);
-                asked.push(Asked { to: peer, id, round, index });
-                self.answer_asked();
+                asked.push(PendingRead { to: peer, id, round, index });
+                self.respond_to_reads();
             }
-            Err(_) => self.owe(OwedAnswer::Read { to: peer, id, index: None }),
+            Err(_) => self.queue_reply(QueuedReply::Read { to: peer, id, index: None }),
         }
     }
 
     /// Handles the leader's response to a read index request.
     pub(crate) fn handle_read_answer(&mut self, id: u64, index: Option<LogIndex>) {
-        if let Some(asking) = self.rare.as_mut().and_then(|rare| rare.asking.as_mut())
-            && asking.open
-            && asking.id == id
+        if let Some(requests) = self.rare.as_mut().and_then(|rare| rare.read_requests.as_mut())
+            && requests.open
+            && requests.id == id
         {
-            asking.take(index);
+            requests.take(index);
         }
     }
 
     /// Resends the open request, which may have been lost. Called when the leader is known to be alive. Returns whether there is
     /// an open request.
-    pub(crate) fn ask_again(&mut self) -> bool {
-        let asking = self.rare.as_mut().and_then(|rare| rare.asking.as_mut()).filter(|asking| asking.open);
-        asking.map(|asking| asking.owed = true).is_some()
+    pub(crate) fn resend_read_request(&mut self) -> bool {
+        let requests = self.rare.as_mut().and_then(|rare| rare.read_requests.as_mut()).filter(|requests| requests.open);
+        requests.map(|requests| requests.must_send = true).is_some()
     }
 
     /// Responds to the requests whose heartbeat round a majority has acknowledged.
-    pub(crate) fn answer_asked(&mut self) {
-        if self.rare.as_ref().is_none_or(|rare| rare.asked.is_empty()) {
+    pub(crate) fn respond_to_reads(&mut self) {
+        if self.rare.as_ref().is_none_or(|rare| rare.pending_reads.is_empty()) {
             return;
         }
         let confirmed = self.confirmed();
-        let asked = core::mem::take(&mut self.rare().asked);
-        for Asked { to, id, round, index } in asked {
+        let asked = core::mem::take(&mut self.rare().pending_reads);
+        for PendingRead { to, id, round, index } in asked {
             if round <= confirmed {
-                self.owe(OwedAnswer::Read { to, id, index: Some(index) });
+                self.queue_reply(QueuedReply::Read { to, id, index: Some(index) });
             } else {
-                self.rare().asked.push(Asked { to, id, round, index });
+                self.rare().pending_reads.push(PendingRead { to, id, round, index });
             }
         }
-        self.tidy();
+        self.free_rare_if_empty();
     }
 
     /// The request to be sent to the leader now.
-    pub(crate) fn next_question(&mut self) -> Option<u64> {
-        let asking = self.rare.as_mut()?.asking.as_mut()?;
-        if !core::mem::take(&mut asking.owed) {
+    pub(crate) fn next_read_request(&mut self) -> Option<u64> {
+        let requests = self.rare.as_mut()?.read_requests.as_mut()?;
+        if !core::mem::take(&mut requests.must_send) {
             return None;
         }
-        asking.sent = true;
-        Some(asking.id)
+        requests.sent = true;
+        Some(requests.id)
     }
 
     /// Returns the commit index, and the heartbeat round that will confirm it. That round is sent after this call.
@@ -236,7 +236,7 @@ impl Raft {
     }
 }
 
-impl Asking {
+impl ReadRequests {
     /// Returns the id of the request that a new reader must wait for.
     fn join(&mut self) -> u64 {
         if self.open && self.sent {
@@ -251,23 +251,23 @@ impl Asking {
 
     fn next(&mut self) {
         self.id = self.id.wrapping_add(1);
-        (self.open, self.owed, self.sent, self.more) = (true, true, false, false);
+        (self.open, self.must_send, self.sent, self.more) = (true, true, false, false);
     }
 
     fn take(&mut self, index: Option<LogIndex>) {
         self.answer = Some((self.id, index));
-        (self.open, self.owed) = (false, false);
+        (self.open, self.must_send) = (false, false);
         if self.more {
             self.next();
         }
     }
 
     fn state(&self, id: u64) -> ReadState {
-        // The ids of one `Asking` are consecutive, and may wrap around.
+        // The ids of one `ReadRequests` are consecutive, and may wrap around.
         let reaches = |last: u64| last.wrapping_sub(id) < u64::MAX / 2;
         match self.answer {
             Some((answered, index)) if reaches(answered) => index.map_or(ReadState::Lost, ReadState::Ready),
-            // No reader waits for an id after the next request. Such an id belongs to an earlier `Asking`.
+            // No reader waits for an id after the next request. Such an id belongs to an earlier `ReadRequests`.
             _ if reaches(self.id.wrapping_add(1)) => ReadState::Waiting,
             _ => ReadState::Lost,
         }
@@ -280,18 +280,22 @@ mod tests {
 
     #[test]
     fn read_from_an_earlier_request_sequence_never_waits() {
-        let fresh = Asking { id: u64::MAX - 1, open: false, owed: false, sent: false, more: false, answer: None };
-        let mut asking = fresh;
-        let first = asking.join();
-        assert_eq!((first, asking.join(), asking.state(first)), (u64::MAX, first, ReadState::Waiting));
-        asking.sent = true;
-        let second = asking.join();
-        assert_eq!((second, asking.state(second)), (0, ReadState::Waiting), "ids wrap around");
-        assert_eq!(asking.state(1), ReadState::Lost, "this id was never issued");
-        asking.take(Some(LogIndex(7)));
-        assert_eq!((asking.state(first), asking.state(second)), (ReadState::Ready(LogIndex(7)), ReadState::Waiting));
-        assert_eq!(asking.state(first.wrapping_sub(9)), ReadState::Ready(LogIndex(7)), "an earlier read is served");
-        asking.take(None);
-        assert_eq!((asking.state(second), asking.state(9)), (ReadState::Lost, ReadState::Lost));
+        let fresh =
+            ReadRequests { id: u64::MAX - 1, open: false, must_send: false, sent: false, more: false, answer: None };
+        let mut requests = fresh;
+        let first = requests.join();
+        assert_eq!((first, requests.join(), requests.state(first)), (u64::MAX, first, ReadState::Waiting));
+        requests.sent = true;
+        let second = requests.join();
+        assert_eq!((second, requests.state(second)), (0, ReadState::Waiting), "ids wrap around");
+        assert_eq!(requests.state(1), ReadState::Lost, "this id was never issued");
+        requests.take(Some(LogIndex(7)));
+        assert_eq!(
+            (requests.state(first), requests.state(second)),
+            (ReadState::Ready(LogIndex(7)), ReadState::Waiting)
+        );
+        assert_eq!(requests.state(first.wrapping_sub(9)), ReadState::Ready(LogIndex(7)), "an earlier read is served");
+        requests.take(None);
+        assert_eq!((requests.state(second), requests.state(9)), (ReadState::Lost, ReadState::Lost));
     }
 }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_shorter_than_the_promise_it_rests_on() {
+    fn lease_is_shorter_than_the_underlying_promise() {
         let settings = Settings { clock_drift_max_ppm: 100_000, ..Settings::default() };
         assert_eq!(settings.lease(), Duration::from_nanos(818_181_818));
         assert!(settings.promise_after_restart() > Duration::from_millis(1_100));

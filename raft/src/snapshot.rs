@@ -99,7 +99,7 @@ impl Raft {
             self.enter_term(base.position.term);
             self.become_follower(now);
         }
-        self.begin_after(base);
+        self.reset_to(base);
         self.reset_deadline(now);
         true
     }
@@ -115,29 +115,29 @@ impl Raft {
     ) {
         if last.index <= self.commit {
             self.lift_by_base(now, last);
-            return self.owe_accepted(self.commit);
+            return self.queue_acceptance(self.commit);
         }
         if self.log.contains(last) {
             self.commit_to(last.index);
             self.lift_by_base(now, last);
-            return self.owe_accepted(last.index);
+            return self.queue_acceptance(last.index);
         }
         let configuration = Arc::new(configuration.clone());
-        self.begin_after(Base { position: last, configuration, configuration_index });
+        self.reset_to(Base { position: last, configuration, configuration_index });
         self.lift_by_base(now, last);
         self.reset_deadline(now);
-        self.owe_accepted(last.index);
+        self.queue_acceptance(last.index);
     }
 
     /// Discards the whole log and continues after a state that includes everything up to `base`.
-    pub(crate) fn begin_after(&mut self, base: Base) {
+    pub(crate) fn reset_to(&mut self, base: Base) {
         self.log.reset(base.position);
-        self.flags.raise(Flag::Reset);
+        self.flags.set(Flag::Reset);
         (self.commit, self.applied) = (base.position.index, base.position.index);
         if let Some(rare) = &mut self.rare {
             rare.former.clear();
         }
         self.set_configuration(base.configuration_index, base.configuration);
-        self.tidy();
+        self.free_rare_if_empty();
     }
 }

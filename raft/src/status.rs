@@ -4,7 +4,7 @@ use crate::configuration::Configuration;
 use crate::flags::Flag;
 use crate::message::Entries;
 use crate::progress::Mode;
-use crate::raft::{NOBODY, Raft, State};
+use crate::raft::{NO_REPLICA, Raft, State};
 use crate::types::{GroupId, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::sync::Arc;
 
@@ -41,10 +41,10 @@ impl Raft {
             State::Leader(leadership) => Some(leadership),
             _ => None,
         };
-        let own = self.seat.map(usize::from);
+        let own = self.slot.map(usize::from);
         let members = self.configuration.members().iter().enumerate();
-        members.filter_map(move |(seat, &member)| {
-            let known = leadership?.at(own, seat)?;
+        members.filter_map(move |(slot, &member)| {
+            let known = leadership?.at(own, slot)?;
             let needs_snapshot = known.mode == Mode::Snapshot;
             Some(Peer { member, matched: known.matched, acked: known.acked, needs_snapshot })
         })
@@ -89,13 +89,13 @@ impl Raft {
     #[must_use]
     #[inline]
     pub fn has_leader(&self) -> bool {
-        self.leader != NOBODY
+        self.leader != NO_REPLICA
     }
 
     /// Returns the leader of the current term, if known.
     #[must_use]
     pub fn leader(&self) -> Option<Member> {
-        (self.leader != NOBODY).then(|| self.leading())
+        (self.leader != NO_REPLICA).then(|| self.leading())
     }
 
     /// Returns whether this replica knows `replica` as the leader of its current term.
@@ -147,7 +147,7 @@ impl Raft {
     #[must_use]
     #[inline]
     pub fn is_former_member(&self) -> bool {
-        let is_outside = self.is_removed() || self.seat.is_none() && self.configuration_index <= self.commit;
+        let is_outside = self.is_removed() || self.slot.is_none() && self.configuration_index <= self.commit;
         is_outside && self.replica <= self.configuration.highest_replica()
     }
 

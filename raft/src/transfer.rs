@@ -63,13 +63,13 @@ impl Raft {
             return Err(TransferError::NotVoter(to));
         }
         match self.transferee() {
-            Some(under_way) if under_way == to => return Ok(()),
+            Some(in_flight) if in_flight == to => return Ok(()),
             Some(to) => return Err(TransferError::InProgress { to }),
             None => {}
         }
         let deadline = now.after(self.settings.election_timeout_max);
         self.rare().transfer = Some(Transfer { to, deadline, asked: false });
-        self.hasten_for_transfer();
+        self.advance_deadline_for_transfer();
         self.push_transfer();
         Ok(())
     }
@@ -132,7 +132,7 @@ impl Raft {
         let given_up = now >= transfer.deadline || !self.configuration.keeps_vote(transfer.to);
         if given_up {
             self.rare().transfer = None;
-            self.tidy();
+            self.free_rare_if_empty();
             if let Some(peer) = self.peer(transfer.to) {
                 peer.timeout_now = false;
             }

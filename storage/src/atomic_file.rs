@@ -6,18 +6,18 @@ use crate::io::{BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoErro
 const ENOENT: i32 = 2;
 
 /// A failed operation on a file.
-pub(crate) struct Refused {
+pub(crate) struct FileError {
     pub(crate) file: FilePath,
     pub(crate) error: IoError,
 }
 
 /// Returns a file's first block and its length, or `None` if the file does not exist. This call blocks.
-pub(crate) fn read(disk: &mut dyn Disk, name: FileName) -> Result<Option<(AlignedBuf, u64)>, Refused> {
+pub(crate) fn read(disk: &mut dyn Disk, name: FileName) -> Result<Option<(AlignedBuf, u64)>, FileError> {
     let path = path(name);
     let (file, len) = match disk.execute(IoOp::Open(path)) {
         Ok(output) => opened(output),
         Err(error) if error.errno == ENOENT => return Ok(None),
-        Err(error) => return Err(Refused { file: path, error }),
+        Err(error) => return Err(FileError { file: path, error }),
     };
     let buffer = AlignedBuf::zeroed(BLOCK_BYTES);
     let output = execute(disk, path, IoOp::Read { file, offset: 0, buffer })?;
@@ -27,7 +27,7 @@ pub(crate) fn read(disk: &mut dyn Disk, name: FileName) -> Result<Option<(Aligne
 }
 
 /// Lists the files of the root directory. This call blocks.
-pub(crate) fn list(disk: &mut dyn Disk, name: FileName) -> Result<Vec<(FileName, u64)>, Refused> {
+pub(crate) fn list(disk: &mut dyn Disk, name: FileName) -> Result<Vec<(FileName, u64)>, FileError> {
     match execute(disk, path(name), IoOp::List(Directory::Root))? {
         IoOutput::Names(names) => Ok(names),
         _ => panic!("a listing must return names"),
@@ -42,7 +42,7 @@ pub(crate) fn replace(
     new: FileName,
     name: FileName,
     block: AlignedBuf,
-) -> Result<(), Refused> {
+) -> Result<(), FileError> {
     let from = path(new);
     if names.iter().any(|(name, _)| *name == new) {
         // An interrupted startup left this file behind. Do not reuse it, because that process's write may still be in
@@ -61,7 +61,7 @@ pub(crate) fn replace(
 
 /// Durably overwrites a file in place, for use when the disk has no space for a new file. After a crash, the block is
 /// old, new or corrupt. This call blocks.
-pub(crate) fn overwrite(disk: &mut dyn Disk, name: FileName, block: AlignedBuf) -> Result<(), Refused> {
+pub(crate) fn overwrite(disk: &mut dyn Disk, name: FileName, block: AlignedBuf) -> Result<(), FileError> {
     let path = path(name);
     let (file, _) = opened(execute(disk, path, IoOp::Open(path))?);
     let written = execute(disk, path, IoOp::Write { file, offset: 0, buffer: block, mode: WriteMode::Dsync });
@@ -80,6 +80,6 @@ fn opened(output: IoOutput) -> (FileId, u64) {
     }
 }
 
-pub(crate) fn execute(disk: &mut dyn Disk, file: FilePath, op: IoOp) -> Result<IoOutput, Refused> {
-    disk.execute(op).map_err(|error| Refused { file, error })
+pub(crate) fn execute(disk: &mut dyn Disk, file: FilePath, op: IoOp) -> Result<IoOutput, FileError> {
+    disk.execute(op).map_err(|error| FileError { file, error })
 }

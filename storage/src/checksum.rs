@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn known_bytes_are_appended_without_reading_them() {
+    fn checksums_are_combined_without_reading_the_bytes() {
         for len in [0, 1, 7, 4096, 65_535, 300_001] {
             let bytes = noise(len);
             let after = crc32c_append(77, &bytes);

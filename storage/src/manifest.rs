@@ -92,8 +92,8 @@ pub enum ManifestError {
     Exists,
 }
 
-impl From<atomic_file::Refused> for ManifestError {
-    fn from(atomic_file::Refused { file, error }: atomic_file::Refused) -> ManifestError {
+impl From<atomic_file::FileError> for ManifestError {
+    fn from(atomic_file::FileError { file, error }: atomic_file::FileError) -> ManifestError {
         ManifestError::Io { file, error }
     }
 }
@@ -129,7 +129,7 @@ impl Manifest {
 
     /// Returns whether the manifest states that all copies of groups are complete and count as moved in
     /// ([`Manifest::replace_copied`]).
-    pub(crate) fn counts_copies(disk: &mut dyn Disk) -> Result<bool, ManifestError> {
+    pub(crate) fn has_committed_copies(disk: &mut dyn Disk) -> Result<bool, ManifestError> {
         let Some(block) = Self::read_block(disk)? else { return Ok(false) };
         Manifest::decode(&block)?;
         Ok(flags(&block) & FLAG_COPIED != 0)

@@ -77,17 +77,17 @@ pub enum RedistributeError {
 /// Returns a [`RedistributeError`]. The call can be retried after any failure or crash. If there is not enough space
 /// for the copies, nothing is changed.
 pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Result<Manifest, RedistributeError> {
-    clear_unnamed(disk, manifest)?;
+    clear_unlisted(disk, manifest)?;
     let mut manifest = manifest.clone();
     let mut logs = open(disk, &mut manifest, plan)?;
-    check_room(disk, &logs, plan)?;
+    check_space(disk, &logs, plan)?;
     if planted(Bug::CopiedEarly) {
         let wals = logs.iter().map(|(wal, _)| wal.config().wal).collect();
         Manifest { wals, unsettled: true, ..manifest.clone() }.replace_copied(disk)?;
     }
     if let Err(error) = copy_all(disk, &mut logs, plan) {
         // The copies are not authoritative. Remove the new logs to free their space again.
-        let _ = clear_unnamed(disk, &Manifest { unsettled: false, ..manifest });
+        let _ = clear_unlisted(disk, &Manifest { unsettled: false, ..manifest });
         return Err(error.into());
     }
     let all = logs.iter().map(|(wal, _)| wal.config().wal).collect();
@@ -101,7 +101,7 @@ pub fn redistribute(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -
     // While the manifest is unsettled, logs that it does not list can be deleted.
     let emptied = Manifest { wals: wanted(plan).collect(), forgetful, ..decided };
     emptied.replace(disk)?;
-    clear_unnamed(disk, &emptied)?;
+    clear_unlisted(disk, &emptied)?;
     let done = Manifest { unsettled: false, ..emptied };
     done.replace(disk)?;
     Ok(done)
@@ -136,7 +136,7 @@ pub fn forget(disk: &mut dyn Disk, manifest: &Manifest, plan: &Plan<'_>) -> Resu
     forgotten.replace(disk)?;
     for (wal, recovered) in &mut logs {
         for group in recovered.groups.iter().filter(|group| is_shared(group, forgotten.node)) {
-            wal.make_room(disk)?;
+            wal.ensure_space(disk)?;
             wal.record_amnesia(group.group, group.replica);
         }
         wal.stop(disk)?;
@@ -162,7 +162,7 @@ fn wanted(plan: &Plan<'_>) -> impl Iterator<Item = WalId> + use<> {
 /// If a log has lost data, the manifest records that before any group is copied, because a later startup could
 /// otherwise miss the loss.
 fn open(disk: &mut dyn Disk, manifest: &mut Manifest, plan: &Plan<'_>) -> Result<Logs, RedistributeError> {
-    let copied = Manifest::counts_copies(disk)?;
+    let copied = Manifest::has_committed_copies(disk)?;
     let mut logs = Vec::with_capacity(manifest.wals.len());
     for wal in &manifest.wals {
         logs.push(Wal::open(disk, (plan.config)(*wal, true), plan.seed)?);
@@ -184,7 +184,7 @@ fn open(disk: &mut dyn Disk, manifest: &mut Manifest, plan: &Plan<'_>) -> Result
 fn reconcile(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>, copied: bool) -> Result<bool, WalError> {
     let mut places: Vec<_> = logs.iter().map(|(wal, _)| wal.places()).collect();
     if copied {
-        places.iter_mut().for_each(Places::count_copies);
+        places.iter_mut().for_each(Places::commit_copies);
     }
     let settled = Settled::compare(&places);
     let mut lost = false;
@@ -195,19 +195,19 @@ fn reconcile(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>, copied: bool
 }
 
 /// The groups of one log that belong in another.
-fn movers(recovered: &Recovered, to: WalId, plan: &Plan<'_>) -> BTreeSet<GroupId> {
+fn groups_to_move(recovered: &Recovered, to: WalId, plan: &Plan<'_>) -> BTreeSet<GroupId> {
     recovered.groups.iter().map(|group| group.group).filter(|group| (plan.home)(*group) == to).collect()
 }
 
 /// Checks that the disk has space for all copies, if its free space is known.
-fn check_room(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), RedistributeError> {
+fn check_space(disk: &mut dyn Disk, logs: &Logs, plan: &Plan<'_>) -> Result<(), RedistributeError> {
     let Some(free) = disk.free_bytes() else { return Ok(()) };
     let mut needed = 0;
     for wal in wanted(plan) {
         let sources = logs.iter().filter(|(source, _)| source.config().wal != wal);
         let bytes: u64 = sources
             .flat_map(|(source, recovered)| {
-                movers(recovered, wal, plan).into_iter().map(|group| copy_bytes(source, group))
+                groups_to_move(recovered, wal, plan).into_iter().map(|group| copy_bytes(source, group))
             })
             .sum();
         let config = (plan.config)(wal, true);
@@ -235,7 +235,7 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
     for from in 0..logs.len() {
         for to in (0..logs.len()).filter(|to| *to != from) {
             let wal = logs[to].0.config().wal;
-            let groups = movers(&logs[from].1, wal, plan);
+            let groups = groups_to_move(&logs[from].1, wal, plan);
             if groups.is_empty() {
                 continue;
             }
@@ -250,12 +250,12 @@ fn copy_all(disk: &mut dyn Disk, logs: &mut Logs, plan: &Plan<'_>) -> Result<(),
         }
     }
     // Once the manifest has committed the moves, each log must be able to record them, even on a full disk.
-    logs.iter_mut().try_for_each(|(wal, _)| wal.flush_with_room(disk))
+    logs.iter_mut().try_for_each(|(wal, _)| wal.flush_and_prepare_segment(disk))
 }
 
 /// Removes the files of all logs that the manifest does not list. Fails for a log with groups, unless this module has
 /// moved those groups.
-fn clear_unnamed(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), RedistributeError> {
+fn clear_unlisted(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), RedistributeError> {
     let most = u16::try_from(Manifest::WALS_MAX).expect("ids are two bytes");
     let mut unnamed = (0..most).map(WalId).filter(|wal| !manifest.wals.contains(wal));
     unnamed.try_for_each(|wal| clear(disk, wal, manifest.unsettled).map(drop))

@@ -15,7 +15,7 @@ use crate::aligned::AlignedBuf;
 use crate::atomic_file;
 use crate::format::field::{checksum_around, is_zero, put};
 use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, IoError};
-use crate::wal::{BatchSeq, StoreId, is_no_room};
+use crate::wal::{BatchSeq, StoreId, is_out_of_space};
 use raftyard_raft::NodeId;
 
 const MAGIC: [u8; 8] = *b"RYSTARTS";
@@ -28,11 +28,11 @@ const NAMES_AT: usize = 32;
 const END: usize = NAMES_AT + Names::BYTES;
 
 /// A log stores the last seen startup of a peer in a peer record, under the peer's node id with this bit set.
-const OF_START: u64 = 1 << 63;
+const INCARNATION_BIT: u64 = 1 << 63;
 
 /// After a directory has discarded its replicas, its startup number advances to the next multiple of this value. That
 /// exceeds all of its earlier startup numbers, including numbers that only peers know.
-const GIVEN_UP: u64 = 1 << 32;
+const DISCARD_STEP: u64 = 1 << 32;
 
 /// Short ids of a directory's most recent startups, newest first. Each id is the low bits of that startup's random boot
 /// id, or 0 if it is unknown.
@@ -99,22 +99,22 @@ impl PeerStart {
     #[must_use]
     pub fn record(self, node: NodeId) -> Option<(NodeId, StoreId)> {
         let store = StoreId(u128::from(self.number) << 64 | u128::from(self.boot));
-        (node.0 & OF_START == 0).then_some((NodeId(node.0 | OF_START), store))
+        (node.0 & INCARNATION_BIT == 0).then_some((NodeId(node.0 | INCARNATION_BIT), store))
     }
 
     /// Returns whether the peer record `one` supersedes `other`. For startups, the later startup wins. For store ids,
     /// the first id that was seen wins, unless the node is retired.
     pub(crate) const fn is_later(node: NodeId, one: StoreId, other: StoreId) -> bool {
-        (node.0 & OF_START != 0 || one.0 == StoreId::RETIRED.0) && one.0 > other.0
+        (node.0 & INCARNATION_BIT != 0 || one.0 == StoreId::RETIRED.0) && one.0 > other.0
     }
 
     /// Converts a peer record back to a startup. Returns `None` if the record describes a data directory instead.
     #[must_use]
     pub const fn recorded(node: NodeId, store: StoreId) -> Option<(NodeId, PeerStart)> {
-        if node.0 & OF_START == 0 || store.0 == StoreId::RETIRED.0 {
+        if node.0 & INCARNATION_BIT == 0 || store.0 == StoreId::RETIRED.0 {
             return None;
         }
-        Some((NodeId(node.0 & !OF_START), PeerStart { number: (store.0 >> 64) as u64, boot: store.0 as u64 }))
+        Some((NodeId(node.0 & !INCARNATION_BIT), PeerStart { number: (store.0 >> 64) as u64, boot: store.0 as u64 }))
     }
 }
 
@@ -164,8 +164,9 @@ impl LogMark {
     #[must_use]
     pub fn lacks(self, earlier: LogMark) -> bool {
         // A directory that has discarded its replicas since the earlier startup has nothing more to discard.
-        let follows =
-            earlier.start > 0 && self.start > earlier.start && self.start / GIVEN_UP == earlier.start / GIVEN_UP;
+        let follows = earlier.start > 0
+            && self.start > earlier.start
+            && self.start / DISCARD_STEP == earlier.start / DISCARD_STEP;
         follows && self.batch.0 > 0 && self.batch < earlier.batch
     }
 
@@ -205,8 +206,8 @@ pub struct StartsError {
     pub error: IoError,
 }
 
-impl From<atomic_file::Refused> for StartsError {
-    fn from(atomic_file::Refused { file, error }: atomic_file::Refused) -> StartsError {
+impl From<atomic_file::FileError> for StartsError {
+    fn from(atomic_file::FileError { file, error }: atomic_file::FileError) -> StartsError {
         StartsError { file, error }
     }
 }
@@ -225,8 +226,8 @@ impl Starts {
     /// Returns a [`StartsError`] if the disk fails.
     pub fn load(disk: &mut dyn Disk) -> Result<Starts, StartsError> {
         let Some((block, len)) = atomic_file::read(disk, FileName::Starts)? else { return Ok(Starts::default()) };
-        let whole = (len == BLOCK_BYTES as u64).then_some(block);
-        let starts = whole.and_then(|block| Starts::decode(&block));
+        let is_valid = (len == BLOCK_BYTES as u64).then_some(block);
+        let starts = is_valid.and_then(|block| Starts::decode(&block));
         if starts.is_none() {
             tracing::warn!(
                 "this node has lost count of its startups because the file `starts` is corrupt; the node ignores the \
@@ -247,7 +248,7 @@ impl Starts {
     pub fn replace(&self, disk: &mut dyn Disk) -> Result<(), StartsError> {
         let names = atomic_file::list(disk, FileName::Starts)?;
         match atomic_file::replace(disk, &names, FileName::StartsNew, FileName::Starts, self.encode()) {
-            Err(refused) if is_no_room(refused.error) && names.iter().any(|(name, _)| *name == FileName::Starts) => {
+            Err(failed) if is_out_of_space(failed.error) && names.iter().any(|(name, _)| *name == FileName::Starts) => {
                 Ok(atomic_file::overwrite(disk, FileName::Starts, self.encode())?)
             }
             replaced => Ok(replaced?),
@@ -276,7 +277,7 @@ impl Starts {
     pub fn begin_next(self, disk: &mut dyn Disk, boot: u64) -> Result<Starts, StartsError> {
         let next = if self.outdated {
             // The replicas of the earlier startups were discarded, so discard the ids of those startups too.
-            let last = (self.last / GIVEN_UP).saturating_add(1).saturating_mul(GIVEN_UP);
+            let last = (self.last / DISCARD_STEP).saturating_add(1).saturating_mul(DISCARD_STEP);
             Starts { last, names: Names::UNKNOWN.and(boot), outdated: false }
         } else {
             Starts { last: self.last.saturating_add(1), names: self.names.and(boot), outdated: false }
@@ -285,7 +286,7 @@ impl Starts {
             Ok(()) => Ok(next),
             // A startup that discards replicas must record its number. Otherwise, the next startup would also discard
             // the new replicas, which peers rely on by then.
-            Err(StartsError { error, .. }) if is_no_room(error) && !self.outdated => {
+            Err(StartsError { error, .. }) if is_out_of_space(error) && !self.outdated => {
                 tracing::warn!(
                     "no disk space to update the start counter; if the data directory is later replaced with an \
                      older copy, peers may not detect the rollback"
@@ -309,7 +310,7 @@ impl Starts {
     fn decode(block: &[u8]) -> Option<Starts> {
         let number = |at: usize| block[at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let checksum = block[CHECKSUM_AT..].first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
-        let whole = block.starts_with(&MAGIC)
+        let is_valid = block.starts_with(&MAGIC)
             && block[VERSION_AT..].starts_with(&VERSION.to_le_bytes())
             && checksum == Some(checksum_around(0, block, CHECKSUM_AT))
             && block[OUTDATED_AT] <= 1
@@ -317,7 +318,7 @@ impl Starts {
             && is_zero(&block[END..]);
         let names = Names::decode(&block[NAMES_AT..END]);
         let starts = Starts { last: number(NUMBER_AT)?, names, outdated: block[OUTDATED_AT] == 1 };
-        whole.then_some(starts)
+        is_valid.then_some(starts)
     }
 }
 
@@ -329,7 +330,7 @@ mod tests {
     fn only_a_later_startup_with_fewer_batches_is_an_outdated_copy() {
         let mark = |start, batch| LogMark::decode(&LogMark { start, batch: BatchSeq(batch) }.encode());
         assert!(mark(4, 99).lacks(mark(3, 100)));
-        for (start, batch) in [(4, 100), (3, 1), (4, 0), (0, 1), (GIVEN_UP, 1)] {
+        for (start, batch) in [(4, 100), (3, 1), (4, 0), (0, 1), (DISCARD_STEP, 1)] {
             assert!(!mark(start, batch).lacks(mark(3, 100)), "start {start}, batch {batch}");
         }
     }
@@ -424,8 +425,8 @@ mod tests {
         let mut copy = disk.copy();
         let second = met(&begin(&mut disk, 2), 2);
         for boot in 3..3 + Names::MAX as u64 {
-            let (whole, older) = (begin(&mut disk, boot), begin(&mut copy, boot + 1000));
-            assert!(!lineage(&whole, boot).lacks(first) && !lineage(&whole, boot).lacks(second));
+            let (is_valid, older) = (begin(&mut disk, boot), begin(&mut copy, boot + 1000));
+            assert!(!lineage(&is_valid, boot).lacks(first) && !lineage(&is_valid, boot).lacks(second));
             assert!(lineage(&older, boot + 1000).lacks(second), "start {}", older.last);
         }
     }
@@ -440,7 +441,7 @@ mod tests {
             let known = Starts::load(&mut disk).unwrap();
             Starts::outdate(&mut disk, known.last + 2).unwrap();
             let next = Starts::load(&mut disk).unwrap().begin_next(&mut disk, 5).unwrap();
-            assert_eq!((next.last, next.outdated), (given_up * GIVEN_UP, false));
+            assert_eq!((next.last, next.outdated), (given_up * DISCARD_STEP, false));
             let lineage = Lineage::new(next.last, 5, next.names).unwrap();
             assert!(!lineage.lacks(PeerStart { number: next.last - 1, boot: 77 }));
         }

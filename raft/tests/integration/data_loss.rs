@@ -39,13 +39,13 @@ pub(crate) fn take(raft: &mut Raft, term: u64, body: Body<'_>) {
 
 /// Completes all pending writes, and returns the restriction updates that they contained.
 pub(crate) fn persist(raft: &mut Raft) -> Vec<DiskLoss> {
-    let mut told = Vec::new();
+    let mut notified = Vec::new();
     while let Some(persist) = raft.poll_persist(usize::MAX) {
-        told.extend(persist.limit);
+        notified.extend(persist.limit);
         let receipt = persist.receipt;
         raft.handle_persisted(receipt);
     }
-    told
+    notified
 }
 
 /// Both conditions are needed. The bound may have a lower term than the remaining log, if the lost part had overwritten those

@@ -304,38 +304,38 @@ fn each_invalid_message_gets_its_specific_error() {
         kind: EntryKind::Command,
         data: Bytes::from_static(b"lie"),
     };
-    let mut tell = |to: usize, from: u64, term: Term, body: Body<'_>| {
+    let mut print_trace = |to: usize, from: u64, term: Term, body: Body<'_>| {
         let message = Message { group: GROUP, from: ReplicaId(from), to: ReplicaId(to as u64), term, body };
         cluster.raft(to).unwrap().handle_message(now, sender(from), message).expect_err("a lie is refused")
     };
     let append = |previous, entries| Body::Append { previous, commit: LogIndex(0), entries: (entries, &[]) };
     let gap = [entry(3, 1), entry(5, 1)];
     let (expected, found) = (LogIndex(4), LogIndex(5));
-    assert_eq!(tell(2, 1, term, append(at(2, 1), &gap)), MessageError::NotContiguous { expected, found });
+    assert_eq!(print_trace(2, 1, term, append(at(2, 1), &gap)), MessageError::NotContiguous { expected, found });
     let back = [entry(3, 3), entry(4, 2)];
     let error = MessageError::TermOutOfOrder { index: LogIndex(4), term: Term(2) };
-    assert_eq!(tell(2, 1, Term(3), append(at(2, 1), &back)), error);
+    assert_eq!(print_trace(2, 1, Term(3), append(at(2, 1), &back)), error);
     let other = [entry(2, 3)];
     let error = MessageError::ContradictsCommitted { index: LogIndex(2), commit: LogIndex(2) };
-    assert_eq!(tell(2, 3, Term(3), append(at(1, 1), &other)), error);
+    assert_eq!(print_trace(2, 3, Term(3), append(at(1, 1), &other)), error);
     let error = MessageError::SecondLeader { from: ReplicaId(3), term };
-    assert_eq!(tell(2, 3, term, Body::Heartbeat { commit: LogIndex(0), sent: now }), error);
-    assert_eq!(tell(1, 3, term, Body::Heartbeat { commit: LogIndex(0), sent: now }), error);
+    assert_eq!(print_trace(2, 3, term, Body::Heartbeat { commit: LogIndex(0), sent: now }), error);
+    assert_eq!(print_trace(1, 3, term, Body::Heartbeat { commit: LogIndex(0), sent: now }), error);
     let error = MessageError::BeyondLog { index: LogIndex(9), last: LogIndex(2) };
-    assert_eq!(tell(2, 1, term, Body::Heartbeat { commit: LogIndex(9), sent: now }), error);
-    assert_eq!(tell(1, 2, term, Body::AppendAccepted { matched: LogIndex(9) }), error);
+    assert_eq!(print_trace(2, 1, term, Body::Heartbeat { commit: LogIndex(9), sent: now }), error);
+    assert_eq!(print_trace(1, 2, term, Body::AppendAccepted { matched: LogIndex(9) }), error);
     let answer = Body::HeartbeatAnswer { sent: Instant(0), lost: false };
-    assert_eq!(tell(2, 2, term, answer), MessageError::NoPeer(ReplicaId(2)));
-    assert_eq!(tell(2, 0, term, answer), MessageError::NoPeer(ReplicaId(0)));
-    assert_eq!(tell(2, 1, Term(u64::MAX), answer), MessageError::OutOfRange);
+    assert_eq!(print_trace(2, 2, term, answer), MessageError::NoPeer(ReplicaId(2)));
+    assert_eq!(print_trace(2, 0, term, answer), MessageError::NoPeer(ReplicaId(0)));
+    assert_eq!(print_trace(2, 1, Term(u64::MAX), answer), MessageError::OutOfRange);
     let future = Body::HeartbeatAnswer { sent: Instant(now.0 + 1), lost: false };
-    assert_eq!(tell(1, 2, term, future), MessageError::OutOfRange, "that heartbeat was not sent yet");
-    assert_eq!(tell(2, 1, term, Body::Vote { last: at(0, 1), transfer: false }), MessageError::OutOfRange);
+    assert_eq!(print_trace(1, 2, term, future), MessageError::OutOfRange, "that heartbeat was not sent yet");
+    assert_eq!(print_trace(2, 1, term, Body::Vote { last: at(0, 1), transfer: false }), MessageError::OutOfRange);
     let garbage = [Entry { kind: EntryKind::Configuration, ..entry(3, 1) }];
-    assert_eq!(tell(2, 1, term, append(at(2, 1), &garbage)), MessageError::NoConfiguration(LogIndex(3)));
+    assert_eq!(print_trace(2, 1, term, append(at(2, 1), &garbage)), MessageError::NoConfiguration(LogIndex(3)));
     let joining = Configuration::joining();
     let empty = Body::Snapshot { last: at(3, 1), configuration: &joining, configuration_index: LogIndex(0) };
-    assert_eq!(tell(2, 1, term, empty), MessageError::OutOfRange);
+    assert_eq!(print_trace(2, 1, term, empty), MessageError::OutOfRange);
 }
 
 /// A member's message must come from its node. An unknown sender is not an error, because it may be new, but its responses are

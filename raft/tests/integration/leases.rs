@@ -91,7 +91,7 @@ const SECOND: u64 = 1_000_000_000;
 
 /// A leader starts a heartbeat round that stays unsent, and gets another read much later. In between, a follower acknowledges a
 /// coalesced heartbeat. That proves leadership only at the earlier time, so it must not confirm the second read.
-fn read_behind_a_round_that_waits() {
+fn read_after_unsent_round() {
     let mut raft = leader(3, Instant(SECOND));
     let first = raft.read_index(Instant(2 * SECOND)).unwrap();
     raft.handle_heartbeat_acked(ReplicaId(2), Instant(2 * SECOND + 5), false);
@@ -107,12 +107,12 @@ fn read_behind_a_round_that_waits() {
 
 #[test]
 fn read_is_not_confirmed_by_an_earlier_heartbeat() {
-    read_behind_a_round_that_waits();
+    read_after_unsent_round();
 }
 
 /// The request that replica 2 take over is lost or delayed. If it is only delayed, replica 2 may still be elected despite all
 /// promises.
-fn transfer_that_comes_to_nothing() {
+fn failed_transfer() {
     let now = Instant(SECOND);
     let mut raft = leader(3, now);
     raft.transfer_leadership(now, ReplicaId(2)).unwrap();
@@ -129,14 +129,14 @@ fn transfer_that_comes_to_nothing() {
     raft.handle_deadline(over);
     let asked_in = raft.term().0 - u64::from(raft.role() == Role::Candidate);
     assert_eq!((raft.transferee(), asked_in), (None, 1));
-    beaten_or_elected(&mut raft, over);
+    finish_election(&mut raft, over);
     beaten(&mut raft, Instant(over.0 + 1));
     assert_eq!(raft.lease_read(Instant(over.0 + 2)), Ok(raft.last().index), "it holds a lease again");
     assert_eq!(raft.term().0, 2, "and not in the term in which the other was asked");
 }
 
 /// Completes the replica's election, if it is a candidate.
-fn beaten_or_elected(raft: &mut Raft, now: Instant) {
+fn finish_election(raft: &mut Raft, now: Instant) {
     turn(raft);
     if raft.role() == Role::Candidate {
         answer(raft, now, Body::VoteAnswer { granted: true });
@@ -149,20 +149,16 @@ fn beaten_or_elected(raft: &mut Raft, now: Instant) {
 
 #[test]
 fn leases_resume_in_a_new_term_after_a_failed_transfer() {
-    transfer_that_comes_to_nothing();
+    failed_transfer();
 }
 
 #[cfg(raftyard_planted)]
 #[test]
-fn planted_bugs_of_groups_are_found_by_hand() {
+fn planted_lease_bugs_are_found() {
     use raftyard_raft::planted::{Bug, plant};
     const BUGS: &[Bug] = &[Bug::ReadByOldRound, Bug::ReadJoinsEarlier, Bug::LeaseAfterTransfer];
     for bug in BUGS {
-        let schedule = if *bug == Bug::LeaseAfterTransfer {
-            transfer_that_comes_to_nothing
-        } else {
-            read_behind_a_round_that_waits
-        };
+        let schedule = if *bug == Bug::LeaseAfterTransfer { failed_transfer } else { read_after_unsent_round };
         plant(Some(*bug));
         let found = std::panic::catch_unwind(schedule).is_err();
         plant(None);

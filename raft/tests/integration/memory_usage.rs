@@ -54,7 +54,7 @@ fn an_idle_replica_whose_log_is_on_disk_is_small() {
 }
 
 #[test]
-fn a_proposal_hardly_allocates() {
+fn proposal_stays_within_its_allocation_budget() {
     let mut replicas = Replicas::elected(1, &Shared::default());
     for replica in &mut replicas.0 {
         replica.disk.reserve(2 * BATCH * BATCHES);

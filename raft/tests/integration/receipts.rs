@@ -36,7 +36,7 @@ fn append(raft: &mut Raft, term: u64, previous: (u64, u64), entries: &[Entry]) -
 /// An entry is written, overwritten, and then written again with the same index and term. The completion of its first write must
 /// not count for the second, because the write in between will overwrite it.
 #[test]
-fn the_same_entry_written_twice_is_durable_the_second_time() {
+fn rewritten_entry_is_durable_only_after_its_second_write() {
     let mut raft = open(fresh()).unwrap();
     let first = append(&mut raft, 2, (0, 0), &[entry(1, 2), entry(2, 2)]);
     let replaced = append(&mut raft, 3, (1, 2), &[entry(2, 3)]);

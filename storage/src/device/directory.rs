@@ -75,7 +75,7 @@ pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
     // In a container, the filesystem under the overlay has no path that this process could query. However, a filesystem
     // on a disk can report a file's extents, and an in-memory filesystem cannot.
     match open_unnamed(directory, 0)? {
-        Some(file) if !filesystem::knows_places(&file) => {
+        Some(file) if !filesystem::reports_extents(&file) => {
             Err(DirectoryError::InMemory { filesystem: "an overlay on tmpfs" })
         }
         _ => Ok(()),

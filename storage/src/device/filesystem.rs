@@ -39,7 +39,7 @@ fn options_of<'a>(mounts: &'a str, id: &str) -> Option<&'a str> {
 }
 
 /// Returns whether the filesystem can report a file's extents. Filesystems without a backing device cannot.
-pub(super) fn knows_places(file: &impl AsRawFd) -> bool {
+pub(super) fn reports_extents(file: &impl AsRawFd) -> bool {
     /// `struct fiemap` from linux/fiemap.h, without the array of extents. The kernel then only counts the extents.
     #[repr(C)]
     struct Fiemap {

@@ -89,9 +89,9 @@ mod tests {
 
     #[test]
     fn out_of_memory_error_names_the_locked_memory_limit() {
-        let said = |errno| explain_ring_error(io::Error::from_raw_os_error(errno)).to_string();
-        assert!(said(libc::ENOMEM).contains("bytes; raise it with ulimit -l"));
-        assert!(!said(libc::EMFILE).contains("ulimit -l"));
+        let message = |errno| explain_ring_error(io::Error::from_raw_os_error(errno)).to_string();
+        assert!(message(libc::ENOMEM).contains("bytes; raise it with ulimit -l"));
+        assert!(!message(libc::EMFILE).contains("ulimit -l"));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::time::Duration;
 const SUBMIT_ATTEMPTS_MAX: usize = 10_000;
 /// The number of attempts that are retried immediately. Later attempts pause, so that other processes can release
 /// resources.
-const HASTY_ATTEMPTS_MAX: usize = 100;
+const IMMEDIATE_ATTEMPTS_MAX: usize = 100;
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Identifies an SQE by the number of SQEs that were pushed before it.
@@ -94,7 +94,7 @@ impl Queue {
             match submitted {
                 Ok(_) if left.is_none() => return Ok(()),
                 Ok(_) => {}
-                Err(error) if is_transient(&error) && attempt < HASTY_ATTEMPTS_MAX => std::thread::yield_now(),
+                Err(error) if is_transient(&error) && attempt < IMMEDIATE_ATTEMPTS_MAX => std::thread::yield_now(),
                 Err(error) if is_transient(&error) => std::thread::sleep(PAUSE),
                 Err(error) => return Err(error),
             }
@@ -185,7 +185,7 @@ pub(super) mod tests {
 
     /// If a write and its fsync end up in different submissions, the fsync may complete before the write does.
     #[test]
-    fn a_sync_that_was_left_behind_is_repeated_after_its_write() {
+    fn fsync_separated_from_its_write_is_repeated() {
         let taken = [None, Some(1), Some(2), Some(3), Some(4)];
         assert_eq!(taken.map(entries_of_two_writes), [4, 5, 4, 5, 4]);
         #[cfg(raftyard_planted)]

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of writes in flight.
 pub const RAW_DEPTH_MAX: usize = 64;
 /// The chunk size for zero-filling the file.
-const ZERO_PIECE_BYTES: usize = 1 << 20;
+const ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// Marks the completion of a linked fsync. The rest of the user data is the write's slot.
 const PART_SYNC: u64 = 1 << 63;
 
@@ -57,7 +57,7 @@ impl RawFile {
     /// Returns a [`RawFileError`] if the directory is not writable or is unsuitable for a log.
     pub fn create(dir: &Path, bytes: u64) -> Result<RawFile, RawFileError> {
         assert!(
-            bytes > 0 && bytes.is_multiple_of(ZERO_PIECE_BYTES as u64),
+            bytes > 0 && bytes.is_multiple_of(ZERO_CHUNK_BYTES as u64),
             "the length must be a whole number of chunks"
         );
         check_log_directory(dir)?;
@@ -70,9 +70,9 @@ impl RawFile {
             .custom_flags(libc::O_DIRECT | libc::O_CLOEXEC)
             .open(&path)?;
         std::fs::remove_file(&path)?;
-        let zeroes = AlignedBuf::zeroed(ZERO_PIECE_BYTES);
-        for piece in 0..bytes / ZERO_PIECE_BYTES as u64 {
-            file.write_all_at(&zeroes, piece * ZERO_PIECE_BYTES as u64)?;
+        let zeroes = AlignedBuf::zeroed(ZERO_CHUNK_BYTES);
+        for piece in 0..bytes / ZERO_CHUNK_BYTES as u64 {
+            file.write_all_at(&zeroes, piece * ZERO_CHUNK_BYTES as u64)?;
         }
         file.sync_all()?;
         Ok(RawFile { file, bytes })
@@ -92,16 +92,16 @@ impl RawFile {
         assert!((how.bytes * how.depth) as u64 <= self.bytes, "writes in flight never overlap");
         assert!((1..=RAW_DEPTH_MAX).contains(&how.depth), "the depth is out of range");
         let mut writer = Writer::new(self, how)?;
-        for place in 0..how.depth {
-            writer.begin(place);
+        for slot in 0..how.depth {
+            writer.begin(slot);
         }
         let mut more = true;
         while writer.in_flight > 0 {
             writer.enter()?;
-            while let Some((place, took)) = writer.completed()? {
+            while let Some((slot, took)) = writer.completed()? {
                 more = more && each(took).is_continue();
                 if more {
-                    writer.begin(place);
+                    writer.begin(slot);
                 }
             }
         }
@@ -129,7 +129,7 @@ struct InFlight {
     /// The last SQE that was pushed for this write.
     last: EntryNumber,
     /// Whether the fsync was submitted separately from the write, so that another fsync has to follow.
-    parted: bool,
+    fsync_separated: bool,
 }
 
 impl Writer<'_> {
@@ -139,9 +139,9 @@ impl Writer<'_> {
         let places = (0..how.depth).map(|_| InFlight::new(how.bytes)).collect::<Vec<_>>();
         if how.registered {
             ring.submitter().register_files(&[file.file.as_raw_fd()])?;
-            let memory = |place: &InFlight| libc::iovec {
-                iov_base: place.buffer.as_ptr().cast_mut().cast(),
-                iov_len: place.buffer.len(),
+            let memory = |slot: &InFlight| libc::iovec {
+                iov_base: slot.buffer.as_ptr().cast_mut().cast(),
+                iov_len: slot.buffer.len(),
             };
             let memory = places.iter().map(memory).collect::<Vec<_>>();
             // SAFETY: the buffers are neither moved nor freed while the ring uses them. `Drop` leaks them if it cannot
@@ -151,41 +151,41 @@ impl Writer<'_> {
         Ok(Writer { queue: Queue::new(ring), file, how, places, in_flight: 0, offset: 0 })
     }
 
-    fn begin(&mut self, place: usize) {
+    fn begin(&mut self, slot: usize) {
         if self.offset + self.how.bytes as u64 > self.file.bytes {
             self.offset = 0;
         }
         let offset = self.offset;
         self.offset += self.how.bytes as u64;
         let linked = self.how.mode == WriteMode::LinkedSync;
-        let write = self.write_entry(place, offset).user_data(place as u64);
-        self.places[place].began = Instant::now();
-        self.push(place, &if linked { write.flags(Flags::IO_LINK) } else { write });
+        let write = self.write_entry(slot, offset).user_data(slot as u64);
+        self.places[slot].began = Instant::now();
+        self.push(slot, &if linked { write.flags(Flags::IO_LINK) } else { write });
         if linked {
-            self.push_sync(place);
+            self.push_sync(slot);
         }
         self.in_flight += 1;
     }
 
-    fn push_sync(&mut self, place: usize) {
-        self.push(place, &self.sync_entry().user_data(place as u64 | PART_SYNC));
+    fn push_sync(&mut self, slot: usize) {
+        self.push(slot, &self.sync_entry().user_data(slot as u64 | PART_SYNC));
     }
 
-    fn push(&mut self, place: usize, entry: &squeue::Entry) {
+    fn push(&mut self, slot: usize, entry: &squeue::Entry) {
         // SAFETY: the SQE points to a buffer in `places`, which `Drop` keeps alive until no write is in flight. The
         // file is borrowed for at least as long.
         let number = unsafe { self.queue.push(entry) };
-        let place = &mut self.places[place];
-        place.last = number;
-        place.parts_left += 1;
+        let slot = &mut self.places[slot];
+        slot.last = number;
+        slot.parts_left += 1;
     }
 
-    fn write_entry(&self, place: usize, offset: u64) -> squeue::Entry {
-        let buffer = &self.places[place].buffer;
+    fn write_entry(&self, slot: usize, offset: u64) -> squeue::Entry {
+        let buffer = &self.places[slot].buffer;
         let len = u32::try_from(buffer.len()).expect("a write is smaller than 4 GiB");
         let flags = if matches!(self.how.mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
         if self.how.registered {
-            let index = u16::try_from(place).expect("a slot is below the maximum depth");
+            let index = u16::try_from(slot).expect("a slot is below the maximum depth");
             let write = opcode::WriteFixed::new(types::Fixed(0), buffer.as_ptr(), len, index);
             return write.offset(offset).rw_flags(flags).build();
         }
@@ -218,7 +218,7 @@ impl Writer<'_> {
     fn submit(&mut self, want: usize) -> io::Result<()> {
         let places = &mut self.places;
         self.queue.enter(want, |first_left| {
-            places.iter_mut().for_each(|place| place.parted |= place.parts_left == 2 && place.last == first_left);
+            places.iter_mut().for_each(|slot| slot.fsync_separated |= slot.parts_left == 2 && slot.last == first_left);
         })
     }
 
@@ -226,11 +226,11 @@ impl Writer<'_> {
     fn completed(&mut self) -> io::Result<Option<(usize, Duration)>> {
         loop {
             let Some(entry) = self.queue.ring.completion().next() else { return Ok(None) };
-            if let Some(place) = self.complete(&entry) {
-                let done = &mut self.places[place];
+            if let Some(slot) = self.complete(&entry) {
+                let done = &mut self.places[slot];
                 return match done.error.take() {
                     Some(errno) => Err(io::Error::from_raw_os_error(errno)),
-                    None => Ok(Some((place, done.began.elapsed()))),
+                    None => Ok(Some((slot, done.began.elapsed()))),
                 };
             }
         }
@@ -239,21 +239,21 @@ impl Writer<'_> {
     /// Handles one completion. Returns the write's slot if the write has no further completions.
     fn complete(&mut self, entry: &cqueue::Entry) -> Option<usize> {
         let number = usize::try_from(entry.user_data() & !PART_SYNC).expect("the user data is a vector index");
-        let place = self.places.get_mut(number).expect("the kernel returns the user data unchanged");
+        let slot = self.places.get_mut(number).expect("the kernel returns the user data unchanged");
         let (sync, result) = (entry.user_data() & PART_SYNC != 0, entry.result());
         let errno = if result < 0 {
             Some(-result)
-        } else if !sync && result as usize != place.buffer.len() {
+        } else if !sync && result as usize != slot.buffer.len() {
             Some(libc::EIO)
         } else {
             None
         };
-        place.error = place.error.or(errno);
-        place.parts_left -= 1;
-        if place.parts_left > 0 {
+        slot.error = slot.error.or(errno);
+        slot.parts_left -= 1;
+        if slot.parts_left > 0 {
             return None;
         }
-        if std::mem::take(&mut place.parted) && place.error.is_none() {
+        if std::mem::take(&mut slot.fsync_separated) && slot.error.is_none() {
             self.push_sync(number);
             return None;
         }
@@ -289,7 +289,7 @@ impl InFlight {
             parts_left: 0,
             error: None,
             last: EntryNumber::default(),
-            parted: false,
+            fsync_separated: false,
         }
     }
 }

@@ -14,9 +14,9 @@ use std::sync::LazyLock;
 use std::time::Instant;
 
 /// The maximum number of bytes that one write zero-fills.
-const ZERO_PIECE_BYTES: usize = 4 << 20;
+const ZERO_CHUNK_BYTES: usize = 4 << 20;
 /// The source buffer for all zero-filling. It is never written, so it can be backed by the kernel's zero page.
-static ZEROES: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::zeroed(ZERO_PIECE_BYTES));
+static ZEROES: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::zeroed(ZERO_CHUNK_BYTES));
 /// The maximum number of retries of an interrupted operation.
 const ATTEMPTS_MAX: u16 = 1000;
 /// Marks the completion of a linked fsync. The rest of the user data is the request's slot.
@@ -35,7 +35,7 @@ pub(super) struct Request {
     last: EntryNumber,
     /// Set if the kernel consumed a write without its linked fsync. That fsync proves nothing about durability, so the
     /// flag stays set until another fsync is started after the write has completed.
-    parted: bool,
+    fsync_separated: bool,
 }
 
 /// The operation to perform, and the memory that the kernel uses until the operation completes.
@@ -48,7 +48,7 @@ pub(super) enum RequestStep {
     Close {
         fd: RawFd,
     },
-    /// `place` is the buffer's slot in the ring's table, if it is registered. Only the first step uses the slot,
+    /// `slot` is the buffer's slot in the ring's table, if it is registered. Only the first step uses the slot,
     /// because it may be reassigned before a second step starts.
     Write {
         fd: RawFd,
@@ -56,7 +56,7 @@ pub(super) enum RequestStep {
         buffer: AlignedBuf,
         done: usize,
         mode: WriteMode,
-        place: Option<u16>,
+        slot: Option<u16>,
         began: Instant,
     },
     Read {
@@ -97,9 +97,9 @@ pub(super) enum Outcome {
 }
 
 /// Returns the slot of the request that a completion belongs to, and whether the completion is for a linked fsync.
-pub(super) fn place_and_part(user_data: u64) -> (usize, bool) {
-    let place = usize::try_from(user_data & !PART_SYNC).expect("the user data is a vector index");
-    (place, user_data & PART_SYNC != 0)
+pub(super) fn slot_and_part(user_data: u64) -> (usize, bool) {
+    let slot = usize::try_from(user_data & !PART_SYNC).expect("the user data is a vector index");
+    (slot, user_data & PART_SYNC != 0)
 }
 
 impl RequestStep {
@@ -111,15 +111,9 @@ impl RequestStep {
         RequestStep::Close { fd: file.into_raw_fd() }
     }
 
-    pub(super) fn write(
-        fd: RawFd,
-        offset: u64,
-        buffer: AlignedBuf,
-        mode: WriteMode,
-        place: Option<u16>,
-    ) -> RequestStep {
+    pub(super) fn write(fd: RawFd, offset: u64, buffer: AlignedBuf, mode: WriteMode, slot: Option<u16>) -> RequestStep {
         assert_aligned(offset, buffer.len() as u64);
-        RequestStep::Write { fd, offset, buffer, done: 0, mode, place, began: Instant::now() }
+        RequestStep::Write { fd, offset, buffer, done: 0, mode, slot, began: Instant::now() }
     }
 
     pub(super) fn read(fd: RawFd, offset: u64, buffer: AlignedBuf) -> RequestStep {
@@ -148,8 +142,8 @@ impl RequestStep {
 }
 
 /// Returns the length of the next chunk when `left` bytes remain to be zero-filled.
-fn zero_piece(left: u64) -> usize {
-    usize::try_from(left).unwrap_or(usize::MAX).min(ZERO_PIECE_BYTES)
+fn zero_chunk_len(left: u64) -> usize {
+    usize::try_from(left).unwrap_or(usize::MAX).min(ZERO_CHUNK_BYTES)
 }
 
 fn assert_aligned(offset: u64, len: u64) {
@@ -168,26 +162,26 @@ impl Request {
             main: 0,
             sync: 0,
             last: EntryNumber::default(),
-            parted: false,
+            fsync_separated: false,
         }
     }
 
     /// Returns the SQEs for the next step.
-    pub(super) fn entries(&mut self, place: u64) -> [Option<squeue::Entry>; 2] {
-        if let (true, RequestStep::Write { fd, .. }) = (self.parted, &self.step) {
-            (self.parted, self.parts_left) = (false, 1);
-            return [Some(sync_entry(*fd, true).user_data(place | PART_SYNC)), None];
+    pub(super) fn entries(&mut self, slot: u64) -> [Option<squeue::Entry>; 2] {
+        if let (true, RequestStep::Write { fd, .. }) = (self.fsync_separated, &self.step) {
+            (self.fsync_separated, self.parts_left) = (false, 1);
+            return [Some(sync_entry(*fd, true).user_data(slot | PART_SYNC)), None];
         }
         (self.main, self.sync) = (0, 0);
-        if let RequestStep::Write { fd, offset, buffer, done, mode, place: fixed, .. } = &mut self.step {
+        if let RequestStep::Write { fd, offset, buffer, done, mode, slot: fixed, .. } = &mut self.step {
             let (mode, at) = (*mode, *offset + *done as u64);
-            let write = write_entry(*fd, at, &buffer[*done..], mode, fixed.take()).user_data(place);
+            let write = write_entry(*fd, at, &buffer[*done..], mode, fixed.take()).user_data(slot);
             if mode != WriteMode::LinkedSync {
                 self.parts_left = 1;
                 return [Some(write), None];
             }
             // A linked fsync starts when the write has completed, and is cancelled if the write fails or is short.
-            let sync = sync_entry(*fd, true).user_data(place | PART_SYNC);
+            let sync = sync_entry(*fd, true).user_data(slot | PART_SYNC);
             self.parts_left = 2;
             return [Some(write.flags(Flags::IO_LINK)), Some(sync)];
         }
@@ -207,7 +201,9 @@ impl Request {
                 opcode::Fallocate::new(types::Fd(*fd), *gap).offset(*offset - *gap).build()
             }
             RequestStep::Zero { fd, offset, left, .. } => {
-                opcode::Write::new(types::Fd(*fd), ZEROES.as_ptr(), io_len(zero_piece(*left))).offset(*offset).build()
+                opcode::Write::new(types::Fd(*fd), ZEROES.as_ptr(), io_len(zero_chunk_len(*left)))
+                    .offset(*offset)
+                    .build()
             }
             RequestStep::Sync { fd, data_only } => sync_entry(*fd, *data_only),
             RequestStep::Rename { from_directory, from, to_directory, to } => {
@@ -219,7 +215,7 @@ impl Request {
             }
         };
         self.parts_left = 1;
-        [Some(entry.user_data(place)), None]
+        [Some(entry.user_data(slot)), None]
     }
 
     /// Notes that one of the request's SQEs was pushed.
@@ -230,7 +226,7 @@ impl Request {
     /// Notes that a partial submission ended before `first_left`. If that separates a write from its fsync, their link
     /// is broken.
     pub(super) fn part(&mut self, first_left: EntryNumber) {
-        self.parted |= self.parts_left == 2 && self.last == first_left;
+        self.fsync_separated |= self.parts_left == 2 && self.last == first_left;
     }
 
     /// Returns the open file that the request uses. A close request does not count as using its file.
@@ -264,7 +260,7 @@ impl Request {
     fn expected(&self) -> usize {
         match &self.step {
             RequestStep::Write { buffer, done, .. } => buffer.len() - done,
-            RequestStep::Zero { left, gap: 0, .. } => zero_piece(*left),
+            RequestStep::Zero { left, gap: 0, .. } => zero_chunk_len(*left),
             _ => 0,
         }
     }
@@ -294,7 +290,7 @@ impl Request {
             (main, _) if main < 0 => -main,
             (main, _) if self.is_stuck(main) => libc::EIO,
             // The write was short, and the next step has a new fsync.
-            (main, sync) if sync == -libc::ECANCELED && self.falls_short(main) => 0,
+            (main, sync) if sync == -libc::ECANCELED && self.is_short(main) => 0,
             (_, sync) if sync < 0 => -sync,
             _ => 0,
         };
@@ -305,24 +301,24 @@ impl Request {
             self.main < 0 && !sync_failed && !matches!(self.step, RequestStep::Close { .. } | RequestStep::Sync { .. });
         if matches!(errno, libc::EINTR | libc::EAGAIN) && repeatable && self.attempts < ATTEMPTS_MAX {
             self.attempts += 1;
-            self.parted = false;
+            self.fsync_separated = false;
             return Err(self);
         }
         if errno != 0 {
             let error = IoError { operation, errno };
-            let no_room = self.main < 0 && !sync_failed && matches!(errno, libc::ENOSPC | libc::EDQUOT);
+            let no_space = self.main < 0 && !sync_failed && matches!(errno, libc::ENOSPC | libc::EDQUOT);
             return Ok(match self.step {
-                RequestStep::Write { buffer, .. } if no_room && matches!(owner, Owner::Caller(_)) => {
+                RequestStep::Write { buffer, .. } if no_space && matches!(owner, Owner::Caller(_)) => {
                     (owner, Ok(Outcome::NoRoom(buffer)))
                 }
                 _ => (owner, Err(error)),
             });
         }
-        if self.goes_on() {
-            self.parted = false;
+        if self.advance() {
+            self.fsync_separated = false;
             return Err(self);
         }
-        if self.parted && !planted(Bug::PartedSyncCounts) {
+        if self.fsync_separated && !planted(Bug::PartedSyncCounts) {
             return Err(self);
         }
         let outcome = outcome(self.step, self.main).map_err(|errno| IoError { operation, errno });
@@ -343,17 +339,17 @@ impl Request {
     }
 
     /// Returns whether a write was short. That is not an error yet. If the disk is full, the next write reports it.
-    fn falls_short(&self, moved: i32) -> bool {
+    fn is_short(&self, moved: i32) -> bool {
         matches!(self.step, RequestStep::Write { .. } | RequestStep::Zero { .. }) && (moved as usize) < self.expected()
     }
 
     /// Returns whether a short write completed no whole block, so that retrying would make no progress.
     fn is_stuck(&self, moved: i32) -> bool {
-        self.falls_short(moved) && moved < BLOCK_BYTES as i32
+        self.is_short(moved) && moved < BLOCK_BYTES as i32
     }
 
     /// Records the progress of the completed step. Returns true if another step is needed.
-    fn goes_on(&mut self) -> bool {
+    fn advance(&mut self) -> bool {
         let moved = usize::try_from(self.main).expect("errors were handled earlier");
         let whole_blocks = moved - moved % BLOCK_BYTES;
         match &mut self.step {
@@ -394,11 +390,11 @@ fn outcome(step: RequestStep, result: i32) -> Result<Outcome, i32> {
     }
 }
 
-fn write_entry(fd: RawFd, offset: u64, buffer: &[u8], mode: WriteMode, place: Option<u16>) -> squeue::Entry {
+fn write_entry(fd: RawFd, offset: u64, buffer: &[u8], mode: WriteMode, slot: Option<u16>) -> squeue::Entry {
     let flags = if matches!(mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
     let (fd, start, len) = (types::Fd(fd), buffer.as_ptr(), io_len(buffer.len()));
-    match place {
-        Some(place) => opcode::WriteFixed::new(fd, start, len, place).offset(offset).rw_flags(flags).build(),
+    match slot {
+        Some(slot) => opcode::WriteFixed::new(fd, start, len, slot).offset(offset).rw_flags(flags).build(),
         None => opcode::Write::new(fd, start, len).offset(offset).rw_flags(flags).build(),
     }
 }
@@ -426,7 +422,7 @@ mod tests {
     /// start.
     fn ends(step: RequestStep, parts: &[(i32, i32)]) -> Result<i32, u64> {
         let mut request = Request::new(OWNER, "write", step);
-        for (place, (main, sync)) in parts.iter().enumerate() {
+        for (slot, (main, sync)) in parts.iter().enumerate() {
             let linked = request.entries(0).into_iter().flatten().count() == 2;
             let mut last = request.handle(false, *main);
             if linked {
@@ -435,7 +431,7 @@ mod tests {
             assert!(last, "nothing is left in flight");
             request = match request.finish() {
                 Ok((_, outcome)) => {
-                    assert_eq!(place + 1, parts.len(), "it ended early");
+                    assert_eq!(slot + 1, parts.len(), "it ended early");
                     return Ok(match outcome {
                         Ok(Outcome::NoRoom(_)) => libc::ENOSPC,
                         Ok(_) => 0,

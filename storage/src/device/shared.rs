@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_a_wait_left_behind_is_repeated_after_its_write() {
+    fn fsync_separated_from_its_write_by_a_wait_is_repeated() {
         let entries = |taken| {
             let (mut ring, file, _dir) = ring_with_file();
             push_nop(&mut ring, 0);

@@ -137,9 +137,9 @@ pub fn claimed_bytes(block: &[u8], seed: ChecksumSeed, offset: u64) -> Option<u6
 pub fn decode(batch: &[u8], seed: ChecksumSeed, offset: u64) -> Result<Batch<'_>, BatchFault> {
     let at = seed.at(offset);
     let (version, flags, header) = raw(batch, at).ok_or(BatchFault::Invalid)?;
-    let whole = header.checksum == checksum_around(at, batch, CHECKSUM_AT) || planted(Bug::TornTaken);
-    let whole = whole && !(planted(Bug::WholeCut) && batch.len() > BLOCK_BYTES);
-    if header.padded_bytes() != batch.len() as u64 || !whole {
+    let is_valid = header.checksum == checksum_around(at, batch, CHECKSUM_AT) || planted(Bug::TornTaken);
+    let is_valid = is_valid && !(planted(Bug::WholeCut) && batch.len() > BLOCK_BYTES);
+    if header.padded_bytes() != batch.len() as u64 || !is_valid {
         return Err(BatchFault::Invalid);
     }
     let (flags_known, reserved_at) =

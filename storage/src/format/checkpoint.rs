@@ -326,8 +326,8 @@ impl GroupItem {
         let rising = self.terms.windows(2).all(|pair| pair[0].index < pair[1].index);
         let within = self.terms.iter().all(|position| (base + 1..=last).contains(&position.index.0));
         let begins = self.terms.first().is_none_or(|position| position.index.0 == base + 1);
-        let told = self.terms.is_empty() == (entries == 0);
+        let has_terms = self.terms.is_empty() == (entries == 0);
         let counted = self.runs.iter().all(|run| run.count > 0);
-        base.checked_add(entries) == Some(last) && rising && within && begins && told && counted
+        base.checked_add(entries) == Some(last) && rising && within && begins && has_terms && counted
     }
 }

@@ -473,8 +473,8 @@ fn decode_group<'a>(body: &mut Fields<'a>, kind: u8, flags: u8, count: u32) -> R
         let (group, replica) = (GroupId(body.u64()?), ReplicaId(body.u64()?));
         let hard_state = read_hard_state(body)?;
         let first = LogIndex(body.u64()?);
-        let tells_last = kind == KIND_RELOCATED || count == 0;
-        let last = if tells_last { Some(read_position(body)?) } else { None };
+        let stores_last = kind == KIND_RELOCATED || count == 0;
+        let last = if stores_last { Some(read_position(body)?) } else { None };
         Some((group, replica, hard_state, first, last))
     };
     let (group, replica, hard_state, first, last) = read(body).ok_or(RecordFault::Length)?;

@@ -27,7 +27,7 @@ impl SimDisk {
     }
 
     /// Checks that there is space to write `len` bytes at `offset`.
-    pub(super) fn make_room(&mut self, inode: Inode, offset: u64, len: usize) -> Result<(), i32> {
+    pub(super) fn ensure_space(&mut self, inode: Inode, offset: u64, len: usize) -> Result<(), i32> {
         let Some(capacity) = self.capacity else { return Ok(()) };
         let (used, held) = (self.used(), self.files.get(&inode).map_or(0, |file| file.len()));
         let longer = offset.saturating_add(len as u64).saturating_sub(held);
@@ -43,7 +43,7 @@ impl SimDisk {
     }
 
     /// Checks that there is space to create a file.
-    pub(super) fn make_room_for_file(&mut self) -> Result<(), i32> {
+    pub(super) fn ensure_space_for_file(&mut self) -> Result<(), i32> {
         if self.capacity.is_none_or(|capacity| self.used() < capacity) {
             return Ok(());
         }

@@ -45,7 +45,7 @@ impl SimDisk {
 
     fn land(&mut self, late: &LateWrite) {
         for (offset, sector) in &late.sectors {
-            if self.make_room(late.inode, *offset, sector.len()).is_ok()
+            if self.ensure_space(late.inode, *offset, sector.len()).is_ok()
                 && let Some(file) = self.files.get_mut(&late.inode)
             {
                 file.write(*offset, sector);
@@ -62,7 +62,7 @@ impl SimDisk {
             let offset = offset + (place * SECTOR_BYTES) as u64;
             if !is_whole && !keep() {
                 sectors.push((offset, sector.into()));
-            } else if self.make_room(inode, offset, sector.len()).is_ok()
+            } else if self.ensure_space(inode, offset, sector.len()).is_ok()
                 && let Some(file) = self.files.get_mut(&inode)
             {
                 file.write(offset, sector);

@@ -325,7 +325,7 @@ impl SimDisk {
             IoOp::MakeDirectory(directory) => self.names.make_directory(directory),
             IoOp::List(directory) => return self.list(directory),
             IoOp::Create(path) => {
-                self.make_room_for_file()?;
+                self.ensure_space_for_file()?;
                 let inode = Inode(self.next_inode);
                 self.names.create(path, inode)?;
                 self.next_inode += 1;
@@ -339,7 +339,7 @@ impl SimDisk {
             IoOp::Close(file) => drop(self.open.remove(&file).ok_or(EBADF)?),
             IoOp::Write { file, offset, buffer, mode } => {
                 let durable = mode != WriteMode::Volatile;
-                if self.make_room(self.inode(file)?, offset, buffer.len()).is_err() {
+                if self.ensure_space(self.inode(file)?, offset, buffer.len()).is_err() {
                     return Ok(IoOutput::NoRoom(buffer));
                 }
                 let target = self.file(file)?;
@@ -358,7 +358,7 @@ impl SimDisk {
             }
             IoOp::Zero { file, offset, len } => {
                 let len = usize::try_from(len).map_err(|_| EIO)?;
-                self.make_room(self.inode(file)?, offset, len)?;
+                self.ensure_space(self.inode(file)?, offset, len)?;
                 self.file(file)?.write_zeroes(offset, len);
             }
             IoOp::Sync(file) => self.file(file)?.sync(),

@@ -32,7 +32,7 @@ const GROWTH: u64 = 4;
 pub(super) struct Checkpoints {
     /// The last two durable checkpoints, newest first.
     complete: [Option<BatchPlace>; 2],
-    making: Option<Making>,
+    in_progress: Option<InProgress>,
     /// The number of bytes written since the last checkpoint started.
     written: u64,
     /// The size of the last checkpoint in bytes.
@@ -55,7 +55,7 @@ pub(super) struct Conditions<'a> {
 
 /// A checkpoint in progress.
 #[derive(Debug)]
-struct Making {
+struct InProgress {
     /// The sequence number of the batch with the first part, once that part has been started.
     number: Option<BatchSeq>,
     /// The location of that batch, which is known once the batch is submitted.
@@ -64,7 +64,7 @@ struct Making {
     /// The remainder of a split item. The next part starts with these bytes.
     carry: Vec<u8>,
     /// Whether the next part did not fit in the last batch.
-    crowded_out: bool,
+    did_not_fit: bool,
     bytes: u64,
 }
 
@@ -84,7 +84,7 @@ enum Stage {
 
 impl Checkpoints {
     pub(super) fn new(complete: [Option<BatchPlace>; 2], written: u64) -> Checkpoints {
-        Checkpoints { complete, making: None, written, size: 0, wanted: false, held: false }
+        Checkpoints { complete, in_progress: None, written, size: 0, wanted: false, held: false }
     }
 
     /// Returns the last two durable checkpoints, newest first.
@@ -93,15 +93,15 @@ impl Checkpoints {
     }
 
     /// Returns whether a checkpoint is in progress or about to start.
-    pub(super) fn is_under_way(&self) -> bool {
-        self.wanted || self.making.is_some()
+    pub(super) fn is_pending(&self) -> bool {
+        self.wanted || self.in_progress.is_some()
     }
 
     /// Returns whether the next part needs a batch to itself, because an item was split or the part did not fit in the
     /// last batch.
     #[inline]
     pub(super) fn is_exclusive(&self) -> bool {
-        self.making.as_ref().is_some_and(|making| !making.carry.is_empty() || making.crowded_out)
+        self.in_progress.as_ref().is_some_and(|in_progress| !in_progress.carry.is_empty() || in_progress.did_not_fit)
     }
 
     /// Requests an early checkpoint, so that old segments can be freed.
@@ -117,7 +117,7 @@ impl Checkpoints {
     /// Abandons the checkpoint in progress, because the disk has no space for its next part.
     pub(super) fn abandon(&mut self) {
         self.wanted = false;
-        self.making.take_if(|making| !matches!(making.stage, Stage::Written(_)));
+        self.in_progress.take_if(|in_progress| !matches!(in_progress.stage, Stage::Written(_)));
     }
 
     /// Returns whether checkpoints are suspended because of lost batches.
@@ -127,22 +127,24 @@ impl Checkpoints {
 
     /// Returns whether at least `bytes` bytes were written since the last checkpoint, and enough that another
     /// checkpoint is cheap in comparison.
-    pub(super) fn is_worth_it(&self, bytes: u64) -> bool {
+    pub(super) fn is_worthwhile(&self, bytes: u64) -> bool {
         self.written >= bytes.max(GROWTH * self.size)
     }
 
     /// Notes that a batch of `bytes` bytes was submitted at `place`.
     pub(super) fn handle_submitted(&mut self, place: BatchPlace, bytes: u64) {
-        if let Some(making) = self.making.as_mut().filter(|making| making.number == Some(place.sequence)) {
-            making.begin = Some(place);
+        if let Some(in_progress) =
+            self.in_progress.as_mut().filter(|in_progress| in_progress.number == Some(place.sequence))
+        {
+            in_progress.begin = Some(place);
         }
         self.written += bytes;
     }
 
     pub(super) fn handle_released(&mut self, released: BatchSeq) {
         let early = planted(Bug::CheckpointNamedEarly);
-        let done = |making: &mut Making| matches!(making.stage, Stage::Written(last) if last <= released || early);
-        if let Some(made) = self.making.take_if(done) {
+        let done = |in_progress: &mut InProgress| matches!(in_progress.stage, Stage::Written(last) if last <= released || early);
+        if let Some(made) = self.in_progress.take_if(done) {
             self.size = made.bytes;
             self.complete = [made.begin, self.complete[0]];
         }
@@ -152,7 +154,7 @@ impl Checkpoints {
     /// little was written since the last checkpoint.
     pub(super) fn handle_close(&mut self, config: &WalConfig) {
         let little = self.written < config.segment_bytes / 64;
-        if self.making.is_none() && !little {
+        if self.in_progress.is_none() && !little {
             self.want();
         }
     }
@@ -160,32 +162,33 @@ impl Checkpoints {
     /// Starts a checkpoint if one is due, and adds the next part to the active batch. Returns the number of bytes added.
     pub(super) fn advance(&mut self, recorder: &mut Recorder<'_>, conditions: Conditions<'_>) -> u32 {
         let Conditions { space, is_closing, is_disk_full, .. } = conditions;
-        if self.making.is_none() && self.is_due(is_closing, space.config) {
+        if self.in_progress.is_none() && self.is_due(is_closing, space.config) {
             (self.wanted, self.written) = (false, 0);
             let (stage, carry) = (Stage::Groups(0), Vec::new());
-            self.making = Some(Making { number: None, begin: None, stage, carry, crowded_out: false, bytes: 0 });
+            self.in_progress =
+                Some(InProgress { number: None, begin: None, stage, carry, did_not_fit: false, bytes: 0 });
         }
         let may_fill_batch = is_closing || is_disk_full || self.is_exclusive();
-        let Some(making) = &mut self.making else { return 0 };
+        let Some(in_progress) = &mut self.in_progress else { return 0 };
         if !may_fill_batch && recorder.batch().is_empty() {
             return 0;
         }
         // Unless the part may fill the batch, it is about as large as the batch's other records.
         let share = if may_fill_batch { usize::MAX } else { recorder.batch().records_len().max(STEP_BYTES_MIN) };
-        making.record_part(recorder, conditions, share, self.complete[0]).unwrap_or(0)
+        in_progress.record_part(recorder, conditions, share, self.complete[0]).unwrap_or(0)
     }
 
     /// Returns whether [`advance`](Self::advance) has anything to do.
     pub(super) fn has_work(&self, is_closing: bool, config: &WalConfig) -> bool {
-        self.making.is_some() || self.is_due(is_closing, config)
+        self.in_progress.is_some() || self.is_due(is_closing, config)
     }
 
     fn is_due(&self, is_closing: bool, config: &WalConfig) -> bool {
-        self.wanted || (!self.held && !is_closing && self.is_worth_it(config.checkpoint_bytes))
+        self.wanted || (!self.held && !is_closing && self.is_worthwhile(config.checkpoint_bytes))
     }
 }
 
-impl Making {
+impl InProgress {
     /// Records the next part, of about `share` bytes. `previous` is the last complete checkpoint. Returns the size of the
     /// record, if one was added.
     fn record_part(
@@ -198,9 +201,9 @@ impl Making {
         if matches!(self.stage, Stage::Written(_)) {
             return None;
         }
-        let room = part_bytes_max(conditions.space, recorder.batch());
-        self.crowded_out = room == 0;
-        if self.crowded_out {
+        let bytes_max = part_bytes_max(conditions.space, recorder.batch());
+        self.did_not_fit = bytes_max == 0;
+        if self.did_not_fit {
             return None;
         }
         let first = self.number.is_none();
@@ -213,21 +216,21 @@ impl Making {
                 |begin: &BatchPlace| begin.sequence <= conditions.released.next() || planted(Bug::CheckpointEndsEarly);
             let begin = self.begin.filter(ends)?;
             last_items(recorder.index(), begin, previous, &mut items);
-            self.crowded_out = !recorder.batch().is_empty() && items.len() > room;
-            if self.crowded_out {
+            self.did_not_fit = !recorder.batch().is_empty() && items.len() > bytes_max;
+            if self.did_not_fit {
                 return None;
             }
             self.stage = Stage::Written(recorder.batch().sequence());
             last = true;
         } else {
-            self.next_items(recorder.index(), share.min(room), &mut items);
+            self.next_items(recorder.index(), share.min(bytes_max), &mut items);
         }
         if items.is_empty() && !first && !last {
             return None;
         }
-        let cut = !last && items.len() > room;
+        let cut = !last && items.len() > bytes_max;
         if cut {
-            self.carry = items.split_off(room);
+            self.carry = items.split_off(bytes_max);
         }
         let part = Part { first, last, cut, checkpoint: number, items: &items };
         let mut body = Vec::with_capacity(PART_HEAD_BYTES + items.len());
@@ -248,9 +251,9 @@ impl Making {
                     self.stage = Stage::Groups(slot + 1);
                 }
                 Stage::Groups(_) => self.stage = Stage::Removed(GroupId(0)),
-                Stage::Removed(behind) => {
-                    let behind = (std::ops::Bound::Excluded(behind), std::ops::Bound::Unbounded);
-                    let next = index.removed.range(behind).next();
+                Stage::Removed(after) => {
+                    let after = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
+                    let next = index.removed.range(after).next();
                     match next.filter(|_| !planted(Bug::TombstoneDropped)) {
                         Some((&group, &replica)) => {
                             Item::Removed { group, replica }.write(items);
@@ -259,9 +262,9 @@ impl Making {
                         None => self.stage = Stage::Moved(GroupId(0)),
                     }
                 }
-                Stage::Moved(behind) => {
-                    let behind = (std::ops::Bound::Excluded(behind), std::ops::Bound::Unbounded);
-                    match index.away.range(behind).next() {
+                Stage::Moved(after) => {
+                    let after = (std::ops::Bound::Excluded(after), std::ops::Bound::Unbounded);
+                    match index.away.range(after).next() {
                         Some((&group, &Away { replica, epoch, to })) => {
                             Item::Moved { group, replica, epoch, to }.write(items);
                             self.stage = Stage::Moved(group);
@@ -277,11 +280,11 @@ impl Making {
 
 /// Returns the maximum size in bytes of the items of a part in the active batch.
 fn part_bytes_max(space: Space<'_>, batch: &ActiveBatch) -> usize {
-    let beside = batch.len() + RECORD_OVERHEAD_BYTES_MAX + PART_HEAD_BYTES;
-    let room = space.config.batch_bytes_hard_max().saturating_sub(beside);
+    let used = batch.len() + RECORD_OVERHEAD_BYTES_MAX + PART_HEAD_BYTES;
+    let bytes_max = space.config.batch_bytes_hard_max().saturating_sub(used);
     // In an otherwise empty batch, allow at least one byte, so that the checkpoint always makes progress.
-    let least = usize::from(batch.is_empty());
-    room.max(least).min(space.config.batch_bytes_max).min(space.internal_bytes_left(batch))
+    let bytes_min = usize::from(batch.is_empty());
+    bytes_max.max(bytes_min).min(space.config.batch_bytes_max).min(space.internal_bytes_left(batch))
 }
 
 /// Appends the items of the last part.

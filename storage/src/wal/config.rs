@@ -159,7 +159,7 @@ impl WalConfig {
         if self.zero_chunk_bytes == 0 || !self.zero_chunk_bytes.is_multiple_of(block) {
             return Err(WalConfigError::ZeroChunkBytes { bytes: self.zero_chunk_bytes });
         }
-        if self.batch_bytes_asked().is_none_or(|bytes| bytes > self.batch_bytes_hard_max()) {
+        if self.core_batch_bytes_max().is_none_or(|bytes| bytes > self.batch_bytes_hard_max()) {
             return Err(WalConfigError::BatchExceedsSegment {
                 batch_bytes_max: self.batch_bytes_max,
                 entry_bytes_max: self.entry_bytes_max,
@@ -177,7 +177,7 @@ impl WalConfig {
 
     /// Returns the size of the largest batch that a core can build if it checks for space before each record. That is
     /// an almost full batch plus one entry of the maximum size.
-    pub(crate) fn batch_bytes_asked(&self) -> Option<usize> {
+    pub(crate) fn core_batch_bytes_max(&self) -> Option<usize> {
         // A snapshot's position goes into the same batch as the entries after it.
         let beside_entry = BATCH_HEADER_BYTES + 2 * RECORD_OVERHEAD_BYTES_MAX + ENTRY_OVERHEAD_BYTES;
         let echo = self.batch_groups_max.checked_mul(ECHO_BYTES)?;

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 /// steps.
 const BYTES_MAX: u64 = 16 << 20;
 /// The maximum size of a snapshot chunk.
-const PIECE_BYTES_MAX: usize = 64 << 10;
+const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// The approximate size of a copy excluding entries and snapshot: record headers, members and the checkpoint item.
 const GROUP_BYTES: u64 = 1024;
 
@@ -31,14 +31,14 @@ pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSe
     let here = groups.iter().filter_map(|group| Some((*group, from.index().group(*group)?.replica)));
     let here: Vec<_> = here.collect();
     for (group, replica) in &here {
-        to.make_room(disk)?;
+        to.ensure_space(disk)?;
         to.record_moved_in(*group, *replica);
     }
     if !planted(Bug::MovedOutEarly) {
         to.flush(disk)?;
     }
     for (group, replica) in here {
-        from.make_room(disk)?;
+        from.ensure_space(disk)?;
         from.record_moved_out(group, replica, to.epoch(group), to.config().wal);
     }
     from.flush(disk)?;
@@ -68,17 +68,17 @@ pub(crate) fn copy(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, groups: &BTree
 /// Records everything of a group except its entries.
 fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Result<(), WalError> {
     let known = from.describe(group).expect("the source log holds the group");
-    to.make_room(disk)?;
+    to.ensure_space(disk)?;
     to.record_arrival(group, known.replica, from.epoch(group), from.config().wal);
     if let Some((position, _)) = known.snapshot {
         let bytes = from.load_snapshot(disk, group)?;
-        let piece_bytes_max = PIECE_BYTES_MAX.min(to.config().entry_bytes_max);
-        for (at, piece) in bytes.chunks(piece_bytes_max).enumerate() {
-            to.make_room(disk)?;
-            to.record_chunk(group, known.replica, position, (at * piece_bytes_max) as u64, piece);
+        let chunk_bytes_max = CHUNK_BYTES_MAX.min(to.config().entry_bytes_max);
+        for (at, chunk) in bytes.chunks(chunk_bytes_max).enumerate() {
+            to.ensure_space(disk)?;
+            to.record_chunk(group, known.replica, position, (at * chunk_bytes_max) as u64, chunk);
         }
     }
-    to.make_room(disk)?;
+    to.ensure_space(disk)?;
     to.record_state(group, known.replica, StateChange::whole(&known));
     Ok(())
 }
@@ -90,7 +90,7 @@ fn copy_entries(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, runs: Vec<(Run, G
         let replica = to.index().group(group).expect("the group's arrival was recorded").replica;
         let mut rest = &entries[..];
         while !rest.is_empty() {
-            to.make_room(disk)?;
+            to.ensure_space(disk)?;
             let (now, later) = rest.split_at(to.fitting(rest));
             to.record_group(group, replica, None, (now, &[]));
             rest = later;

@@ -157,13 +157,13 @@ const ENOSPC: i32 = 28;
 const EDQUOT: i32 = 122;
 
 /// Returns whether an operation failed because the disk is full or the user's quota is exhausted.
-pub(crate) fn is_no_room(error: IoError) -> bool {
+pub(crate) fn is_out_of_space(error: IoError) -> bool {
     matches!(error.errno, ENOSPC | EDQUOT)
 }
 
 impl WalFailure {
     /// Returns the ENOSPC failure of a blocking call whose batch needs `file`.
-    pub(crate) fn no_room(file: FilePath) -> WalFailure {
+    pub(crate) fn no_space(file: FilePath) -> WalFailure {
         WalFailure { file, error: IoError { operation: "write", errno: ENOSPC } }
     }
 }

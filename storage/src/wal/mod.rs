@@ -43,7 +43,7 @@ pub use batch::StateChange;
 pub use config::{WalConfig, WalConfigError};
 pub use copy::carry;
 pub(crate) use copy::{copy, copy_bytes};
-pub(crate) use error::is_no_room;
+pub(crate) use error::is_out_of_space;
 pub use error::{Place, WalError, WalFailure};
 pub use fetch::{FetchError, FetchId, Fetched, FetchedData};
 pub use index::{MovedGroup, RecoveredGroup, Whereabouts};

@@ -11,19 +11,19 @@ use std::time::Duration;
 pub(super) const EIO: i32 = 5;
 /// The errors that indicate unreadable or lost data: ENOENT, EIO, ENXIO, ENODATA (medium error), EBADMSG and EILSEQ
 /// (checksum errors), EUCLEAN (corrupt filesystem structure) and EREMOTEIO (target error).
-const OF_MEDIUM: [i32; 8] = [2, EIO, 6, 61, 74, 84, 117, 121];
+const MEDIUM_ERRORS: [i32; 8] = [2, EIO, 6, 61, 74, 84, 117, 121];
 /// The maximum number of unreadable blocks in one window.
 const UNREADABLE_BLOCKS_MAX: usize = 16;
 /// The number of retries for an unreadable block. `PAUSE` is the delay before each retry.
-const AGAIN_MAX: u32 = 5;
+const RETRIES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
 /// The maximum number of pauses per segment. A fault that affects many blocks is unlikely to be brief.
-const PAUSES_MAX: u32 = 2 * AGAIN_MAX;
+const PAUSES_MAX: u32 = 2 * RETRIES_MAX;
 
 /// Returns whether an error concerns the data on disk. Other errors indicate, for example, a lack of memory or
 /// descriptors.
-pub(super) fn tells_of_medium(error: &IoError) -> bool {
-    OF_MEDIUM.contains(&error.errno)
+pub(super) fn is_medium_error(error: &IoError) -> bool {
+    MEDIUM_ERRORS.contains(&error.errno)
 }
 
 /// A segment that is open for reading.
@@ -80,7 +80,7 @@ impl SegmentReader {
         let mut buffer = std::mem::take(&mut self.window);
         buffer.resize(usize::try_from(len).expect("a segment fits the address space"));
         self.window = match self.read(disk, offset, buffer) {
-            Err(error) if tells_of_medium(&error) => self.salvage(disk, offset, len, error)?,
+            Err(error) if is_medium_error(&error) => self.salvage(disk, offset, len, error)?,
             read => read.map_err(|error| self.failed(error))?,
         };
         self.window_offset = offset;
@@ -111,7 +111,7 @@ impl SegmentReader {
             match disk.execute(IoOp::Read { file: self.file, offset, buffer }) {
                 Ok(IoOutput::Buffer(buffer)) => return Ok(buffer),
                 Ok(_) => panic!("a read must return its buffer"),
-                Err(error) if tells_of_medium(&error) || !self.pause(disk) => return Err(error),
+                Err(error) if is_medium_error(&error) || !self.pause(disk) => return Err(error),
                 Err(_) => buffer = AlignedBuf::zeroed(len),
             }
         }
@@ -132,7 +132,7 @@ impl SegmentReader {
                 Err(_) => return Err(self.failed(error)),
             }
         }
-        for _ in 0..AGAIN_MAX {
+        for _ in 0..RETRIES_MAX {
             if unreadable.is_empty() || !self.pause(disk) {
                 break;
             }

@@ -47,7 +47,7 @@ pub(super) struct Writes {
     /// The `durable_upto` value for the next batch. It equals `released` unless fsync is disabled.
     durable_upto: BatchSeq,
     /// Whether the write of an unreleased batch ran out of disk space.
-    short_of_room: bool,
+    out_of_space: bool,
     /// Buffers that the next batches can reuse.
     buffers: Vec<AlignedBuf>,
     /// Whether the last released batch held a huge entry.
@@ -63,7 +63,7 @@ impl Writes {
             submitted: VecDeque::with_capacity(depth),
             released,
             durable_upto: released,
-            short_of_room: false,
+            out_of_space: false,
             buffers: Vec::with_capacity(depth + 1),
             last_was_huge: false,
             submitted_bytes: 0,
@@ -90,8 +90,8 @@ impl Writes {
 
     /// Returns whether a batch ran out of disk space and has to be written again.
     #[inline]
-    pub(super) fn are_short_of_room(&self) -> bool {
-        self.short_of_room
+    pub(super) fn are_out_of_space(&self) -> bool {
+        self.out_of_space
     }
 
     /// An empty buffer for the next batch.
@@ -139,7 +139,7 @@ impl Writes {
                 self.reuse(buffer, config);
             }
         }
-        self.short_of_room &= !self.submitted.is_empty();
+        self.out_of_space &= !self.submitted.is_empty();
         if config.mode != WriteMode::Volatile {
             self.durable_upto = self.released;
         }
@@ -149,7 +149,7 @@ impl Writes {
         // A buffer that grew for one huge entry is not kept. While huge entries follow each other, it is kept, because
         // a new buffer has to be zeroed and paged in.
         let usual = config.batch_bytes_max.saturating_mul(3).next_multiple_of(BLOCK_BYTES);
-        let huge = buffer.len() > usual / 2 && buffer.len() <= config.batch_bytes_asked().unwrap_or(0);
+        let huge = buffer.len() > usual / 2 && buffer.len() <= config.core_batch_bytes_max().unwrap_or(0);
         let follows_huge = std::mem::replace(&mut self.last_was_huge, huge);
         if (buffer.capacity() <= usual || (huge && follows_huge)) && self.buffers.len() <= config.depth {
             self.buffers.push(buffer);
@@ -158,8 +158,8 @@ impl Writes {
 
     /// Handles a write that ran out of disk space. Marks all unreleased batches to be written again, even if their own
     /// write succeeds.
-    pub(super) fn handle_no_room(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
-        self.short_of_room = true;
+    pub(super) fn handle_out_of_space(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
+        self.out_of_space = true;
         for batch in &mut self.submitted {
             (batch.again, batch.complete) = (true, false);
         }
@@ -169,7 +169,7 @@ impl Writes {
 
     /// Writes the marked batches again, once no write of a batch is in flight.
     pub(super) fn write_again(&mut self, config: &WalConfig, io: &mut Operations) {
-        if !self.short_of_room || io.is_writing_batches() {
+        if !self.out_of_space || io.is_writing_batches() {
             return;
         }
         let mode = if config.mode == WriteMode::Volatile { WriteMode::Volatile } else { WriteMode::LinkedSync };
@@ -190,6 +190,6 @@ impl Writes {
     /// Forgets all batches without a write in flight. The log has failed, so nothing more will be released or written.
     pub(super) fn handle_failure(&mut self) {
         self.submitted.retain(|batch| batch.buffer.is_none());
-        self.short_of_room = false;
+        self.out_of_space = false;
     }
 }

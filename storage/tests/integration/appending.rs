@@ -101,7 +101,7 @@ fn batch_waits_until_the_next_segment_is_ready() {
 #[test]
 fn batches_are_released_in_order_even_if_writes_complete_out_of_order() {
     let mut disk = SimDisk::new();
-    let (mut wal, ids) = second_write_ended_first(&mut disk);
+    let (mut wal, ids) = second_write_completed_first(&mut disk);
     let before = wal.released();
     let result = disk.complete(ids[0]);
     wal.handle_io(ids[0], result);
@@ -113,7 +113,7 @@ fn batches_are_released_in_order_even_if_writes_complete_out_of_order() {
 #[test]
 fn intact_batch_after_a_torn_batch_is_not_recovered() {
     let mut disk = SimDisk::new();
-    let (wal, _) = second_write_ended_first(&mut disk);
+    let (wal, _) = second_write_completed_first(&mut disk);
     disk.crash(&mut || 0);
     let (_, recovered) = open(&mut disk, true).unwrap();
     assert_eq!((recovered.stats.last, recovered.peers), (wal.released(), vec![]));
@@ -122,7 +122,7 @@ fn intact_batch_after_a_torn_batch_is_not_recovered() {
 
 /// Three batches at depth 2: the first is being written, the second is durable, the third waits. None is released.
 /// Returns the writes of the first two.
-fn second_write_ended_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
+fn second_write_completed_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
     let (mut wal, _) = Wal::open(disk, WalConfig { depth: 2, ..config(false) }, 1).unwrap();
     let before = wal.released();
     for number in 1..=3 {
@@ -147,7 +147,7 @@ fn second_write_ended_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
 #[test]
 fn successful_write_is_repeated_if_a_concurrent_write_runs_out_of_space() {
     let mut disk = SimDisk::new();
-    let (mut wal, ids) = second_write_ended_first(&mut disk);
+    let (mut wal, ids) = second_write_completed_first(&mut disk);
     let Ok(IoOutput::Buffer(buffer)) = disk.complete(ids[0]) else { panic!("the disk has room") };
     wal.handle_io(ids[0], Ok(IoOutput::NoRoom(buffer)));
     wal.retry();
@@ -385,7 +385,7 @@ fn garbage_collection_keeps_up_with_large_batches() {
 
 /// People and their scripts look for these texts in the output of a node that does not start.
 #[test]
-fn errors_keep_their_texts() {
+fn error_messages_are_stable() {
     let (file, sequence, fault) = (segment(3), BatchSeq(7), RecordFault::Field);
     let malformed = WalError::Malformed { file, offset: 8192, sequence, fault };
     let text = "wal-0/segment-0000000000000003.wal at byte 8192: batch 7 has a valid checksum but invalid contents: ";

@@ -40,7 +40,7 @@ fn records_between_the_parts_of_a_split_item_are_recovered() {
 /// A disk serves several writes at once, and one write may take longer than all later writes. If the power fails at
 /// that point, the log ends before the slow write. Recovery must not use a checkpoint after that write, and the newest
 /// segment header must not refer only to such checkpoints.
-fn linger(seed: u64) {
+fn run_with_slow_write(seed: u64) {
     let mut disk = SimDisk::new();
     let eager = WalConfig { depth: 3, checkpoint_bytes: 4 << 10, spare_segments: 0, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, eager, 1).unwrap();
@@ -80,7 +80,7 @@ fn linger(seed: u64) {
 
 #[test]
 fn checkpoint_after_a_lost_write_is_not_used() {
-    (0..4).for_each(linger);
+    (0..4).for_each(run_with_slow_write);
 }
 
 /// Checks that the test above detects the planted bugs. No other test may run concurrently.
@@ -91,7 +91,7 @@ fn each_planted_bug_of_checkpoints_is_found() {
     const BUGS: &[Bug] = &[Bug::CheckpointEndsEarly, Bug::CheckpointNamedEarly];
     for &bug in BUGS {
         plant(Some(bug));
-        let found = (0..200).find(|seed| std::panic::catch_unwind(|| linger(*seed)).is_err());
+        let found = (0..200).find(|seed| std::panic::catch_unwind(|| run_with_slow_write(*seed)).is_err());
         plant(None);
         println!("{bug:?}: {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");

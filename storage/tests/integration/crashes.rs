@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 /// A durability rule to break.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Plant {
+enum Sabotage {
     None,
     /// The log's directory is not fsynced, so segment names are not durable.
     NoDirectorySync,
@@ -32,15 +32,15 @@ enum Plant {
 }
 
 /// A simulated node and its disk, across several crashes.
-struct Life {
+struct Run {
     disk: SimDisk,
-    plant: Plant,
+    plant: Sabotage,
     random: Random,
     depth: usize,
     /// The maximum number of steps that are recorded per round.
     steps: u64,
     /// Whether old segments are collected as early as possible.
-    tidies: bool,
+    collects_eagerly: bool,
     /// Whether the power never fails.
     only_killed: bool,
     model: Model,
@@ -50,19 +50,19 @@ struct Life {
     kept: BTreeSet<FileId>,
     /// The number of operations until the crash that ends this round.
     left: u64,
-    seen: Seen,
+    seen: Coverage,
 }
 
 /// Counts the situations that the runs encountered, so that a test can check its own coverage.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Coverage {
     checkpoints: u64,
     clean: u64,
     given_up: u64,
     tears: u64,
 }
 
-impl Disk for Life {
+impl Disk for Run {
     /// The runs cover both ways of preparing files.
     fn allocates_gaps(&self) -> bool {
         self.depth != 2
@@ -81,7 +81,7 @@ impl Disk for Life {
         }
         self.left -= 1;
         let opens = matches!(op, IoOp::Open(_));
-        let result = match self.spoil(op) {
+        let result = match self.sabotage(op) {
             Some(op) => self.disk.execute(op),
             None => Ok(IoOutput::Done),
         };
@@ -92,37 +92,37 @@ impl Disk for Life {
     }
 }
 
-impl Life {
-    fn new(plant: Plant, seed: u64) -> Life {
-        Life {
+impl Run {
+    fn new(plant: Sabotage, seed: u64) -> Run {
+        Run {
             disk: SimDisk::new(),
             plant,
             random: Random(seed),
             depth: 1 + (seed % 3) as usize,
             steps: 60,
-            tidies: false,
+            collects_eagerly: false,
             only_killed: false,
             model: Model { churns: seed % 2 == 1, ..Model::default() },
             released: BatchSeq(0),
             initialised: false,
             kept: BTreeSet::new(),
             left: 0,
-            seen: Seen::default(),
+            seen: Coverage::default(),
         }
     }
 
     /// Applies the planted bug to an operation. Returns `None` if the bug skips the operation.
-    fn spoil(&self, op: IoOp) -> Option<IoOp> {
+    fn sabotage(&self, op: IoOp) -> Option<IoOp> {
         let left_out = match (&op, self.plant) {
-            (IoOp::SyncDirectory(Directory::Wal(_)), Plant::NoDirectorySync) => true,
-            (IoOp::SyncDirectory(Directory::Root), Plant::NoRootSync) => true,
-            (IoOp::Sync(file), Plant::NoSegmentSync) => !self.kept.contains(file),
-            (IoOp::Sync(file) | IoOp::Write { file, .. }, Plant::NoKeptSync) => self.kept.contains(file),
+            (IoOp::SyncDirectory(Directory::Wal(_)), Sabotage::NoDirectorySync) => true,
+            (IoOp::SyncDirectory(Directory::Root), Sabotage::NoRootSync) => true,
+            (IoOp::Sync(file), Sabotage::NoSegmentSync) => !self.kept.contains(file),
+            (IoOp::Sync(file) | IoOp::Write { file, .. }, Sabotage::NoKeptSync) => self.kept.contains(file),
             _ => false,
         };
         match op {
             _ if left_out => None,
-            IoOp::Write { file, offset, buffer, .. } if self.plant == Plant::NoDurableWrite => {
+            IoOp::Write { file, offset, buffer, .. } if self.plant == Sabotage::NoDurableWrite => {
                 Some(IoOp::Write { file, offset, buffer, mode: WriteMode::Volatile })
             }
             op => Some(op),
@@ -134,7 +134,7 @@ impl Life {
     fn round(&mut self, operations: u64) -> Result<(), String> {
         self.left = operations;
         let mut config = WalConfig { depth: self.depth, ..config(self.initialised) };
-        if self.tidies {
+        if self.collects_eagerly {
             config = WalConfig { checkpoint_bytes: 40 << 10, spare_segments: 0, reserve_segments: 0, ..config };
         }
         let seed = self.random.next();
@@ -142,7 +142,7 @@ impl Life {
             Err(error) if self.left != u64::MAX => return Err(format!("refused: {error}")),
             Err(_) => {}
             Ok((mut wal, recovered)) => {
-                self.judge(&recovered)?;
+                self.check_recovery(&recovered)?;
                 self.seen.checkpoints += u64::from(recovered.stats.checkpoint.is_some());
                 self.seen.clean += u64::from(recovered.stats.clean);
                 self.seen.given_up += u64::from(recovered.stats.first_segment.0 > 1);
@@ -159,7 +159,7 @@ impl Life {
     /// Checks that the recovered state matches the log up to some batch, at or after the last released batch. This may
     /// not be recovery's last batch, because an interrupted startup may have reused the sequence numbers of torn
     /// batches.
-    fn judge(&mut self, recovered: &Recovered) -> Result<(), String> {
+    fn check_recovery(&mut self, recovered: &Recovered) -> Result<(), String> {
         let mut candidates = self.released.0..=recovered.stats.last.0;
         let (held, _) = state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
         let found = candidates.rfind(|last| self.model.state(BatchSeq(*last)) == held);
@@ -207,9 +207,9 @@ impl Life {
 
     fn hand_out(&mut self, wal: &mut Wal, id: IoId, op: IoOp) {
         let batch = matches!(op, IoOp::Write { offset: 8192.., .. });
-        match self.spoil(op) {
+        match self.sabotage(op) {
             None => wal.handle_io(id, Ok(IoOutput::Done)),
-            Some(op) if batch && self.plant == Plant::EarlyRelease => {
+            Some(op) if batch && self.plant == Sabotage::EarlyRelease => {
                 self.disk.submit(IoId(u64::MAX - id.0), op);
                 wal.handle_io(id, Ok(IoOutput::Buffer(AlignedBuf::new())));
                 self.released = wal.released();
@@ -236,21 +236,21 @@ impl Life {
     }
 }
 
-fn live(plant: Plant, seed: u64, first_end: u64) -> Result<(), String> {
-    let mut life = Life::new(plant, seed);
-    life.round(first_end)?;
+fn simulate(plant: Sabotage, seed: u64, first_end: u64) -> Result<(), String> {
+    let mut run = Run::new(plant, seed);
+    run.round(first_end)?;
     for _ in 0..4 {
-        let operations = life.random.below(120);
-        life.round(operations)?;
+        let operations = run.random.below(120);
+        run.round(operations)?;
     }
-    life.round(u64::MAX - 1)
+    run.round(u64::MAX - 1)
 }
 
 #[test]
 fn crash_at_any_operation_loses_no_released_batch() {
     for first_end in 0..150 {
         for seed in 0..6 {
-            let lived = live(Plant::None, 1000 * seed + first_end, first_end);
+            let lived = simulate(Sabotage::None, 1000 * seed + first_end, first_end);
             lived.unwrap_or_else(|broken| panic!("seed {seed}, end {first_end}: {broken}"));
         }
     }
@@ -259,15 +259,15 @@ fn crash_at_any_operation_loses_no_released_batch() {
 #[test]
 fn every_missing_fsync_is_detected() {
     let plants = [
-        Plant::NoDirectorySync,
-        Plant::NoRootSync,
-        Plant::NoSegmentSync,
-        Plant::NoKeptSync,
-        Plant::NoDurableWrite,
-        Plant::EarlyRelease,
+        Sabotage::NoDirectorySync,
+        Sabotage::NoRootSync,
+        Sabotage::NoSegmentSync,
+        Sabotage::NoKeptSync,
+        Sabotage::NoDurableWrite,
+        Sabotage::EarlyRelease,
     ];
     for plant in plants {
-        let found = (0..1000).find(|seed| live(plant, *seed, 20 + seed % 100).is_err());
+        let found = (0..1000).find(|seed| simulate(plant, *seed, 20 + seed % 100).is_err());
         assert!(found.is_some(), "{plant:?} was not found");
     }
 }
@@ -310,21 +310,21 @@ fn checkpoint_does_not_restore_an_entry_from_a_torn_batch() {
 /// can occur at any point. `RAFTYARD_LIVES` sets the number of runs.
 #[test]
 fn crash_during_garbage_collection_loses_no_released_batch() {
-    let lives = std::env::var("RAFTYARD_LIVES").ok().and_then(|lives| lives.parse().ok()).unwrap_or(40);
-    let mut seen = Seen::default();
-    for seed in 0..lives {
-        let mut life = Life::new(Plant::None, 2 * seed + 1);
-        (life.steps, life.tidies) = (400, seed % 3 == 0);
+    let runs = std::env::var("RAFTYARD_LIVES").ok().and_then(|runs| runs.parse().ok()).unwrap_or(40);
+    let mut seen = Coverage::default();
+    for seed in 0..runs {
+        let mut run = Run::new(Sabotage::None, 2 * seed + 1);
+        (run.steps, run.collects_eagerly) = (400, seed % 3 == 0);
         for _ in 0..6 {
-            let operations = life.random.below(1500);
-            let lived = life.round(operations);
+            let operations = run.random.below(1500);
+            let lived = run.round(operations);
             lived.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         }
-        life.round(u64::MAX - 1).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-        seen.checkpoints += life.seen.checkpoints;
-        seen.clean += life.seen.clean;
-        seen.given_up += life.seen.given_up;
-        seen.tears += life.seen.tears;
+        run.round(u64::MAX - 1).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
+        seen.checkpoints += run.seen.checkpoints;
+        seen.clean += run.seen.clean;
+        seen.given_up += run.seen.given_up;
+        seen.tears += run.seen.tears;
     }
     println!("{seen:?}");
     assert!(seen.checkpoints > 0 && seen.clean > 0 && seen.given_up > 0 && seen.tears > 0, "{seen:?}");
@@ -336,15 +336,15 @@ fn crash_during_garbage_collection_loses_no_released_batch() {
 fn late_write_of_a_killed_process_does_not_corrupt_the_log() {
     let mut late = 0;
     for seed in 0..200 {
-        let mut life = Life::new(Plant::None, seed);
-        (life.steps, life.tidies, life.only_killed) = (100, seed % 3 == 0, true);
-        life.disk.let_writes_be_late();
+        let mut run = Run::new(Sabotage::None, seed);
+        (run.steps, run.collects_eagerly, run.only_killed) = (100, seed % 3 == 0, true);
+        run.disk.let_writes_be_late();
         for _ in 0..8 {
-            let operations = life.random.below(400);
-            let lived = life.round(operations);
+            let operations = run.random.below(400);
+            let lived = run.round(operations);
             lived.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         }
-        late += life.disk.struck().late_writes;
+        late += run.disk.struck().late_writes;
     }
     println!("{late} writes landed late in a file that was still there");
     assert!(late > 0);
@@ -366,13 +366,13 @@ fn each_planted_bug_is_found() {
     for &bug in BUGS {
         plant(Some(bug));
         let found = (0..2000).find(|seed| {
-            let mut life = Life::new(Plant::None, 2 * seed + 1);
-            (life.steps, life.tidies, life.only_killed) = (400, true, bug == Bug::EarlierFileReused);
-            life.disk.let_writes_be_late();
+            let mut run = Run::new(Sabotage::None, 2 * seed + 1);
+            (run.steps, run.collects_eagerly, run.only_killed) = (400, true, bug == Bug::EarlierFileReused);
+            run.disk.let_writes_be_late();
             std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                 (0..8).any(|_| {
-                    let operations = life.random.below(1500);
-                    life.round(operations).is_err()
+                    let operations = run.random.below(1500);
+                    run.round(operations).is_err()
                 })
             }))
             .unwrap_or(true)

@@ -6,7 +6,7 @@ use raftyard_storage::io::{Directory, Disk, FileName, IoError, IoOp, WalId};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig, WalError, carry};
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Held, Model, Step, config, entry, settle, state};
+use raftyard_testkit::wal::{GroupState, Model, Step, config, entry, settle, state};
 use std::collections::BTreeSet;
 
 const EIO: i32 = 5;
@@ -19,7 +19,7 @@ fn small(initialised: bool) -> WalConfig {
 
 /// A scenario with two startups. Each does some work with checkpoints and relocation, and then shuts down cleanly.
 #[derive(Default)]
-struct Life {
+struct Run {
     disk: SimDisk,
     model: Model,
     released: BatchSeq,
@@ -28,9 +28,9 @@ struct Life {
     relocated: bool,
 }
 
-impl Life {
+impl Run {
     /// Runs the scenario until it finishes or the log fails. Returns whether the log failed.
-    fn live(&mut self) -> bool {
+    fn simulate(&mut self) -> bool {
         for start in 0..2 {
             let Ok((mut wal, _)) = Wal::open(&mut self.disk, small(self.initialised), 3 + start) else { return true };
             self.initialised = true;
@@ -121,12 +121,12 @@ impl Life {
     }
 
     /// The next start finds everything that was released, and nothing that was not recorded.
-    fn judge(&mut self) {
+    fn check_recovery(&mut self) {
         self.disk.clear_faults();
         let (wal, _) = Wal::open(&mut self.disk, small(self.initialised), 9).unwrap();
         drop(wal);
         let (found, recovered) = state(&mut self.disk).unwrap();
-        let same = |found: &Held, held: &Held| {
+        let same = |found: &GroupState, held: &GroupState| {
             found == held || (self.lost.contains(&held.group) && found.limit != DiskLoss::None)
         };
         let is = |last: u64| {
@@ -147,20 +147,20 @@ fn write(group: u64, term: u64, index: u64, bytes: usize) -> Step {
 
 #[test]
 fn failed_operation_stops_the_log_and_released_batches_survive() {
-    let mut whole = Life::default();
-    assert!(!whole.live());
-    whole.judge();
-    let operations = whole.disk.executed();
-    assert!(whole.relocated && operations >= 500, "{operations}");
+    let mut intact = Run::default();
+    assert!(!intact.simulate());
+    intact.check_recovery();
+    let operations = intact.disk.executed();
+    assert!(intact.relocated && operations >= 500, "{operations}");
     let (mut failed, mut lost) = (0, 0);
     let targets = [(FaultTarget::Any, operations), (FaultTarget::Sync, 60), (FaultTarget::SyncDirectory, 60)];
     for (target, operations) in targets {
         for after in (0..operations).step_by(if cfg!(debug_assertions) { 7 } else { 1 }) {
-            let mut life = Life::default();
-            life.disk.inject_fault(target, after, EIO);
-            failed += u64::from(life.live());
-            lost += u64::from(!life.lost.is_empty());
-            life.judge();
+            let mut run = Run::default();
+            run.disk.inject_fault(target, after, EIO);
+            failed += u64::from(run.simulate());
+            lost += u64::from(!run.lost.is_empty());
+            run.check_recovery();
         }
     }
     println!("{operations} operations, {failed} failed the log, {lost} lost something of a group");
@@ -323,17 +323,17 @@ fn enospc_while_creating_a_segment_does_not_fail_the_log() {
 
 #[test]
 fn startup_after_a_clean_shutdown_reads_only_the_checkpoint() {
-    let mut life = Life::default();
-    assert!(!life.live());
-    let (wal, recovered) = Wal::open(&mut life.disk, small(true), 5).unwrap();
+    let mut run = Run::default();
+    assert!(!run.simulate());
+    let (wal, recovered) = Wal::open(&mut run.disk, small(true), 5).unwrap();
     let stats = recovered.stats;
     assert!(stats.clean && stats.checkpoint.is_some(), "{stats:?}");
     assert!(stats.batches <= 8 && stats.segments <= 2, "only the checkpoint is read: {stats:?}");
     // This time, the log is not shut down cleanly.
     drop(wal);
-    let (_, recovered) = Wal::open(&mut life.disk, small(true), 6).unwrap();
+    let (_, recovered) = Wal::open(&mut run.disk, small(true), 6).unwrap();
     assert!(!recovered.stats.clean);
-    life.judge();
+    run.check_recovery();
 }
 
 /// Nothing follows the batch that marks a clean shutdown, but startup still must not append there. Another process may
@@ -362,7 +362,7 @@ fn startup_after_a_clean_shutdown_uses_a_new_file() {
 }
 
 /// Submits batches and completes operations asynchronously until no operation remains.
-fn go_on(wal: &mut Wal, disk: &mut SimDisk) {
+fn resume(wal: &mut Wal, disk: &mut SimDisk) {
     loop {
         wal.submit();
         let Some((id, op)) = wal.poll_io() else { return };
@@ -379,13 +379,13 @@ fn full_log_can_record_votes_shut_down_and_restart() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &fixture::configuration());
-    go_on(&mut wal, &mut disk);
+    resume(&mut wal, &mut disk);
     disk.set_capacity(disk.used());
     let mut index = 0;
     while wal.has_room() {
         index += 1;
         wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 60_000])], &[]));
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
         assert!(wal.is_idle() && index < 100, "every accepted record is written");
     }
     assert!(wal.is_full() && wal.is_cramped() && !wal.awaits_room() && wal.failure().is_none());
@@ -393,32 +393,32 @@ fn full_log_can_record_votes_shut_down_and_restart() {
         let voted = HardState { term: Term(term), vote: Some(ReplicaId(2)) };
         assert!(wal.has_room_for(0), "term {term}");
         wal.record_group(GroupId(1), ReplicaId(1), Some(voted), (&[], &[]));
-        go_on(wal, disk);
+        resume(wal, disk);
         assert!(wal.is_idle(), "term {term}");
     };
     (2..10).for_each(|term| vote(&mut wal, &mut disk, term));
     for start in 1..4 {
         wal.close();
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
         assert!(wal.is_closed() && wal.failure().is_none());
         wal = Wal::open(&mut disk, small(true), 1 + start).unwrap().0;
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
         assert!(wal.is_full(), "the disk is still full");
         wal.retry();
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
         vote(&mut wal, &mut disk, 10 * start);
         let (held, _) = state(&mut disk).unwrap();
         assert_eq!((held.groups[0].entries.len() as u64, held.groups[0].hard_state.term), (index, Term(10 * start)));
     }
     disk.set_capacity(u64::MAX);
     wal.retry();
-    go_on(&mut wal, &mut disk);
+    resume(&mut wal, &mut disk);
     assert!(!wal.is_full() && wal.has_room());
 }
 
-/// Like [`go_on`], but also writes seals. Panics if the log does not become idle within a generous number of
+/// Like [`resume`], but also writes seals. Panics if the log does not become idle within a generous number of
 /// operations.
-fn come_to_rest(wal: &mut Wal, disk: &mut SimDisk) {
+fn run_until_idle(wal: &mut Wal, disk: &mut SimDisk) {
     for _ in 0..20_000 {
         wal.submit();
         wal.seal();
@@ -434,14 +434,14 @@ fn fill_disk(segments: u64, kept: usize) -> (SimDisk, Model, Wal, LogIndex) {
     let (mut disk, mut model) = (SimDisk::new(), Model::default());
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     (1..3).for_each(|group| model.record(&mut wal, Step::Create(GroupId(group))));
-    come_to_rest(&mut wal, &mut disk);
+    run_until_idle(&mut wal, &mut disk);
     disk.set_capacity(disk.used() + segments * fixture::SEGMENT_BYTES);
     let mut index = 0;
     while wal.has_room() {
         index += 1;
         model.record(&mut wal, write(1, 1, index, 30_000));
         model.record(&mut wal, write(2, 1, index, kept));
-        come_to_rest(&mut wal, &mut disk);
+        run_until_idle(&mut wal, &mut disk);
     }
     assert!(wal.is_full() && wal.failure().is_none());
     (disk, model, wal, LogIndex(index))
@@ -455,7 +455,7 @@ fn full_log_without_garbage_becomes_idle() {
         let before = disk.executed();
         for _ in 0..20 {
             wal.retry();
-            come_to_rest(&mut wal, &mut disk);
+            run_until_idle(&mut wal, &mut disk);
         }
         let executed = disk.executed() - before;
         assert!(executed < 200, "{segments} segments: {executed} operations without anything to do");
@@ -472,12 +472,12 @@ fn compaction_frees_space_after_a_startup_on_a_full_disk() {
         let (mut disk, mut model, _, index) = fill_disk(segments, kept);
         disk.kill(&mut || 0);
         let mut wal = Wal::open(&mut disk, small(true), 2).unwrap().0;
-        come_to_rest(&mut wal, &mut disk);
+        run_until_idle(&mut wal, &mut disk);
         full += u64::from(wal.is_cramped());
         model.record(&mut wal, Step::Compact(GroupId(1), index));
         let mut looked = 0;
         while wal.is_full() || !wal.has_room() {
-            come_to_rest(&mut wal, &mut disk);
+            run_until_idle(&mut wal, &mut disk);
             wal.retry();
             looked += 1;
             assert!(looked < 50, "{segments} segments, {kept} bytes per entry: still full, {:?}", wal.usage());
@@ -514,24 +514,24 @@ fn batch_is_written_again_once_space_is_available() {
         let config = WalConfig { depth, ..small(false) };
         let (mut wal, _) = Wal::open(&mut disk, config, 1).unwrap();
         wal.record_creation(GroupId(1), ReplicaId(1), &fixture::configuration());
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
         let mut others = 0;
         for index in 1..=40 {
             // Another program uses up all free space and later releases it.
             disk.set_capacity(disk.used() + 4096);
             wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 20_000])], &[]));
             let filling = wal.filling();
-            go_on(&mut wal, &mut disk);
+            resume(&mut wal, &mut disk);
             if wal.awaits_room() {
                 others += 1;
                 assert!(wal.is_full() && wal.released() < filling && wal.failure().is_none());
                 wal.retry();
-                go_on(&mut wal, &mut disk);
+                resume(&mut wal, &mut disk);
                 assert!(wal.released() < filling, "the disk is still full");
             }
             disk.set_capacity(u64::MAX);
             wal.retry();
-            go_on(&mut wal, &mut disk);
+            resume(&mut wal, &mut disk);
             assert!(wal.is_idle() && wal.released() >= filling && !wal.is_full());
         }
         assert!(others > 0 && disk.struck().full_rewrites > 0);
@@ -568,7 +568,7 @@ fn shutdown_does_not_wait_for_a_file_descriptor() {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, small(false), 1).unwrap();
     wal.record_creation(GroupId(1), ReplicaId(1), &fixture::configuration());
-    let go_on = |wal: &mut Wal, disk: &mut SimDisk| loop {
+    let resume = |wal: &mut Wal, disk: &mut SimDisk| loop {
         wal.submit();
         let Some((id, op)) = wal.poll_io() else { return };
         let refused = IoError { operation: "create", errno: EMFILE };
@@ -579,10 +579,10 @@ fn shutdown_does_not_wait_for_a_file_descriptor() {
     while wal.is_idle() || index < 1 {
         index += 1;
         wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 50_000])], &[]));
-        go_on(&mut wal, &mut disk);
+        resume(&mut wal, &mut disk);
     }
     assert!(wal.is_full() && wal.failure().is_none());
     wal.close();
-    go_on(&mut wal, &mut disk);
+    resume(&mut wal, &mut disk);
     assert!(wal.is_closed());
 }

@@ -69,20 +69,20 @@ impl Log {
     }
 
     /// Flips a bit in every occurrence of `data` in the segments, and returns the number of occurrences.
-    fn rot(&mut self, data: &[u8]) -> usize {
-        self.spoil(data, |disk, path, at| disk.damage(path, |bytes| bytes[at] ^= 1))
+    fn flip_bit(&mut self, data: &[u8]) -> usize {
+        self.sabotage(data, |disk, path, at| disk.damage(path, |bytes| bytes[at] ^= 1))
     }
 
-    fn spoil(&mut self, data: &[u8], how: impl Fn(&mut SimDisk, FilePath, usize)) -> usize {
-        let mut spoilt = 0;
+    fn sabotage(&mut self, data: &[u8], how: impl Fn(&mut SimDisk, FilePath, usize)) -> usize {
+        let mut sabotaged = 0;
         for path in self.disk.paths(Directory::Wal(fixture::WAL)) {
             let content = self.disk.content(path).unwrap();
             let places: Vec<usize> =
                 content.windows(data.len()).enumerate().filter(|(_, w)| *w == data).map(|(at, _)| at).collect();
-            spoilt += places.len();
+            sabotaged += places.len();
             places.iter().for_each(|at| how(&mut self.disk, path, *at));
         }
-        spoilt
+        sabotaged
     }
 }
 
@@ -226,7 +226,7 @@ fn segment_is_not_freed_while_it_is_being_read() {
 fn corrupt_record_is_reported_and_other_records_stay_readable() {
     let mut log = Log::new(10, 100);
     let held = log.held();
-    assert_eq!(log.rot(&unique(1, 6)), 1);
+    assert_eq!(log.flip_bit(&unique(1, 6)), 1);
     assert_eq!(log.fetch(1, 10, 1 << 20).unwrap(), held[..5], "the entries before the corrupt record");
     assert_eq!(log.fetch(6, 10, 1 << 20), Err(FetchError::Lost { first: LogIndex(6) }));
     assert_eq!(log.fetch(7, 10, 1 << 20).unwrap(), held[6..]);
@@ -245,7 +245,7 @@ fn loss_when_emptied(how: impl Fn(&mut SimDisk, FilePath, usize)) {
     let mut log = Log::new(4, 100);
     log.step(Step::Create(GroupId(2)));
     log.step(write(GroupId(2), 1, 1, 100));
-    assert_eq!(log.spoil(&unique(1, 3), how), 1);
+    assert_eq!(log.sabotage(&unique(1, 3), how), 1);
     let mut lost = None;
     for _ in 0..60 {
         log.fill(1);
@@ -282,7 +282,7 @@ fn snapshot_is_fetched_chunk_by_chunk() {
     assert_eq!(Some(&bytes), held.snapshot.as_ref().map(|(_, bytes)| bytes));
     log.wal.fetch_chunk(GROUP, 1);
     assert!(matches!(log.wal.poll_fetched().unwrap().result, Err(FetchError::Gone)));
-    assert_eq!(log.rot(&[70; 9]), 1);
+    assert_eq!(log.flip_bit(&[70; 9]), 1);
     log.wal.fetch_chunk(GROUP, 0);
     settle(&mut log.wal, &mut log.disk);
     assert!(matches!(log.wal.poll_fetched().unwrap().result, Err(FetchError::Lost { .. })));

@@ -50,8 +50,8 @@ fn work(wal: &mut Wal, disk: &mut SimDisk, from: u64) {
 fn loss_is_reported_until_the_caller_has_recorded_it() {
     let mut disk = damaged();
     for round in 0..4 {
-        let (mut wal, told) = start(&mut disk, 2 + round);
-        assert!(told, "startup {round} reports the loss");
+        let (mut wal, reported) = start(&mut disk, 2 + round);
+        assert!(reported, "startup {round} reports the loss");
         work(&mut wal, &mut disk, 1 + 30 * round);
         if round % 2 == 0 {
             wal.close();
@@ -59,8 +59,8 @@ fn loss_is_reported_until_the_caller_has_recorded_it() {
             assert!(wal.is_closed(), "it stops cleanly all the same");
         }
     }
-    let (mut wal, told) = start(&mut disk, 7);
-    assert!(told);
+    let (mut wal, reported) = start(&mut disk, 7);
+    assert!(reported);
     wal.note_loss();
     work(&mut wal, &mut disk, 121);
     assert!(!start(&mut disk, 8).1, "a recorded loss is no longer reported");

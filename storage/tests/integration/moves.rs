@@ -10,12 +10,12 @@ use raftyard_testkit::wal::{Random, config, configuration, entry};
 use std::collections::BTreeMap;
 
 /// A disk that stops working after `left` operations, to simulate a crash.
-struct Ending {
+struct CrashingDisk {
     disk: SimDisk,
     left: u64,
 }
 
-impl Disk for Ending {
+impl Disk for CrashingDisk {
     fn execute(&mut self, op: IoOp) -> IoResult {
         if self.left == 0 {
             return Err(IoError { operation: "after the end", errno: 5 });
@@ -32,7 +32,7 @@ impl Disk for Ending {
 
 /// The data that was recorded for a group, and how much of it was acknowledged.
 #[derive(Clone, Debug, Default)]
-struct Told {
+struct Recorded {
     replica: ReplicaId,
     /// Whether a removal is in progress and may or may not be durable.
     leaves: bool,
@@ -45,10 +45,10 @@ struct Told {
 }
 
 struct Node {
-    disk: Ending,
+    disk: CrashingDisk,
     initialised: bool,
     random: Random,
-    groups: BTreeMap<GroupId, Told>,
+    groups: BTreeMap<GroupId, Recorded>,
     moved: u64,
     /// The number of times that startup had to complete or roll back a move.
     interrupted: u64,
@@ -102,42 +102,43 @@ impl Node {
     /// Checks that each group is in exactly one log and has all acknowledged data.
     fn check(&mut self, logs: &[(Wal, Recovered)]) -> Result<(), WalError> {
         let loaded = logs.iter().map(|(wal, _)| wal.load(&mut self.disk)).collect::<Result<Vec<_>, _>>()?;
-        for (group, told) in &mut self.groups {
+        for (group, reported) in &mut self.groups {
             let of = |known: &Recovered| known.groups.iter().find(|found| found.group == *group).cloned();
             let places: Vec<_> =
                 logs.iter().enumerate().filter_map(|(log, (_, known))| Some((log, of(known)?))).collect();
-            if told.gone || (places.is_empty() && (told.leaves || told.acknowledged == 0)) {
+            if reported.gone || (places.is_empty() && (reported.leaves || reported.acknowledged == 0)) {
                 assert!(places.is_empty(), "{group} is back after its removal");
-                *told = Told { replica: told.replica, gone: true, ..Told::default() };
+                *reported = Recorded { replica: reported.replica, gone: true, ..Recorded::default() };
                 continue;
             }
-            told.leaves = false;
+            reported.leaves = false;
             let [(log, found)] = &places[..] else { panic!("{group} is in {} logs", places.len()) };
-            assert_eq!((found.replica, found.limit), (told.replica, DiskLoss::None));
+            assert_eq!((found.replica, found.limit), (reported.replica, DiskLoss::None));
             let held = &loaded[*log][group];
             let (base, last) = (found.base.index.0, found.last.index.0);
-            assert!(last >= told.acknowledged as u64, "{group}: {last} of {told:?}");
-            assert_eq!(held[..], told.entries[base as usize..last as usize], "{group}");
-            told.entries.truncate(last as usize);
-            told.acknowledged = told.entries.len();
+            assert!(last >= reported.acknowledged as u64, "{group}: {last} of {reported:?}");
+            assert_eq!(held[..], reported.entries[base as usize..last as usize], "{group}");
+            reported.entries.truncate(last as usize);
+            reported.acknowledged = reported.entries.len();
             let snapshot = logs[*log].0.load_snapshot(&mut self.disk, *group)?;
             let (position, bytes) = found.snapshot.unwrap_or_default();
             assert_eq!(snapshot, vec![position.index.0 as u8; bytes as usize], "{group}");
-            (told.base, told.snapshot) = (base, found.snapshot.map(|(position, _)| position.index.0));
+            (reported.base, reported.snapshot) = (base, found.snapshot.map(|(position, _)| position.index.0));
         }
         Ok(())
     }
 
     /// Writes, compacts and moves groups for `steps` steps or until the crash.
-    fn live(&mut self, steps: u64) -> Result<(), WalError> {
+    fn simulate(&mut self, steps: u64) -> Result<(), WalError> {
         let mut wals = self.open()?;
         for _ in 0..steps {
             let group = GroupId(1 + self.random.below(4));
             let Some(at) = wals.iter().position(|wal| wal.describe(group).is_some()) else {
                 // Create the group in the log that last held it.
-                let replica = self.groups.get(&group).map_or(ReplicaId(3), |told| ReplicaId(told.replica.0 + 1));
+                let replica =
+                    self.groups.get(&group).map_or(ReplicaId(3), |reported| ReplicaId(reported.replica.0 + 1));
                 let at = wals.iter().position(|wal| wal.removed().any(|removed| removed == group)).unwrap_or_default();
-                self.groups.insert(group, Told { replica, ..Told::default() });
+                self.groups.insert(group, Recorded { replica, ..Recorded::default() });
                 wals[at].record_creation(group, replica, &configuration());
                 flush(&mut self.disk, &mut wals[at])?;
                 continue;
@@ -153,11 +154,11 @@ impl Node {
                     self.moved += 1;
                 }
                 4 => {
-                    let told = self.groups.get_mut(&group).unwrap();
-                    told.leaves = true;
-                    wals[at].record_removal(group, told.replica);
+                    let reported = self.groups.get_mut(&group).unwrap();
+                    reported.leaves = true;
+                    wals[at].record_removal(group, reported.replica);
                     flush(&mut self.disk, &mut wals[at])?;
-                    told.gone = true;
+                    reported.gone = true;
                 }
                 _ => self.write(&mut wals[at], group)?,
             }
@@ -167,25 +168,25 @@ impl Node {
     }
 
     fn write(&mut self, wal: &mut Wal, group: GroupId) -> Result<(), WalError> {
-        let told = self.groups.get_mut(&group).unwrap();
-        let replica = told.replica;
-        let next = 1 + told.entries.len() as u64;
+        let reported = self.groups.get_mut(&group).unwrap();
+        let replica = reported.replica;
+        let next = 1 + reported.entries.len() as u64;
         let data = vec![self.random.next() as u8; self.random.below(6000) as usize];
-        told.entries.push(entry(1, next, &data));
-        wal.record_group(group, replica, None, (&told.entries[next as usize - 1..], &[]));
-        if self.random.below(4) == 0 && next > told.base + 2 {
+        reported.entries.push(entry(1, next, &data));
+        wal.record_group(group, replica, None, (&reported.entries[next as usize - 1..], &[]));
+        if self.random.below(4) == 0 && next > reported.base + 2 {
             let at = next - 1;
-            if told.snapshot != Some(at) {
-                let position = told.entries[at as usize - 1].position();
+            if reported.snapshot != Some(at) {
+                let position = reported.entries[at as usize - 1].position();
                 wal.record_chunk(group, replica, position, 0, &[at as u8; 300]);
-                let base = Some((told.entries[at as usize - 2].position(), configuration(), LogIndex(0)));
+                let base = Some((reported.entries[at as usize - 2].position(), configuration(), LogIndex(0)));
                 let change = StateChange { base, snapshot: Some((position, 300)), ..StateChange::default() };
                 wal.record_state(group, replica, change);
-                (told.base, told.snapshot) = (at - 1, Some(at));
+                (reported.base, reported.snapshot) = (at - 1, Some(at));
             }
         }
         flush(&mut self.disk, wal)?;
-        told.acknowledged = told.entries.len();
+        reported.acknowledged = reported.entries.len();
         Ok(())
     }
 
@@ -199,7 +200,7 @@ impl Node {
 
 fn node(seed: u64) -> Node {
     Node {
-        disk: Ending { disk: SimDisk::new(), left: 0 },
+        disk: CrashingDisk { disk: SimDisk::new(), left: 0 },
         initialised: false,
         random: Random(seed),
         groups: BTreeMap::new(),
@@ -209,11 +210,11 @@ fn node(seed: u64) -> Node {
 }
 
 /// Runs one node through several crashes. Returns the number of moves, and how often startup found an interrupted move.
-fn live(seed: u64) -> (u64, u64) {
+fn simulate(seed: u64) -> (u64, u64) {
     let mut node = node(1 + seed);
     for _ in 0..12 {
         node.disk.left = 60 + node.random.below(400);
-        match node.live(200) {
+        match node.simulate(200) {
             Ok(()) => {}
             Err(error) => assert_eq!(node.disk.left, 0, "seed {seed}: {error}"),
         }
@@ -226,10 +227,10 @@ fn live(seed: u64) -> (u64, u64) {
 
 #[test]
 fn crash_during_a_move_leaves_each_group_in_exactly_one_log() {
-    let lives = std::env::var("RAFTYARD_LIVES").ok().and_then(|lives| lives.parse().ok()).unwrap_or(150);
-    let (moved, interrupted) = (0..lives).map(live).fold((0, 0), |sum, seen| (sum.0 + seen.0, sum.1 + seen.1));
+    let runs = std::env::var("RAFTYARD_LIVES").ok().and_then(|runs| runs.parse().ok()).unwrap_or(150);
+    let (moved, interrupted) = (0..runs).map(simulate).fold((0, 0), |sum, seen| (sum.0 + seen.0, sum.1 + seen.1));
     println!("{moved} moves, {interrupted} starts found one interrupted");
-    assert!(moved > lives && interrupted > lives / 4);
+    assert!(moved > runs && interrupted > runs / 4);
 }
 
 /// When release 0.1.0 discarded a copy that had never moved in, it recorded a move with that copy's epoch. Such a
@@ -259,19 +260,20 @@ fn wrong_epochs_from_release_0_1_0_are_harmless() {
         }
         flush(&mut node.disk, &mut wals[0]).unwrap();
         flush(&mut node.disk, &mut wals[2]).unwrap();
-        let acknowledged = Told { replica, gone: removed, entries: vec![entry(1, 1, &[7; 100])], ..Told::default() };
-        node.groups.insert(group, Told { acknowledged: 1, ..acknowledged });
+        let acknowledged =
+            Recorded { replica, gone: removed, entries: vec![entry(1, 1, &[7; 100])], ..Recorded::default() };
+        node.groups.insert(group, Recorded { acknowledged: 1, ..acknowledged });
         node.disk.disk.crash(&mut || 0);
         node.open().unwrap();
     }
 }
 
 /// Opens and settles logs that may be corrupt. Returns each log with its contents and the groups that it has lost.
-fn start(disk: &mut Ending) -> Result<Vec<(Wal, Recovered, Vec<GroupId>)>, WalError> {
+fn start(disk: &mut CrashingDisk) -> Result<Vec<(Wal, Recovered, Vec<GroupId>)>, WalError> {
     start_of(disk, LOGS)
 }
 
-fn start_of(disk: &mut Ending, logs: u16) -> Result<Vec<(Wal, Recovered, Vec<GroupId>)>, WalError> {
+fn start_of(disk: &mut CrashingDisk, logs: u16) -> Result<Vec<(Wal, Recovered, Vec<GroupId>)>, WalError> {
     let opened = (0..logs).map(|wal| Wal::open(disk, wal_config(wal, true), 5)).collect::<Result<Vec<_>, _>>()?;
     let settled = Settled::compare(&opened.iter().map(|(wal, _)| wal.places()).collect::<Vec<_>>());
     let mut logs = Vec::new();
@@ -286,7 +288,7 @@ const GROUP: GroupId = GroupId(1);
 const REPLICA: ReplicaId = ReplicaId(3);
 
 /// Builds a node whose log `at` has a group with one entry.
-fn founded(at: usize) -> (Node, Vec<Wal>) {
+fn bootstrapped(at: usize) -> (Node, Vec<Wal>) {
     let mut node = node(7);
     node.disk.left = u64::MAX;
     let mut wals = node.open().unwrap();
@@ -298,7 +300,7 @@ fn founded(at: usize) -> (Node, Vec<Wal>) {
 
 /// Builds a node whose group moved to the second log. That log has since lost all records of the move.
 fn missing() -> Node {
-    let (mut node, mut wals) = founded(0);
+    let (mut node, mut wals) = bootstrapped(0);
     let segment = wals[1].segment();
     let before = node.disk.disk.content(segment).unwrap().to_vec();
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
@@ -312,7 +314,7 @@ fn missing() -> Node {
 /// core that no longer exists.
 #[test]
 fn moved_to_ignores_a_log_that_no_longer_exists() {
-    let (mut node, mut wals) = founded(0);
+    let (mut node, mut wals) = bootstrapped(0);
     let [first, third] = wals.get_disjoint_mut([0, 2]).unwrap();
     carry(&mut node.disk, first, third, &[GROUP].into()).unwrap();
     assert_eq!(wals[0].moved_to(GROUP), Some(WalId(2)));
@@ -360,25 +362,25 @@ fn lost_group_is_still_reported_after_a_crash_during_startup() {
         start(&mut node.disk).unwrap();
         node.disk.disk.kill(&mut || 0);
         node.disk.left = end;
-        let whole = start(&mut node.disk).is_ok();
+        let intact = start(&mut node.disk).is_ok();
         node.disk.disk.kill(&mut || 0);
         node.disk.left = u64::MAX;
         assert_eq!(start(&mut node.disk).unwrap()[1].2, [GROUP], "after an end at operation {end}");
-        if whole {
+        if intact {
             break;
         }
     }
 }
 
 /// Returns the location of a log's newest batch, which must be one block long.
-fn newest(disk: &Ending, wal: &Wal) -> (FilePath, usize) {
+fn newest(disk: &CrashingDisk, wal: &Wal) -> (FilePath, usize) {
     let content = disk.disk.content(wal.segment()).unwrap();
     let written = content.chunks(BLOCK_BYTES).rposition(|block| block.iter().any(|byte| *byte != 0));
     (wal.segment(), written.unwrap() * BLOCK_BYTES)
 }
 
 /// Kills the process and erases these batches.
-fn lose(disk: &mut Ending, batches: &[(FilePath, usize)]) {
+fn lose(disk: &mut CrashingDisk, batches: &[(FilePath, usize)]) {
     disk.disk.kill(&mut || 0);
     for (file, at) in batches {
         disk.disk.damage(*file, |bytes| bytes[*at..at + BLOCK_BYTES].fill(0));
@@ -389,7 +391,7 @@ fn lose(disk: &mut Ending, batches: &[(FilePath, usize)]) {
 /// log still claimed that the group is elsewhere, the two logs would forward its requests to each other.
 #[test]
 fn group_that_moved_back_is_found_even_if_its_arrival_is_lost() {
-    let (mut node, mut wals) = founded(0);
+    let (mut node, mut wals) = bootstrapped(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
     first.record_arrival(GROUP, REPLICA, second.epoch(GROUP), WalId(1));
@@ -422,7 +424,7 @@ fn holders(node: &mut Node) -> Vec<(usize, ReplicaId)> {
 /// was created there again, so neither log has any evidence of the move.
 #[test]
 fn old_replica_does_not_come_back_when_its_moved_out_record_is_lost() {
-    let (mut node, mut wals) = founded(0);
+    let (mut node, mut wals) = bootstrapped(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
     let moved_out = newest(&node.disk, first);
@@ -442,7 +444,7 @@ fn old_replica_does_not_come_back_when_its_moved_out_record_is_lost() {
 /// A log loses an arrival record and the batch with its echo, so the copy looks like a group that the log owns.
 #[test]
 fn copy_does_not_become_the_owner_when_its_arrival_is_lost() {
-    let (mut node, mut wals) = founded(1);
+    let (mut node, mut wals) = bootstrapped(1);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
     first.record_arrival(GROUP, REPLICA, 0, WalId(1));
     flush(&mut node.disk, first).unwrap();
@@ -465,7 +467,7 @@ fn each_planted_bug_of_moves_is_found() {
     for &bug in BUGS {
         plant(Some(bug));
         let earlier = wrong_epochs_from_release_0_1_0_are_harmless;
-        let found = (0..500).find(|seed| std::panic::catch_unwind(|| live(*seed)).is_err());
+        let found = (0..500).find(|seed| std::panic::catch_unwind(|| simulate(*seed)).is_err());
         let found = found.or_else(|| std::panic::catch_unwind(earlier).err().map(|_| 500));
         plant(None);
         println!("{bug:?}: {found:?}");

@@ -18,12 +18,12 @@ const REPLICA: ReplicaId = ReplicaId(3);
 const PEER: (NodeId, StoreId) = (NodeId(9), StoreId(99));
 const PROMISE: Duration = Duration::from_millis(700);
 
-struct Ending {
+struct CrashingDisk {
     disk: SimDisk,
     left: u64,
 }
 
-impl Disk for Ending {
+impl Disk for CrashingDisk {
     fn execute(&mut self, op: IoOp) -> IoResult {
         let ended = Err(IoError { operation: "after the end", errno: 5 });
         match self.left {
@@ -57,7 +57,7 @@ fn spread(disk: &mut dyn Disk, logs: u16) -> Result<Manifest, RedistributeError>
 }
 
 /// Builds a node with `logs` logs. Each group has as many entries as its id, and one group was removed.
-fn founded(logs: u16) -> SimDisk {
+fn bootstrapped(logs: u16) -> SimDisk {
     let mut disk = SimDisk::new();
     let mut wals: Vec<Wal> = Vec::new();
     for wal in (0..logs).map(WalId) {
@@ -113,7 +113,7 @@ fn check(disk: &mut SimDisk, logs: u16) {
 
 #[test]
 fn every_group_moves_to_its_home_log() {
-    let mut disk = founded(2);
+    let mut disk = bootstrapped(2);
     for logs in [5, 1, 3, 3, 2] {
         spread(&mut disk, logs).unwrap();
         check(&mut disk, logs);
@@ -126,7 +126,7 @@ fn every_group_moves_to_its_home_log() {
 fn every_log_learns_the_latest_startup_of_a_peer() {
     let met = |number| PeerStart { number, boot: number }.record(PEER.0).unwrap();
     for (logs, next) in [(2, 2), (2, 1), (2, 3), (3, 2)] {
-        let mut disk = founded(logs);
+        let mut disk = bootstrapped(logs);
         for (wal, number) in [(0, 7), (1, 9)] {
             let (mut wal, _) = Wal::open(&mut disk, wal_config(WalId(wal), true), 4).unwrap();
             wal.record_peer(met(number).0, met(number).1);
@@ -152,9 +152,9 @@ fn interrupted_redistribution_completes_with_any_number_of_logs() {
     let mut random = Random(77);
     for (before, after) in [(1, 3), (3, 1), (2, 3), (4, 2)] {
         for end in 1.. {
-            let mut disk = Ending { disk: founded(before), left: end };
+            let mut disk = CrashingDisk { disk: bootstrapped(before), left: end };
             let first = spread(&mut disk, after);
-            let whole = first.is_ok();
+            let intact = first.is_ok();
             let mut coins = random.clone();
             random.next();
             disk.disk.crash(&mut || coins.next());
@@ -167,7 +167,7 @@ fn interrupted_redistribution_completes_with_any_number_of_logs() {
             let number = if random.below(2) == 0 { after } else { 1 + random.below(4) as u16 };
             spread(&mut disk, number).unwrap_or_else(|error| panic!("{before} to {after}, end {end}: {error}"));
             check(&mut disk.disk, number);
-            if whole {
+            if intact {
                 break;
             }
         }
@@ -181,7 +181,7 @@ fn removed_logs_do_not_come_back_after_a_failed_fsync() {
     let mut random = Random(5);
     for after in 0.. {
         for _ in 0..8 {
-            let mut disk = founded(3);
+            let mut disk = bootstrapped(3);
             disk.inject_fault(FaultTarget::SyncDirectory, after, 5);
             if spread(&mut disk, 1).is_ok() {
                 return assert!(after > 3, "some syncs failed");
@@ -200,15 +200,15 @@ fn removed_logs_do_not_come_back_after_a_failed_fsync() {
 #[test]
 fn redistribution_without_enough_space_changes_nothing() {
     for (before, after) in [(2, 4), (4, 1)] {
-        without_room(before, after);
+        without_space(before, after);
     }
 }
 
-fn without_room(before: u16, after: u16) {
+fn without_space(before: u16, after: u16) {
     let mut outcomes = [0; 3];
     for room in 0..30 {
         for says in [false, true] {
-            let mut disk = Ending { disk: founded(before), left: u64::MAX };
+            let mut disk = CrashingDisk { disk: bootstrapped(before), left: u64::MAX };
             spread(&mut disk, before).unwrap();
             disk.disk.set_capacity(disk.disk.used() + room * (fixture::SEGMENT_BYTES / 2));
             let done = if says { spread(&mut disk.disk, after) } else { spread(&mut disk, after) };
@@ -233,7 +233,7 @@ fn without_room(before: u16, after: u16) {
 #[test]
 fn partly_removed_copies_do_not_prevent_startup() {
     for end in 1.. {
-        let mut disk = Ending { disk: founded(2), left: u64::MAX };
+        let mut disk = CrashingDisk { disk: bootstrapped(2), left: u64::MAX };
         let manifest = Manifest::load(&mut disk).unwrap().unwrap();
         let (mut wal, _) = Wal::open(&mut disk, wal_config(WalId(2), false), 3).unwrap();
         wal.record_arrival(GroupId(1), REPLICA, 0, WalId(0));
@@ -244,11 +244,11 @@ fn partly_removed_copies_do_not_prevent_startup() {
         let FileName::Segment(newest) = wal.segment().name else { panic!("it writes to a segment") };
         assert!(newest.0 > 2);
         disk.left = end;
-        let whole = clear_copies(&mut disk, &manifest).is_ok();
+        let intact = clear_copies(&mut disk, &manifest).is_ok();
         disk.disk.kill(&mut || 0);
         disk.left = u64::MAX;
         clear_copies(&mut disk, &manifest).unwrap_or_else(|error| panic!("after an end at operation {end}: {error}"));
-        if whole {
+        if intact {
             break;
         }
     }
@@ -274,7 +274,7 @@ fn each_planted_bug_of_redistribution_is_found() {
 /// Restoring a manifest from when there were fewer logs must not delete the groups in the newer logs.
 #[test]
 fn unlisted_log_with_groups_is_not_removed() {
-    let mut disk = founded(2);
+    let mut disk = bootstrapped(2);
     let old = Manifest::load(&mut disk).unwrap().unwrap();
     spread(&mut disk, 4).unwrap();
     old.replace(&mut disk).unwrap();

@@ -208,7 +208,7 @@ fn batch_past_the_stated_end_of_its_segment_is_recovered() {
         settle(&mut wal, &mut disk);
     }
     drop(wal);
-    let whole = fixture::state(&mut disk).unwrap();
+    let intact = fixture::state(&mut disk).unwrap();
     for number in [1, 2] {
         let mut named = 0;
         disk.damage(segment(number), |bytes| {
@@ -228,7 +228,7 @@ fn batch_past_the_stated_end_of_its_segment_is_recovered() {
         });
     }
     let read = fixture::state(&mut disk).unwrap();
-    assert_eq!((&read.0, read.1.damage.len()), (&whole.0, 0));
+    assert_eq!((&read.0, read.1.damage.len()), (&intact.0, 0));
     let verified = verify(&mut disk, fixture::WAL, &mut |_| {}).unwrap();
     assert_eq!(verified.findings, []);
 }

@@ -32,7 +32,7 @@ impl Log {
         Log { disk, wal, written: 0 }
     }
 
-    fn piece(&mut self, offset: u64, data: &[u8]) {
+    fn chunk(&mut self, offset: u64, data: &[u8]) {
         self.wal.record_chunk(GROUP, REPLICA, AT, offset, data);
         settle(&mut self.wal, &mut self.disk);
     }
@@ -74,12 +74,12 @@ fn small(initialised: bool) -> WalConfig {
 #[test]
 fn chunks_take_effect_only_when_a_state_record_refers_to_them() {
     let mut log = Log::new();
-    log.piece(0, b"one ");
-    log.piece(4, b"two");
+    log.chunk(0, b"one ");
+    log.chunk(4, b"two");
     assert_eq!(log.found(), None);
     let mut log = Log::new();
-    log.piece(0, b"one ");
-    log.piece(4, b"two");
+    log.chunk(0, b"one ");
+    log.chunk(4, b"two");
     log.name(7);
     assert_eq!(log.found(), Some(b"one two".to_vec()));
 }
@@ -87,11 +87,11 @@ fn chunks_take_effect_only_when_a_state_record_refers_to_them() {
 #[test]
 fn restarted_snapshot_contains_no_chunks_of_the_abandoned_snapshot() {
     let mut log = Log::new();
-    log.piece(0, b"one ");
-    log.piece(4, b"two and more");
+    log.chunk(0, b"one ");
+    log.chunk(4, b"two and more");
     log.wal.abandon_snapshot(GROUP);
-    log.piece(0, b"1 ");
-    log.piece(2, b"2");
+    log.chunk(0, b"1 ");
+    log.chunk(2, b"2");
     log.name(3);
     assert_eq!(log.found(), Some(b"1 2".to_vec()));
 }
@@ -101,9 +101,9 @@ fn restarted_snapshot_contains_no_chunks_of_the_abandoned_snapshot() {
 fn checkpoint_includes_the_chunks_of_an_unfinished_snapshot() {
     for passed in (0..=20).map(|n| n * 64_000) {
         let mut log = Log::new();
-        log.piece(0, b"one ");
+        log.chunk(0, b"one ");
         log.pass(passed);
-        log.piece(4, b"two");
+        log.chunk(4, b"two");
         log.pass(640_000);
         log.name(7);
         assert_eq!(log.found(), Some(b"one two".to_vec()), "{passed} bytes between the pieces");
@@ -114,13 +114,13 @@ fn checkpoint_includes_the_chunks_of_an_unfinished_snapshot() {
 #[test]
 fn relocated_chunks_remain_part_of_the_unfinished_snapshot() {
     let mut log = Log::new();
-    log.piece(0, b"one ");
-    log.piece(4, b"two ");
+    log.chunk(0, b"one ");
+    log.chunk(4, b"two ");
     let first = log.wal.segment();
     log.pass(8 << 20);
     assert!(log.wal.usage().segments < 4 << 20, "old segments are freed: {:?}", log.wal.usage());
     assert_ne!(log.wal.segment(), first);
-    log.piece(8, b"three");
+    log.chunk(8, b"three");
     log.name(13);
     assert_eq!(log.found(), Some(b"one two three".to_vec()));
 }

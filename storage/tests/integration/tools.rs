@@ -66,9 +66,9 @@ fn log(batches: u64) -> SimDisk {
 
 #[test]
 fn corrupt_batch_is_reported_with_its_groups() {
-    let whole = verified(&mut log(12));
-    assert_eq!((whole.groups, whole.entries, whole.last), (3, 12, BatchSeq(14)));
-    assert_eq!((whole.batches, whole.durable_upto, whole.findings), (14, BatchSeq(13), vec![]));
+    let intact = verified(&mut log(12));
+    assert_eq!((intact.groups, intact.entries, intact.last), (3, 12, BatchSeq(14)));
+    assert_eq!((intact.batches, intact.durable_upto, intact.findings), (14, BatchSeq(13), vec![]));
     // Skip the last batch, whose corruption is indistinguishable from a torn write.
     for place in 2..13 {
         let mut disk = log(12);
@@ -118,8 +118,8 @@ fn corruption_before_the_last_checkpoint_is_found() {
     wal.close();
     settle(&mut wal, &mut disk);
     assert!(read(&mut disk, WAL).unwrap().recovered.stats.checkpoint.is_some());
-    let whole = verified(&mut disk);
-    assert_eq!((whole.entries, whole.findings), (30, vec![]));
+    let intact = verified(&mut disk);
+    assert_eq!((intact.entries, intact.findings), (30, vec![]));
     let (sequence, offset) = batches(&disk, segment(1))[7];
     // Corrupting the entry's data loses the record. Corrupting the padding only invalidates the batch.
     for (at, lost) in [(300, vec![GroupId(3)]), (4000, vec![])] {
@@ -271,14 +271,14 @@ fn missing_segment_is_reported_with_its_groups() {
 /// The log is written between any two operations of the tool. The tool must not report corruption.
 #[test]
 fn concurrent_writes_are_not_reported_as_corruption() {
-    struct Live {
+    struct WrittenConcurrently {
         disk: SimDisk,
         wal: Wal,
         model: Model,
         random: Random,
         busy: bool,
     }
-    impl Disk for Live {
+    impl Disk for WrittenConcurrently {
         fn execute(&mut self, op: IoOp) -> IoResult {
             for _ in 0..if self.busy { 1 + self.random.below(3) } else { 0 } {
                 let step = self.model.next_step(&mut self.random, 4000);
@@ -294,7 +294,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
         let config = WalConfig { checkpoint_bytes: 64 << 10, spare_segments: 1, ..fixture::config(false) };
         let (wal, _) = Wal::open(&mut disk, config, seed).unwrap();
         let model = Model { churns: true, ..Model::default() };
-        let mut live = Live { disk, wal, model, random: Random(seed), busy: true };
+        let mut live = WrittenConcurrently { disk, wal, model, random: Random(seed), busy: true };
         for _ in 0..200 {
             live.execute(IoOp::List(Directory::Wal(WAL))).unwrap();
         }

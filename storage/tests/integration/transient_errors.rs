@@ -20,37 +20,37 @@ const ENODATA: i32 = 61;
 
 /// The fault to inject into the next reads.
 #[derive(Clone, Copy, Debug)]
-enum Fate {
-    Refused(i32),
+enum ReadFault {
+    Fails(i32),
     /// Only reads that cover this offset fail.
-    RefusedAt(u64),
+    FailsAt(u64),
     /// The read returns data from the wrong offset.
     Elsewhere,
 }
 
-impl Fate {
-    fn meets(self, offset: u64, len: u64) -> bool {
-        !matches!(self, Fate::RefusedAt(at) if !(offset..offset + len).contains(&at))
+impl ReadFault {
+    fn affects(self, offset: u64, len: u64) -> bool {
+        !matches!(self, ReadFault::FailsAt(at) if !(offset..offset + len).contains(&at))
     }
 }
 
-struct Moody {
+struct FlakyDisk {
     disk: SimDisk,
     /// The fault, and the number of reads that it still affects.
-    fate: Option<(Fate, u64)>,
+    fault: Option<(ReadFault, u64)>,
     open: BTreeMap<FileId, FilePath>,
     open_max: usize,
     opened: u64,
     most: usize,
 }
 
-impl Moody {
-    fn new() -> Moody {
-        Moody { disk: SimDisk::new(), fate: None, open: BTreeMap::new(), open_max: usize::MAX, opened: 0, most: 0 }
+impl FlakyDisk {
+    fn new() -> FlakyDisk {
+        FlakyDisk { disk: SimDisk::new(), fault: None, open: BTreeMap::new(), open_max: usize::MAX, opened: 0, most: 0 }
     }
 }
 
-impl Disk for Moody {
+impl Disk for FlakyDisk {
     fn allocates_gaps(&self) -> bool {
         true
     }
@@ -58,13 +58,13 @@ impl Disk for Moody {
     fn execute(&mut self, op: IoOp) -> IoResult {
         let failed = |errno| Err(IoError { operation: "read", errno });
         if let IoOp::Read { offset, buffer, .. } = &op
-            && let Some((fate, left)) = self.fate.take_if(|(fate, _)| fate.meets(*offset, buffer.len() as u64))
+            && let Some((fault, left)) = self.fault.take_if(|(fault, _)| fault.affects(*offset, buffer.len() as u64))
         {
-            self.fate = (left > 1).then_some((fate, left - 1));
-            return match fate {
-                Fate::Refused(errno) => failed(errno),
-                Fate::RefusedAt(_) => failed(EIO),
-                Fate::Elsewhere => self.disk.execute(op).map(|output| match output {
+            self.fault = (left > 1).then_some((fault, left - 1));
+            return match fault {
+                ReadFault::Fails(errno) => failed(errno),
+                ReadFault::FailsAt(_) => failed(EIO),
+                ReadFault::Elsewhere => self.disk.execute(op).map(|output| match output {
                     IoOutput::Buffer(mut buffer) => {
                         buffer.rotate_left(4096 / 2);
                         IoOutput::Buffer(buffer)
@@ -98,7 +98,7 @@ fn small(initialised: bool) -> WalConfig {
 }
 
 /// Builds a log with six entries of one group, each in a separate batch.
-fn log(disk: &mut Moody, config: WalConfig) -> Wal {
+fn log(disk: &mut FlakyDisk, config: WalConfig) -> Wal {
     let (mut wal, _) = Wal::open(disk, config, 1).unwrap();
     for group in [GROUP, FILLER] {
         wal.record_creation(group, REPLICA, &configuration());
@@ -110,7 +110,7 @@ fn log(disk: &mut Moody, config: WalConfig) -> Wal {
     wal
 }
 
-fn fetch(wal: &mut Wal, disk: &mut Moody, first: u64) -> Result<Vec<u64>, FetchError> {
+fn fetch(wal: &mut Wal, disk: &mut FlakyDisk, first: u64) -> Result<Vec<u64>, FetchError> {
     wal.fetch(GROUP, LogIndex(first), LogIndex(6), 1 << 20);
     settle(wal, disk);
     match wal.poll_fetched().unwrap().result? {
@@ -122,24 +122,24 @@ fn fetch(wal: &mut Wal, disk: &mut Moody, first: u64) -> Result<Vec<u64>, FetchE
 /// Reporting a loss at the first error would make the core truncate the group's log at that entry.
 #[test]
 fn transient_read_error_during_a_fetch_loses_nothing() {
-    for (fate, most) in [
-        (Fate::Refused(EIO), 12),
-        (Fate::Refused(ENODATA), 12),
-        (Fate::Refused(ENOMEM), 200),
-        (Fate::Refused(EMFILE), 200),
-        (Fate::Elsewhere, 1),
+    for (fault, most) in [
+        (ReadFault::Fails(EIO), 12),
+        (ReadFault::Fails(ENODATA), 12),
+        (ReadFault::Fails(ENOMEM), 200),
+        (ReadFault::Fails(EMFILE), 200),
+        (ReadFault::Elsewhere, 1),
     ] {
-        let mut disk = Moody::new();
+        let mut disk = FlakyDisk::new();
         let mut wal = log(&mut disk, small(false));
         for times in 1..=most {
-            disk.fate = Some((fate, times));
+            disk.fault = Some((fault, times));
             let mut asked = 0;
             loop {
                 asked += 1;
                 match fetch(&mut wal, &mut disk, 1) {
                     Ok(entries) => break assert_eq!(entries[0], 1),
-                    Err(FetchError::Io(_)) => assert!(asked <= times, "{fate:?}"),
-                    Err(error) => panic!("{fate:?}, {times} times: {error:?}"),
+                    Err(FetchError::Io(_)) => assert!(asked <= times, "{fault:?}"),
+                    Err(error) => panic!("{fault:?}, {times} times: {error:?}"),
                 }
             }
         }
@@ -150,7 +150,7 @@ fn transient_read_error_during_a_fetch_loses_nothing() {
 /// stay readable.
 #[test]
 fn permanent_read_error_loses_only_the_affected_entry() {
-    let mut disk = Moody::new();
+    let mut disk = FlakyDisk::new();
     let mut wal = log(&mut disk, small(false));
     // The batches are the opening batch, the creations with entry 1, entry 2, and entry 3, which becomes unreadable.
     disk.disk.make_unreadable(fixture::segment(1), 5 * 4096, 1);
@@ -163,7 +163,7 @@ fn permanent_read_error_loses_only_the_affected_entry() {
 }
 
 /// Writes entries that are compacted immediately, so that old segments are collected.
-fn fill(wal: &mut Wal, disk: &mut Moody, indexes: std::ops::Range<u64>) {
+fn fill(wal: &mut Wal, disk: &mut FlakyDisk, indexes: std::ops::Range<u64>) {
     for index in indexes {
         while !wal.has_room() {
             settle(wal, disk);
@@ -180,19 +180,19 @@ fn fill(wal: &mut Wal, disk: &mut Moody, indexes: std::ops::Range<u64>) {
 #[test]
 fn transient_read_error_during_garbage_collection_loses_nothing() {
     // A segment is scanned twice before any record counts as lost. The same offset may fail in both passes.
-    let entry = Fate::RefusedAt(5 * 4096);
-    for fate in [Fate::Refused(EIO), Fate::Refused(ENOMEM), entry, Fate::Elsewhere] {
-        let mut disk = Moody::new();
+    let entry = ReadFault::FailsAt(5 * 4096);
+    for fault in [ReadFault::Fails(EIO), ReadFault::Fails(ENOMEM), entry, ReadFault::Elsewhere] {
+        let mut disk = FlakyDisk::new();
         let mut wal = log(&mut disk, small(false));
-        let times = if matches!(fate, Fate::Elsewhere) { 1 } else { 5 };
+        let times = if matches!(fault, ReadFault::Elsewhere) { 1 } else { 5 };
         for round in 0..60 {
-            disk.fate = disk.fate.or((round % 15 == 0).then_some((fate, times)));
+            disk.fault = disk.fault.or((round % 15 == 0).then_some((fault, times)));
             fill(&mut wal, &mut disk, 3 * round + 1..3 * round + 4);
-            assert_eq!(wal.poll_lost(), None, "{fate:?}, round {round}");
+            assert_eq!(wal.poll_lost(), None, "{fault:?}, round {round}");
         }
         assert!(!disk.disk.paths(raftyard_storage::io::Directory::Wal(fixture::WAL)).contains(&fixture::segment(1)));
-        disk.fate = None;
-        assert_eq!(fetch(&mut wal, &mut disk, 1), Ok((1..=6).collect()), "{fate:?}");
+        disk.fault = None;
+        assert_eq!(fetch(&mut wal, &mut disk, 1), Ok((1..=6).collect()), "{fault:?}");
     }
 }
 
@@ -200,7 +200,7 @@ fn transient_read_error_during_garbage_collection_loses_nothing() {
 #[test]
 fn segment_with_one_unreadable_header_copy_is_collected() {
     for block in [0, 4096] {
-        let mut disk = Moody::new();
+        let mut disk = FlakyDisk::new();
         let mut wal = log(&mut disk, small(false));
         disk.disk.make_unreadable(fixture::segment(1), block, 1);
         fill(&mut wal, &mut disk, 1..120);
@@ -215,9 +215,9 @@ fn segment_with_one_unreadable_header_copy_is_collected() {
 fn transient_read_error_during_recovery_loses_nothing() {
     for errno in [EIO, ENODATA, ENOMEM] {
         for times in 1..=6 {
-            let mut disk = Moody::new();
+            let mut disk = FlakyDisk::new();
             drop(log(&mut disk, small(false)));
-            disk.fate = Some((Fate::Refused(errno), times));
+            disk.fault = Some((ReadFault::Fails(errno), times));
             let (_, recovered) = Wal::open(&mut disk, small(true), 2).unwrap();
             assert_eq!(recovered.damage, [], "{errno}, {times} times");
             assert_eq!((recovered.groups[0].last.index, recovered.groups[0].limit), (LogIndex(6), DiskLoss::None));
@@ -228,7 +228,7 @@ fn transient_read_error_during_recovery_loses_nothing() {
 /// A log keeps a bounded number of files open regardless of its length, and opens each file once for sequential reads.
 #[test]
 fn a_long_log_needs_few_descriptors() {
-    let mut disk = Moody::new();
+    let mut disk = FlakyDisk::new();
     disk.open_max = 200;
     let (mut wal, _) = Wal::open(&mut disk, WalConfig { reserve_segments: 0, ..config(false) }, 1).unwrap();
     wal.record_creation(GROUP, REPLICA, &configuration());
@@ -266,7 +266,7 @@ fn a_long_log_needs_few_descriptors() {
 /// waits.
 #[test]
 fn log_resumes_when_file_descriptors_become_available() {
-    let mut disk = Moody::new();
+    let mut disk = FlakyDisk::new();
     let mut wal = log(&mut disk, small(false));
     fill(&mut wal, &mut disk, 1..8);
     disk.open_max = 0;
@@ -295,7 +295,7 @@ fn log_resumes_when_file_descriptors_become_available() {
 /// Checks that these tests detect the planted bug. No other test may run concurrently.
 #[cfg(raftyard_planted)]
 #[test]
-fn each_planted_bug_of_refusals_is_found() {
+fn each_planted_bug_is_found() {
     use raftyard_raft::planted::{Bug, plant};
     plant(Some(Bug::RefusedIsLost));
     let found = [

@@ -30,7 +30,7 @@ pub struct Batch {
 pub struct Image {
     pub disk: MemDisk,
     pub model: Model,
-    pub whole: Recovered,
+    pub intact: Recovered,
     /// Ordered by sequence number, without gaps.
     pub batches: Vec<Batch>,
     pub headers: Vec<(FilePath, SegmentHeader)>,
@@ -49,7 +49,7 @@ pub struct Change {
 
 /// The structures that a change corrupted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hit {
+pub struct Impact {
     pub lost: BTreeSet<BatchSeq>,
     /// Whether any copy of a segment header changed. `headers` is set if both copies of one header changed.
     pub header: bool,
@@ -59,7 +59,7 @@ pub struct Hit {
 impl Image {
     pub fn of(disk: &SimDisk, model: Model) -> Image {
         let mut disk = MemDisk::of(disk, Directory::Wal(WAL));
-        let whole = read(&mut disk, WAL).unwrap().recovered;
+        let intact = read(&mut disk, WAL).unwrap().recovered;
         let mut headers: Vec<(FilePath, SegmentHeader)> = Vec::new();
         let mut batches = Vec::new();
         // Follow the chain backwards from the newest segment. A prepared file that was never used is not part of the
@@ -67,7 +67,7 @@ impl Image {
         for (path, content) in disk.files.iter().rev() {
             let next = headers.last().and_then(|(_, header)| header.previous).map(|previous| previous.number);
             let follows = |number| headers.is_empty() || next == Some(number);
-            if !matches!(path.name, FileName::Segment(n) if follows(n) && n >= whole.stats.first_segment) {
+            if !matches!(path.name, FileName::Segment(n) if follows(n) && n >= intact.stats.first_segment) {
                 continue;
             }
             headers.push((*path, decode_header(&content[..2 * BLOCK_BYTES]).unwrap()));
@@ -83,11 +83,11 @@ impl Image {
             }
         }
         assert!(batches.windows(2).all(|pair| pair[0].sequence.next() == pair[1].sequence), "{batches:?}");
-        assert_eq!(batches.last().map(|batch| batch.sequence), Some(whole.stats.last));
-        let all = || (0..=whole.stats.last.0).map(BatchSeq);
+        assert_eq!(batches.last().map(|batch| batch.sequence), Some(intact.stats.last));
+        let all = || (0..=intact.stats.last.0).map(BatchSeq);
         let states = all().map(|last| model.state(last)).collect();
         let uncompacted = all().map(|last| model.uncompacted(last)).collect();
-        Image { disk, model, whole, batches, headers, states, uncompacted }
+        Image { disk, model, intact, batches, headers, states, uncompacted }
     }
 
     pub fn batch(&self, sequence: BatchSeq) -> Option<&Batch> {
@@ -128,8 +128,8 @@ impl Image {
     }
 
     /// Returns the structures that the changes corrupt. Bytes that keep their value do not count.
-    pub fn hit(&self, changes: &[Change]) -> Hit {
-        let mut hit = Hit::default();
+    pub fn hit(&self, changes: &[Change]) -> Impact {
+        let mut hit = Impact::default();
         let mut copies = BTreeSet::new();
         for change in changes {
             let was = self.content(change.file, change.at..change.at + change.bytes.len());

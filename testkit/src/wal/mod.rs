@@ -31,7 +31,7 @@ pub fn open(disk: &mut dyn Disk, initialised: bool) -> Result<(Wal, Recovered), 
 
 /// The state of one group, including its entries.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Held {
+pub struct GroupState {
     pub group: GroupId,
     pub replica: ReplicaId,
     pub configuration: Configuration,
@@ -43,14 +43,14 @@ pub struct Held {
     pub snapshot: Option<(LogPosition, Vec<u8>)>,
 }
 
-impl Held {
+impl GroupState {
     pub fn last(&self) -> LogPosition {
         self.entries.last().map_or(self.base, Entry::position)
     }
 }
 
 /// Prints only the index, term, length and first byte of each entry.
-impl std::fmt::Debug for Held {
+impl std::fmt::Debug for GroupState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let entries: Vec<_> =
             self.entries.iter().map(|e| (e.index.0, e.term.0, e.data.len(), e.data.first().copied())).collect();
@@ -63,7 +63,7 @@ impl std::fmt::Debug for Held {
 /// The contents of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    pub groups: Vec<Held>,
+    pub groups: Vec<GroupState>,
     pub peers: Vec<(NodeId, StoreId)>,
 }
 
@@ -74,7 +74,7 @@ pub fn state(disk: &mut dyn Disk) -> Result<(State, Recovered), WalError> {
     let mut groups = Vec::new();
     for group in &reading.recovered.groups {
         let snapshot = reading.load_snapshot(disk, WAL, group.group)?;
-        groups.push(Held {
+        groups.push(GroupState {
             group: group.group,
             replica: group.replica,
             configuration: (*group.configuration).clone(),
@@ -208,7 +208,7 @@ impl Model {
         self.steps.push((sequence, step));
     }
 
-    fn held(&self, group: GroupId) -> Held {
+    fn held(&self, group: GroupId) -> GroupState {
         self.now.groups.iter().find(|held| held.group == group).cloned().unwrap()
     }
 
@@ -272,15 +272,15 @@ impl Model {
 
     /// Returns the state of a log that ends with batch `last`.
     pub fn state(&self, last: BatchSeq) -> State {
-        self.add_up(last, true)
+        self.accumulate(last, true)
     }
 
     /// Like `state`, but includes the compacted entries.
     pub fn uncompacted(&self, last: BatchSeq) -> State {
-        self.add_up(last, false)
+        self.accumulate(last, false)
     }
 
-    fn add_up(&self, last: BatchSeq, compacts: bool) -> State {
+    fn accumulate(&self, last: BatchSeq, compacts: bool) -> State {
         let mut state = State::default();
         let mut created = std::collections::BTreeMap::<GroupId, usize>::new();
         for (_, step) in self.steps.iter().filter(|(sequence, _)| *sequence <= last) {
@@ -310,21 +310,21 @@ impl Model {
         let last = recovered.stats.last;
         assert!(last >= released, "batch {released} was released, recovery ended at {last}");
         let expected = self.state(last);
-        assert_eq!(differing(&state.groups, &expected.groups), None, "log up to {last}");
+        assert_eq!(first_difference(&state.groups, &expected.groups), None, "log up to {last}");
         assert_eq!(state.peers, expected.peers, "log up to {last}");
         recovered
     }
 }
 
 /// Describes the first difference, to keep failure messages short.
-pub fn differing(found: &[Held], expected: &[Held]) -> Option<String> {
+pub fn first_difference(found: &[GroupState], expected: &[GroupState]) -> Option<String> {
     if found.len() != expected.len() {
         return Some(format!("{} groups instead of {}", found.len(), expected.len()));
     }
     let (found, expected) = found.iter().zip(expected).find(|(a, b)| a != b)?;
     let place = found.entries.iter().zip(&expected.entries).position(|(a, b)| a != b);
     let place = place.unwrap_or(found.entries.len().min(expected.entries.len()));
-    let cut = |held: &Held| Held {
+    let cut = |held: &GroupState| GroupState {
         entries: held.entries[place.saturating_sub(1).min(held.entries.len())..].iter().take(4).cloned().collect(),
         ..held.clone()
     };
@@ -339,7 +339,7 @@ pub fn differing(found: &[Held], expected: &[Held]) -> Option<String> {
 
 fn apply(state: &mut State, step: &Step, created: impl Fn(GroupId) -> usize) {
     match step {
-        Step::Create(group) => state.groups.push(Held {
+        Step::Create(group) => state.groups.push(GroupState {
             group: *group,
             replica: ReplicaId(1 + created(*group) as u64),
             configuration: configuration(),
@@ -383,6 +383,6 @@ fn apply(state: &mut State, step: &Step, created: impl Fn(GroupId) -> usize) {
     }
 }
 
-fn held_mut(state: &mut State, group: GroupId) -> &mut Held {
+fn held_mut(state: &mut State, group: GroupId) -> &mut GroupState {
     state.groups.iter_mut().find(|held| held.group == group).unwrap()
 }

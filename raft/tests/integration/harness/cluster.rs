@@ -59,9 +59,9 @@ pub(crate) struct Cluster {
     /// The messages in flight, in the order in which they were sent.
     pub(crate) network: Vec<Packet>,
     /// The messages that were sent to a replica that has not been created.
-    pub(crate) unheard: Vec<Packet>,
+    pub(crate) undeliverable: Vec<Packet>,
     /// The replicas that are partitioned from the others.
-    pub(crate) apart: Vec<usize>,
+    pub(crate) partitioned: Vec<usize>,
     /// The true time. Each replica sees it through its own clock.
     pub(crate) now: Instant,
     pub(crate) invariants: Invariants,
@@ -132,8 +132,8 @@ impl Cluster {
             invariants: Invariants::new(disks.len()),
             replicas: disks.into_iter().zip(clocks).map(replica).collect(),
             network: Vec::new(),
-            unheard: Vec::new(),
-            apart: Vec::new(),
+            undeliverable: Vec::new(),
+            partitioned: Vec::new(),
             now: Instant(1_000),
             trace: None,
             persist: (usize::MAX, usize::MAX),
@@ -380,7 +380,7 @@ impl Cluster {
 
     pub(crate) fn send(&mut self, packet: Packet) {
         self.invariants.sent(&self.replicas, &packet);
-        if self.apart.contains(&packet.from()) != self.apart.contains(&packet.to()) {
+        if self.partitioned.contains(&packet.from()) != self.partitioned.contains(&packet.to()) {
             return self.note(|| format!("lost: {}", packet.describe()));
         }
         self.note(|| packet.describe());
@@ -388,7 +388,7 @@ impl Cluster {
         if self.replicas.get(packet.to() - 1).is_some_and(|replica| replica.exists) {
             self.network.push(packet);
         } else {
-            self.unheard.push(packet);
+            self.undeliverable.push(packet);
         }
     }
 

@@ -67,7 +67,7 @@ impl Disk {
     }
 
     /// Whether other replicas may rely on this replica for the entry: it has the entry, or votes as if it did.
-    pub(crate) fn stands_for(&self, entry: &Entry) -> bool {
+    pub(crate) fn vouches_for(&self, entry: &Entry) -> bool {
         self.holds(entry) || self.lost.contains(entry)
     }
 

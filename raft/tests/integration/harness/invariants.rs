@@ -170,7 +170,7 @@ impl Invariants {
         }
         if let Some(last) = self.committed.get(known..).and_then(<[Entry]>::last) {
             let holds = |id: raftyard_raft::ReplicaId| {
-                replicas.get(id.0 as usize - 1).is_some_and(|replica| replica.disk.stands_for(last))
+                replicas.get(id.0 as usize - 1).is_some_and(|replica| replica.disk.vouches_for(last))
             };
             assert!(raft.configuration().has_quorum(holds), "{last:?} is committed but not on a majority of disks");
         }

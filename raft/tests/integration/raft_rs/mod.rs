@@ -34,7 +34,7 @@ const DICE_SALT: u64 = 0x0AC1E;
 const SCHEDULES: u64 = 500;
 
 #[test]
-fn mixed_groups_agree() {
+fn groups_mixed_with_raft_rs_stay_consistent() {
     let number = |name| std::env::var(name).ok().map(|s| s.parse::<u64>().expect("a number"));
     let (only, schedules) = (number("RAFTYARD_SEED"), number("RAFTYARD_ORACLE_SCHEDULES").unwrap_or(SCHEDULES));
     let mut totals = Totals::default();

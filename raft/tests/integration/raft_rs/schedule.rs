@@ -23,7 +23,7 @@ struct Schedule {
     dice: Dice,
     step: u32,
     /// The fault intensity, from 0 (almost no faults) to 9.
-    nastiness: usize,
+    fault_level: usize,
     /// Approximate time between two steps in nanoseconds.
     pace: usize,
     /// One side of a partition as a bit mask, and the step at which the partition heals.
@@ -32,7 +32,7 @@ struct Schedule {
     paused: [u32; 6],
     commands: u32,
     /// The percentage of steps that are an upheaval.
-    upheavals: usize,
+    disruption_percent: usize,
     /// Replicas whose disks are slow, as bits.
     slow: usize,
 }
@@ -49,7 +49,7 @@ pub(crate) fn run(seed: u64, traced: bool) -> Totals {
         }
         schedule.act();
     }
-    schedule.peace();
+    schedule.converge();
     schedule.group.totals
 }
 
@@ -74,12 +74,12 @@ impl Schedule {
         Schedule {
             group: Group::new(replicas, seed << 16),
             step: 0,
-            nastiness: dice.below(10).min(dice.below(10)),
+            fault_level: dice.below(10).min(dice.below(10)),
             pace: [2, 5, 10, 25][dice.below(4)],
             side: (0, 0),
             paused: [0; 6],
             commands: 0,
-            upheavals: [0, 10, 25, 40][dice.below(4)],
+            disruption_percent: [0, 10, 25, 40][dice.below(4)],
             slow: dice.next() as usize & dice.next() as usize,
             dice,
         }
@@ -89,7 +89,7 @@ impl Schedule {
         self.group.replica(id).is_up() && self.paused[id] <= self.step
     }
 
-    fn someone(&mut self) -> Option<usize> {
+    fn pick_running(&mut self) -> Option<usize> {
         let up: Vec<usize> = self.group.ids().filter(|id| self.is_awake(*id)).collect();
         (!up.is_empty()).then(|| up[self.dice.below(up.len())])
     }
@@ -104,22 +104,22 @@ impl Schedule {
         let now = self.group.now;
         for id in self.group.ids() {
             // Sometimes skip the update, so that the replica's clock lags.
-            if self.is_awake(id) && self.dice.below(10) >= self.nastiness.min(3) {
+            if self.is_awake(id) && self.dice.below(10) >= self.fault_level.min(3) {
                 self.group.touch(id, |replica| replica.pass(now));
             }
         }
     }
 
     fn act(&mut self) {
-        if self.dice.below(100) < self.upheavals {
-            return self.upheaval();
+        if self.dice.below(100) < self.disruption_percent {
+            return self.disrupt();
         }
         let now = self.group.now;
         match self.dice.below(100) {
             0..50 => (0..=self.dice.below(6)).for_each(|_| self.deliver()),
             50..74 => {
                 for _ in 0..=self.dice.below(3) {
-                    if let Some(id) = self.someone() {
+                    if let Some(id) = self.pick_running() {
                         self.persist(id);
                     }
                 }
@@ -129,7 +129,7 @@ impl Schedule {
                     (0..=self.dice.below(3)).for_each(|_| self.propose(id));
                 }
             }
-            84..86 if self.dice.below(10) < 1 + self.nastiness => {
+            84..86 if self.dice.below(10) < 1 + self.fault_level => {
                 let id = self.any();
                 if self.group.replica(id).is_up() {
                     let kept = self.dice.below(self.group.replica(id).writes() + 1);
@@ -151,14 +151,14 @@ impl Schedule {
                 }
             }
             92..94 => {
-                if let Some(id) = self.someone() {
+                if let Some(id) = self.pick_running() {
                     self.group.touch(id, |replica| replica.campaign(now));
                 }
             }
-            94 if self.dice.below(10) < self.nastiness + 1 => {
+            94 if self.dice.below(10) < self.fault_level + 1 => {
                 self.side = (self.dice.next() as usize, self.step + self.dice.below(60) as u32);
             }
-            95 if self.dice.below(10) < self.nastiness + 1 => {
+            95 if self.dice.below(10) < self.fault_level + 1 => {
                 // Isolate the leader, so that the entries it appends must be truncated later.
                 if let Some(id) = self.leader() {
                     self.side = (1 << id, self.step + self.dice.below(100) as u32);
@@ -166,7 +166,7 @@ impl Schedule {
             }
             96 => {
                 let id = self.any();
-                self.paused[id] = self.step + self.dice.below(8 * (1 + self.nastiness)) as u32;
+                self.paused[id] = self.step + self.dice.below(8 * (1 + self.fault_level)) as u32;
             }
             _ => {}
         }
@@ -174,8 +174,8 @@ impl Schedule {
 
     /// Partitions the group, jumps ahead in time, and makes several replicas campaign at once. The winner appends entries, of
     /// which only some arrive. A few upheavals in a row produce the logs of figure 8 in the Raft paper.
-    fn upheaval(&mut self) {
-        let Some(id) = self.someone() else { return };
+    fn disrupt(&mut self) {
+        let Some(id) = self.pick_running() else { return };
         self.side = (self.dice.next() as usize | 1 << id, self.step + 1 + self.dice.below(30) as u32);
         self.group.now.0 += ELECTION_TIMEOUT_NANOS + self.dice.below(2 * ELECTION_TIMEOUT_NANOS as usize) as u64;
         for leader in self.group.leaders() {
@@ -232,7 +232,7 @@ impl Schedule {
         self.group.touch(id, |replica| replica.propose(command.as_bytes()));
     }
 
-    fn passes(&self, packet: &Packet) -> bool {
+    fn is_reachable(&self, packet: &Packet) -> bool {
         let (side, until) = self.side;
         let on = |id: usize| side & (1 << id) != 0;
         self.paused[packet.to()] <= self.step && (until <= self.step || on(packet.from()) == on(packet.to()))
@@ -241,19 +241,20 @@ impl Schedule {
     /// Picks a message that is not blocked, usually the oldest, and delivers, drops or duplicates it.
     fn deliver(&mut self) {
         let network = &self.group.network;
-        let passing: Vec<usize> = (0..network.len()).filter(|place| self.passes(&network[*place])).take(40).collect();
+        let passing: Vec<usize> =
+            (0..network.len()).filter(|place| self.is_reachable(&network[*place])).take(40).collect();
         if passing.is_empty() {
             return;
         }
-        let late = self.dice.below(10) < self.nastiness;
+        let late = self.dice.below(10) < self.fault_level;
         let place = if late { self.dice.below(passing.len()) } else { 0 };
         self.group.totals.late += u64::from(place > 0);
         let packet = self.group.network.remove(passing[place]);
-        if self.dice.below(60) < self.nastiness || self.group.network.len() > NETWORK_MAX {
+        if self.dice.below(60) < self.fault_level || self.group.network.len() > NETWORK_MAX {
             self.group.totals.lost += 1;
             return;
         }
-        if self.dice.below(30) < self.nastiness.min(3) {
+        if self.dice.below(30) < self.fault_level.min(3) {
             self.group.totals.doubled += 1;
             self.group.network.push(packet.clone());
         }

@@ -9,27 +9,27 @@ use std::time::Duration;
 
 /// The acknowledgements that one leader received in its term.
 #[derive(Clone, Debug)]
-struct Heard {
+struct Acknowledged {
     term: Term,
     /// For each replica, the latest heartbeat that it acknowledged, and whether it keeps that promise across a restart.
     acked: Vec<(Instant, bool)>,
     /// The time of the leader's first quorum check with the configuration at this index.
-    looked: Option<(Instant, LogIndex)>,
+    quorum_checked: Option<(Instant, LogIndex)>,
 }
 
 /// The observations of all leaders.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Acknowledgements {
     /// By replica.
-    heard: Vec<Heard>,
+    heard: Vec<Acknowledged>,
     /// The sender, term and timestamp of every heartbeat that was sent.
     sent: HashSet<(ReplicaId, Term, Instant)>,
 }
 
-impl Watch {
-    pub(crate) fn new(replicas: usize) -> Watch {
-        let heard = Heard { term: Term(0), acked: vec![(Instant(0), false); replicas], looked: None };
-        Watch { heard: vec![heard; replicas], sent: HashSet::new() }
+impl Acknowledgements {
+    pub(crate) fn new(replicas: usize) -> Acknowledgements {
+        let heard = Acknowledged { term: Term(0), acked: vec![(Instant(0), false); replicas], quorum_checked: None };
+        Acknowledgements { heard: vec![heard; replicas], sent: HashSet::new() }
     }
 
     /// Records an outgoing message.
@@ -56,7 +56,13 @@ impl Watch {
     }
 
     /// Whether a majority of `configuration` acknowledged a heartbeat that the leader sent less than `within` ago.
-    pub(crate) fn is_heard(&self, id: usize, now: Instant, within: Duration, configuration: &Configuration) -> bool {
+    pub(crate) fn has_quorum_contact(
+        &self,
+        id: usize,
+        now: Instant,
+        within: Duration,
+        configuration: &Configuration,
+    ) -> bool {
         let own = ReplicaId(id as u64);
         let lately = |acked: Instant| acked > Instant(0) && now < acked.after(within);
         configuration.has_quorum(|member| member == own || lately(self.heard[id - 1].acked[member.0 as usize - 1].0))
@@ -85,25 +91,26 @@ impl Watch {
 
     /// Checks a replica after it has handled its deadline. A leader must have stepped down if it has had no contact with a
     /// majority between two widely spaced quorum checks with the same configuration.
-    pub(crate) fn looked(&mut self, raft: &Raft, now: Instant, settings: &Settings) {
+    pub(crate) fn quorum_checked(&mut self, raft: &Raft, now: Instant, settings: &Settings) {
         if raft.role() != Role::Leader {
             return;
         }
         let id = raft.replica().0 as usize;
         let members = raft.configuration_index();
-        let looked = &mut self.of(raft).looked;
-        looked.take_if(|(_, seen)| *seen != members);
-        let (first, _) = *looked.get_or_insert((now, members));
+        let quorum_checked = &mut self.of(raft).quorum_checked;
+        quorum_checked.take_if(|(_, seen)| *seen != members);
+        let (first, _) = *quorum_checked.get_or_insert((now, members));
         let long = settings.election_timeout_max * 2;
-        let heard = self.is_heard(id, now, long, raft.configuration());
+        let heard = self.has_quorum_contact(id, now, long, raft.configuration());
         assert!(heard || now < first.after(long), "{id} keeps leading without contact with a majority");
     }
 
-    fn of(&mut self, raft: &Raft) -> &mut Heard {
+    fn of(&mut self, raft: &Raft) -> &mut Acknowledged {
         let replicas = self.heard.len();
         let heard = &mut self.heard[raft.replica().0 as usize - 1];
         if heard.term != raft.term() {
-            *heard = Heard { term: raft.term(), acked: vec![(Instant(0), false); replicas], looked: None };
+            *heard =
+                Acknowledged { term: raft.term(), acked: vec![(Instant(0), false); replicas], quorum_checked: None };
         }
         heard
     }

@@ -2,7 +2,7 @@
 
 use super::disk_faults;
 use super::events::Event;
-use super::lease_race::ambush;
+use super::lease_race::race_lease;
 use super::schedule::{REPLICAS, Schedule};
 use crate::harness::cluster::{Start, member};
 use crate::harness::packet::Packet;
@@ -14,38 +14,38 @@ use std::fmt::Write as _;
 pub(crate) fn act(s: &mut Schedule) {
     let touched = match s.dice.below(424) {
         0..176 => deliver(s),
-        176..262 => with_someone(s, Schedule::persisted),
+        176..262 => act_on_replica(s, Schedule::persisted),
         262..292 => propose(s),
         292..312 => beat(s),
-        312..319 => with_someone(s, |s, id| {
+        312..319 => act_on_replica(s, |s, id| {
             // Let its deadline expire.
             if let Some(deadline) = s.raft(id).and_then(Raft::deadline) {
                 s.wait_until(id, deadline);
             }
             s.deadline(id);
         }),
-        319..324 => with_someone(s, campaign),
-        324..327 => with_someone(s, link),
+        319..324 => act_on_replica(s, campaign),
+        324..327 => act_on_replica(s, link),
         327..335 => return crash_or_restart(s),
         335..347 => return change(s),
         347..352 => return join(s),
         352..358 => transfer(s),
         358..372 => read(s),
-        372..378 => with_someone(s, compact),
+        372..378 => act_on_replica(s, compact),
         378..382 => report_snapshot(s),
         382..384 => return pause(s),
         384..386 => return part(s),
-        386 => with_someone(s, |s, id| {
+        386 => act_on_replica(s, |s, id| {
             let priority = s.dice.below(3) as u8;
             s.promises.prefer(id, priority);
             s.touch(id, |cluster| cluster.raft(id).expect("it is up").set_priority(priority));
         }),
         387..398 => return flush(s, 3),
-        398 => return ambush(s),
+        398 => return race_lease(s),
         399 => return stall(s),
-        400..408 => with_someone(s, disk_faults::evict),
+        400..408 => act_on_replica(s, disk_faults::evict),
         408..421 => disk_faults::fetch(s),
-        _ => return disk_faults::damage(s),
+        _ => return disk_faults::lose_data(s),
     };
     if let Some(id) = touched
         && s.dice.below(4) > 0
@@ -54,8 +54,8 @@ pub(crate) fn act(s: &mut Schedule) {
     }
 }
 
-fn with_someone(s: &mut Schedule, act: impl FnOnce(&mut Schedule, usize)) -> Option<usize> {
-    let id = s.someone()?;
+fn act_on_replica(s: &mut Schedule, act: impl FnOnce(&mut Schedule, usize)) -> Option<usize> {
+    let id = s.pick_running()?;
     act(s, id);
     Some(id)
 }
@@ -113,8 +113,8 @@ fn crash_or_restart(s: &mut Schedule) {
         let id = down[s.dice.below(down.len())];
         return restart(s, id, LogIndex(0));
     }
-    if s.dice.below(12) < s.nastiness
-        && let Some(id) = s.someone()
+    if s.dice.below(12) < s.fault_level
+        && let Some(id) = s.pick_running()
     {
         let applied = crash(s, id);
         if s.dice.once_in(3) {
@@ -150,7 +150,7 @@ pub(crate) fn restart(s: &mut Schedule, id: usize, applied: LogIndex) {
     s.totals.add(Event::RestartedPaged, usize::from(paged > base));
     let promises = s.settings.leases && s.cluster.replica(id).keeps_promises;
     s.totals.add(if promises { Event::RestartedWithPromise } else { Event::ForgotPromise }, 1);
-    s.told &= !(1 << id);
+    s.notified &= !(1 << id);
     s.promises.started(id);
     let with_machine = s.dice.once_in(2);
     s.cluster.start(id, Start { applied: kept, paged, with_machine });
@@ -165,14 +165,14 @@ fn change(s: &mut Schedule) {
     let settled = before <= raft.commit() && !configuration.is_joint();
     let allowed = settled && raft.entry_term(raft.commit()) == Some(term);
     let changes = changes(s, &configuration);
-    if settled && configuration.changed(&changes).is_ok_and(|next| !disk_faults::is_bearable(s, &next)) {
+    if settled && configuration.changed(&changes).is_ok_and(|next| !disk_faults::survives_change(s, &next)) {
         return;
     }
     let changed = s.touch(id, |cluster| {
         let raft = cluster.raft(id).expect("it leads");
         raft.change_membership(&changes, Bytes::from_static(b"why"))
     });
-    s.totals.add(if changed.is_ok() { Event::Changed } else { Event::ChangeRefused }, 1);
+    s.totals.add(if changed.is_ok() { Event::Changed } else { Event::ChangeRejected }, 1);
     if changed.is_err() {
         return;
     }
@@ -218,7 +218,7 @@ fn count_change(s: &mut Schedule, change: &MemberChange) {
         MemberChange::Demote(_) => Event::Demoted,
         MemberChange::Remove(replica) if !s.cluster.replica(replica.0 as usize).exists => Event::RemovedBeforeCreated,
         MemberChange::Remove(_) => Event::Removed,
-        MemberChange::PreferLeader(_) => Event::LeaderNamed,
+        MemberChange::PreferLeader(_) => Event::LeaderPreferred,
     };
     s.totals.add(event, 1);
 }
@@ -247,12 +247,12 @@ pub(crate) fn transfer(s: &mut Schedule) -> Option<usize> {
     let members = raft.configuration().members().to_vec();
     let to = members[s.dice.below(members.len())].replica;
     let begun = s.touch(id, |cluster| cluster.raft(id).expect("it leads").transfer_leadership(now, to));
-    s.totals.add(Event::TransferBegun, usize::from(begun.is_ok()));
+    s.totals.add(Event::TransferStarted, usize::from(begun.is_ok()));
     Some(id)
 }
 
 fn read(s: &mut Schedule) -> Option<usize> {
-    let id = if s.dice.once_in(2) { s.leader()? } else { s.someone()? };
+    let id = if s.dice.once_in(2) { s.leader()? } else { s.pick_running()? };
     s.reads.begin(&mut s.cluster, id);
     Some(id)
 }
@@ -287,10 +287,10 @@ fn report_snapshot(s: &mut Schedule) -> Option<usize> {
 }
 
 fn pause(s: &mut Schedule) {
-    if s.dice.below(12) >= s.nastiness {
+    if s.dice.below(12) >= s.fault_level {
         return;
     }
-    let id = if s.dice.once_in(2) { s.leader() } else { s.someone() };
+    let id = if s.dice.once_in(2) { s.leader() } else { s.pick_running() };
     if let Some(id) = id {
         s.paused[id] = s.step + 1 + s.dice.below(80) as u32;
         s.totals.add(Event::Paused, 1);
@@ -298,10 +298,10 @@ fn pause(s: &mut Schedule) {
 }
 
 fn part(s: &mut Schedule) {
-    if s.dice.below(12) < s.nastiness {
+    if s.dice.below(12) < s.fault_level {
         let side = s.dice.next() as u32;
         s.side = (side, s.step + 1 + s.dice.below(80) as u32);
-        s.totals.add(Event::Parted, 1);
+        s.totals.add(Event::Partitioned, 1);
     }
 }
 

@@ -13,7 +13,7 @@ const ROUNDS_MAX: u32 = 160;
 const ROUNDS_AFTER: u32 = 10;
 
 /// Runs the group until it converges, and returns the number of rounds.
-pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
+pub(crate) fn converge(s: &mut Schedule, seed: u64) -> u32 {
     (s.side, s.mute, s.step) = ((0, 0), None, u32::MAX);
     for id in s.cluster.ids() {
         if s.cluster.replica(id).exists && s.raft(id).is_none() {
@@ -22,9 +22,9 @@ pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
     }
     let (mut agreed, mut before) = (None, None);
     for round in 0..ROUNDS_MAX {
-        calm(s);
+        stop_faults(s);
         // A leader that was paused for a long time may still step down, even though all members agree with it.
-        let leader = leader_of_all(&s.cluster);
+        let leader = agreed_leader(&s.cluster);
         if leader.is_some() && leader == before {
             agreed = leader.map(|leader| (round, leader));
             break;
@@ -40,9 +40,9 @@ pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
     };
     for _ in 0..ROUNDS_AFTER {
         pass(s);
-        calm(s);
+        stop_faults(s);
     }
-    assert_eq!(leader_of_all(&s.cluster), Some(leader), "schedule {seed}: the leader changed without a fault");
+    assert_eq!(agreed_leader(&s.cluster), Some(leader), "schedule {seed}: the leader changed without a fault");
     let members = s.raft(leader.0).map(|raft| raft.configuration().clone()).expect("it leads");
     for member in members.members() {
         let id = member.replica.0 as usize;
@@ -52,7 +52,7 @@ pub(crate) fn peace(s: &mut Schedule, seed: u64) -> u32 {
 }
 
 /// Creates the missing members and delivers all messages.
-fn calm(s: &mut Schedule) {
+fn stop_faults(s: &mut Schedule) {
     let members: Vec<usize> = s
         .cluster
         .ids()
@@ -71,9 +71,9 @@ fn calm(s: &mut Schedule) {
         }
     }
     settle(&mut s.cluster);
-    s.hear_failures();
+    s.report_failed_snapshots();
     s.check_reads();
-    s.tell();
+    s.print_trace();
 }
 
 /// Advances the time, handles expired deadlines, and sends heartbeats.
@@ -87,11 +87,11 @@ fn pass(s: &mut Schedule) {
             s.cluster.turn(id);
         }
     }
-    s.tell();
+    s.print_trace();
 }
 
 /// The leader, if all members agree with it on everything.
-fn leader_of_all(cluster: &Cluster) -> Option<(usize, raftyard_raft::Term)> {
+fn agreed_leader(cluster: &Cluster) -> Option<(usize, raftyard_raft::Term)> {
     let id = cluster.leader()?;
     let state = |raft: &Raft| {
         (raft.term(), raft.leader(), raft.last(), raft.commit(), raft.applied(), raft.configuration_index())

@@ -32,7 +32,7 @@ pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
     let fetches = &s.cluster.replica(id).fetches;
     let place = s.dice.below(fetches.len());
     let fetch = fetches[place].0;
-    if s.dice.below(12) < s.nastiness.min(3) {
+    if s.dice.below(12) < s.fault_level.min(3) {
         s.touch(id, |cluster| {
             cluster.replicas[id - 1].fetches.remove(place);
             cluster.raft(id).expect("it is up").handle_fetch_failed(fetch);
@@ -50,10 +50,10 @@ pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
 }
 
 /// Crashes a replica and makes its disk lose data.
-pub(crate) fn damage(s: &mut Schedule) {
-    let Some(id) = s.someone() else { return };
+pub(crate) fn lose_data(s: &mut Schedule) {
+    let Some(id) = s.pick_running() else { return };
     let nothing_left = s.cluster.replica(id).disk.limit == DiskLoss::Amnesia;
-    if !s.damages || nothing_left || !is_able(s, |other| other != id) {
+    if !s.loses_data || nothing_left || !intact_disks_are_quorum(s, |other| other != id) {
         return;
     }
     let mut applied = crash(s, id);
@@ -89,31 +89,31 @@ pub(crate) fn damage(s: &mut Schedule) {
 }
 
 /// Whether the replicas that match `among` and have intact disks are a majority in every configuration that may take effect.
-pub(crate) fn is_able(s: &Schedule, among: impl Fn(usize) -> bool) -> bool {
+pub(crate) fn intact_disks_are_quorum(s: &Schedule, among: impl Fn(usize) -> bool) -> bool {
     let intact = |id: ReplicaId| {
         let id = id.0 as usize;
         among(id) && s.cluster.replica(id).disk.limit == DiskLoss::None
     };
     let able = |configuration: &Configuration| has_quorum(configuration, intact);
-    let told = |entry: &Entry| {
+    let notified = |entry: &Entry| {
         let change = entry.kind == EntryKind::Configuration;
         !change || able(&ConfigurationEntry::decode(&entry.data).expect("an honest entry").configuration)
     };
     let replicas = s.cluster.replicas.iter().filter(|replica| replica.exists).all(|replica| {
         let memory = replica.raft.as_ref().is_none_or(|raft| able(raft.configuration()));
         let disk = able(&replica.disk.base.configuration) && able(&replica.disk.machine.configuration);
-        memory && disk && replica.disk.entries.iter().all(told) && replica.log().into_iter().all(told)
+        memory && disk && replica.disk.entries.iter().all(notified) && replica.log().into_iter().all(notified)
     });
     replicas
         && s.cluster.network.iter().all(|packet| match packet.message().body {
-            Body::Append { entries: (left, right), .. } => left.iter().chain(right).all(told),
+            Body::Append { entries: (left, right), .. } => left.iter().chain(right).all(notified),
             Body::Snapshot { configuration, .. } => able(configuration),
             _ => true,
         })
 }
 
 /// Whether the replicas with intact disks are a majority in `next`.
-pub(crate) fn is_bearable(s: &Schedule, next: &Configuration) -> bool {
+pub(crate) fn survives_change(s: &Schedule, next: &Configuration) -> bool {
     has_quorum(next, |id| s.cluster.replica(id.0 as usize).disk.limit == DiskLoss::None)
 }
 

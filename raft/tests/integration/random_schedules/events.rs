@@ -15,15 +15,15 @@ macro_rules! events {
 }
 
 events! {
-    Elected, Committed, Crashed, WriteLost, AppliedKept, Lost, Doubled, Late, Parted, Paused, Campaigned,
-    Joined, Changed, ChangedJointly, ChangeReverted, JointLeft, VoterAdded, VoterAddedLater, LearnerAdded, Promoted, Raised, Demoted, Removed, LeaderNamed,
-    RemovedBeforeCreated, LeaderRemoved, RemovedCampaigned, ToldNotMember, StrangerVoted, ChangeRefused,
-    TransferBegun, TransferWon, TransferGivenUp, TimeoutNowDoubled,
-    ReadOnLeader, ReadOnFollower, ReadLost, LeaseRead, LeaseRefused, RestartedWithPromise, ForgotPromise,
-    Compacted, CompactedTooEarly, SnapshotSent, SnapshotInstalled, SnapshotFailed, SnapshotDoubled, SnapshotMatchedLog,
+    Elected, Committed, Crashed, WriteLost, AppliedKept, Lost, Duplicated, Late, Partitioned, Paused, Campaigned,
+    Joined, Changed, ChangedJointly, ChangeReverted, JointLeft, VoterAdded, VoterAddedLater, LearnerAdded, Promoted, AutoPromoted, Demoted, Removed, LeaderPreferred,
+    RemovedBeforeCreated, LeaderRemoved, RemovedCampaigned, NotifiedOfRemoval, NonMemberVoted, ChangeRejected,
+    TransferStarted, TransferWon, TransferAborted, TimeoutNowDuplicated,
+    ReadOnLeader, ReadOnFollower, ReadLost, LeaseRead, LeaseRejected, RestartedWithPromise, ForgotPromise,
+    Compacted, CompactedTooEarly, SnapshotSent, SnapshotInstalled, SnapshotFailed, SnapshotDuplicated, SnapshotMatchedLog,
     Evicted, RestartedPaged, Fetched, FetchedToApply, FetchedTooLate, FetchFailed,
-    LostEntries, LostMiddle, LostAll, LostTold, WholeByAppend, WholeBySnapshot, MachineAhead,
-    PriorityRefused, SteppedDownUnheard, SteppedDownStalled, LoyalToLeader,
+    LostEntries, LostMiddle, LostAll, LossReported, RepairedByAppend, RepairedBySnapshot, MachineAhead,
+    PriorityRejected, SteppedDownWithoutQuorum, SteppedDownStalled, VoteIgnoredUnderLeader,
 }
 
 /// How often each event happened.

@@ -5,7 +5,7 @@ use super::actions::{beat, campaign, crash, flush, restart, transfer};
 use super::schedule::Schedule;
 use raftyard_raft::{Raft, Role};
 
-pub(crate) fn ambush(s: &mut Schedule) {
+pub(crate) fn race_lease(s: &mut Schedule) {
     let Some(old) = s.leader() else { return };
     if s.dice.once_in(2) {
         beat(s);
@@ -25,8 +25,9 @@ pub(crate) fn ambush(s: &mut Schedule) {
     }
     s.check();
     // Partition the old leader, sometimes together with other replicas.
-    let company = s.dice.next() as u32 & s.dice.next() as u32;
-    s.side = (1 << old | company & if s.dice.once_in(3) { u32::MAX } else { 0 }, s.step + 1 + s.dice.below(40) as u32);
+    let same_side = s.dice.next() as u32 & s.dice.next() as u32;
+    s.side =
+        (1 << old | same_side & if s.dice.once_in(3) { u32::MAX } else { 0 }, s.step + 1 + s.dice.below(40) as u32);
     let others: Vec<usize> = s.cluster.ids().filter(|id| s.side.0 & (1 << id) == 0 && s.raft(*id).is_some()).collect();
     if others.is_empty() {
         return;

@@ -55,7 +55,7 @@ fn random_schedules_preserve_the_invariants() {
 /// and must run alone in its process; see `scripts/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
-fn planted_bugs_of_groups_are_found() {
+fn planted_bugs_are_found_by_random_schedules() {
     use raftyard_raft::planted::{Bug, plant};
     const BUGS: &[Bug] = &[Bug::BoundIgnored, Bug::AmnesiaVotes, Bug::RaisedTooEarly];
     const WITHIN: u64 = 20_000;
@@ -72,7 +72,7 @@ fn schedule(seed: u64, traced: bool) -> (Totals, u32) {
     for step in 0..STEPS {
         schedule.run_step(step);
     }
-    let rounds = convergence::peace(&mut schedule, seed);
+    let rounds = convergence::converge(&mut schedule, seed);
     schedule.totals.add(Event::Committed, schedule.cluster.invariants.committed.len());
     (schedule.totals, rounds)
 }

@@ -71,7 +71,7 @@ pub(crate) fn by_lease(cluster: &Cluster, totals: &mut Totals) -> Vec<usize> {
                 totals.add(Event::LeaseRead, 1);
                 holders.push(id);
             }
-            Err(ReadError::NoLease) => totals.add(Event::LeaseRefused, 1),
+            Err(ReadError::NoLease) => totals.add(Event::LeaseRejected, 1),
             Err(_) => {}
         }
     }

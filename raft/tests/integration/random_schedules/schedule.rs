@@ -1,6 +1,6 @@
 //! One schedule: a group, its faults, and the checks that observe it.
 
-use super::acknowledgements::Watch;
+use super::acknowledgements::Acknowledgements;
 use super::actions;
 use super::events::{Event, Totals};
 use super::promises::Promises;
@@ -26,11 +26,11 @@ pub(crate) struct Schedule {
     pub(crate) settings: Settings,
     pub(crate) totals: Totals,
     pub(crate) reads: Reads,
-    pub(crate) watch: Watch,
+    pub(crate) acknowledgements: Acknowledgements,
     pub(crate) promises: Promises,
     pub(crate) step: u32,
     /// The fault intensity, from 0 (almost no faults) to 11.
-    pub(crate) nastiness: usize,
+    pub(crate) fault_level: usize,
     /// Approximate time between two steps in nanoseconds.
     pub(crate) pace: usize,
     /// The step until which each replica is paused. A paused replica gets no input and is not polled.
@@ -42,9 +42,9 @@ pub(crate) struct Schedule {
     /// The sender and receiver of each failed snapshot that has not been reported yet.
     pub(crate) failed: Vec<(usize, usize)>,
     /// The replicas that were notified of their removal and have had no contact with a leader since, as a bit mask.
-    pub(crate) told: u32,
+    pub(crate) notified: u32,
     /// Whether disks lose data in this schedule.
-    pub(crate) damages: bool,
+    pub(crate) loses_data: bool,
     /// Terms in which the leader asked for the election.
     transfers: HashSet<Term>,
 }
@@ -75,29 +75,29 @@ impl Schedule {
         let mut cluster = Cluster::with_clocks((0..REPLICAS).map(known).collect(), &clocks, settings.clone(), seed);
         cluster.trace = traced.then(Vec::new);
         cluster.reads_early = dice.once_in(2);
-        let damages = dice.once_in(3);
+        let loses_data = dice.once_in(3);
         cluster.persist = (1 << dice.below(10), 1 + dice.below(3));
         for replica in &mut cluster.replicas {
             replica.keeps_promises = dice.below(5) > 0;
         }
         Schedule {
             // Vary the fault intensity, so that both short and long logs occur.
-            nastiness: dice.below(12).min(dice.below(12)),
+            fault_level: dice.below(12).min(dice.below(12)),
             pace: [10, 50, 100, 300][dice.below(4)],
             cluster,
             dice,
             settings,
             totals: Totals::new(),
             reads: Reads::default(),
-            watch: Watch::new(REPLICAS),
+            acknowledgements: Acknowledgements::new(REPLICAS),
             promises: Promises::default(),
             step: 0,
             paused: [0; REPLICAS + 1],
             side: (0, 0),
             mute: None,
             failed: Vec::new(),
-            told: 0,
-            damages,
+            notified: 0,
+            loses_data,
             transfers: HashSet::new(),
         }
     }
@@ -109,12 +109,12 @@ impl Schedule {
             self.pass(self.pace);
         }
         actions::act(self);
-        self.tell();
+        self.print_trace();
         self.check();
     }
 
     /// Prints the trace, if tracing is enabled.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn print_trace(&mut self) {
         for line in self.cluster.trace.iter_mut().flat_map(std::mem::take) {
             println!("{} {} {line}", self.step, self.cluster.now.0);
         }
@@ -136,7 +136,7 @@ impl Schedule {
         self.check_reads();
         if self.settings.leases {
             for id in reads::by_lease(&self.cluster, &mut self.totals) {
-                self.watch.check_lease(&self.cluster, id, &self.settings);
+                self.acknowledgements.check_lease(&self.cluster, id, &self.settings);
             }
         }
     }
@@ -154,7 +154,7 @@ impl Schedule {
     }
 
     /// Picks a replica that is running and not paused.
-    pub(crate) fn someone(&mut self) -> Option<usize> {
+    pub(crate) fn pick_running(&mut self) -> Option<usize> {
         let up: Vec<usize> = self.cluster.ids().filter(|id| self.is_awake(*id) && self.raft(*id).is_some()).collect();
         (!up.is_empty()).then(|| up[self.dice.below(up.len())])
     }
@@ -169,7 +169,7 @@ impl Schedule {
     }
 
     /// Whether the network lets a message through.
-    fn passes(&self, packet: &Packet) -> bool {
+    fn is_reachable(&self, packet: &Packet) -> bool {
         let (side, until) = self.side;
         let on = |id: usize| side & (1 << id) != 0;
         self.is_awake(packet.to()) && (until <= self.step || on(packet.from()) == on(packet.to()))
@@ -178,14 +178,14 @@ impl Schedule {
     /// Removes an unblocked message from the network, usually the oldest.
     pub(crate) fn take(&mut self) -> Option<Packet> {
         let passing: Vec<usize> = (0..self.cluster.network.len())
-            .filter(|place| self.passes(&self.cluster.network[*place]))
+            .filter(|place| self.is_reachable(&self.cluster.network[*place]))
             .take(60)
             .collect();
         if passing.is_empty() {
             return None;
         }
         // Too much reordering and nothing ever succeeds.
-        let late = self.dice.below(12) < self.nastiness;
+        let late = self.dice.below(12) < self.fault_level;
         let place = if late { self.dice.below(passing.len()) } else { 0 };
         self.totals.add(Event::Late, usize::from(place > 0));
         Some(self.cluster.network.remove(passing[place]))
@@ -195,25 +195,25 @@ impl Schedule {
     pub(crate) fn deliver(&mut self, packet: Packet) -> Option<usize> {
         let body = packet.message().body;
         let muted = matches!(body, Body::Append { .. }) && self.mute == Some(packet.from());
-        if muted || self.dice.below(40) < self.nastiness {
+        if muted || self.dice.below(40) < self.fault_level {
             self.totals.add(Event::Lost, 1);
             self.lost(&packet);
             return None;
         }
         let rare = matches!(body, Body::TimeoutNow { .. } | Body::Snapshot { .. } | Body::Vote { transfer: true, .. });
         if self.cluster.network.len() < NETWORK_MAX
-            && self.dice.below(if rare { 4 } else { 40 }) < self.nastiness.min(3)
+            && self.dice.below(if rare { 4 } else { 40 }) < self.fault_level.min(3)
         {
             self.cluster.network.push(packet.clone());
-            self.totals.add(Event::Doubled, 1);
-            self.totals.add(Event::TimeoutNowDoubled, usize::from(matches!(body, Body::TimeoutNow { .. })));
-            self.totals.add(Event::SnapshotDoubled, usize::from(matches!(body, Body::Snapshot { .. })));
+            self.totals.add(Event::Duplicated, 1);
+            self.totals.add(Event::TimeoutNowDuplicated, usize::from(matches!(body, Body::TimeoutNow { .. })));
+            self.totals.add(Event::SnapshotDuplicated, usize::from(matches!(body, Body::Snapshot { .. })));
         }
         if self.raft(packet.to()).is_none() {
             self.lost(&packet);
             return None;
         }
-        self.give(&packet);
+        self.hand_to_replica(&packet);
         Some(packet.to())
     }
 
@@ -225,14 +225,18 @@ impl Schedule {
     }
 
     /// Delivers a message to a running replica.
-    pub(crate) fn give(&mut self, packet: &Packet) {
+    pub(crate) fn hand_to_replica(&mut self, packet: &Packet) {
         let (from, to, message) = (packet.from(), packet.to(), packet.message());
         let before = self.view(to).expect("the receiver is up");
-        let loyal =
-            self.watch.is_heard(to, self.cluster.time(to), self.settings.election_timeout_min, &before.configuration);
+        let supports_leader = self.acknowledgements.has_quorum_contact(
+            to,
+            self.cluster.time(to),
+            self.settings.election_timeout_min,
+            &before.configuration,
+        );
         if let Some(trace) = &mut self.cluster.trace {
             trace.push(format!("    takes {}", packet.describe()));
-            self.tell();
+            self.print_trace();
         }
         self.touch(to, |cluster| {
             cluster
@@ -241,17 +245,20 @@ impl Schedule {
         });
         let keeps = self.settings.leases && self.cluster.replica(from).keeps_promises;
         let raft = self.cluster.replica(to).raft.as_ref().expect("it took a message");
-        self.watch.delivered(packet, raft, keeps);
+        self.acknowledgements.delivered(packet, raft, keeps);
         self.promises.delivered(packet, &before, raft, self.cluster.time(to));
         let deposed = before.role == Role::Leader && raft.role() != Role::Leader;
-        let stranger = before.configuration.member_index(message.from).is_none();
+        let non_member = before.configuration.member_index(message.from).is_none();
         let votes = matches!(message.body, Body::Vote { .. } | Body::PreVote { .. });
         let asked = matches!(message.body, Body::Vote { transfer: true, .. });
-        assert!(!(deposed && stranger && loyal && votes && !asked), "{from}, no member, deposed {to}: {message:?}");
+        assert!(
+            !(deposed && non_member && supports_leader && votes && !asked),
+            "{from}, no member, deposed {to}: {message:?}"
+        );
         if asked {
             self.transfers.insert(message.term);
         }
-        self.totals.add(Event::StrangerVoted, usize::from(stranger && votes));
+        self.totals.add(Event::NonMemberVoted, usize::from(non_member && votes));
         self.check_stop(to, &before);
         self.count_delivery(to, &message, &before);
     }
@@ -260,9 +267,9 @@ impl Schedule {
         let now = self.cluster.time(to);
         let raft = self.cluster.replica(to).raft.as_ref().expect("it took a message");
         match message.body {
-            Body::Append { .. } | Body::Heartbeat { .. } if message.term == raft.term() => self.told &= !(1 << to),
+            Body::Append { .. } | Body::Heartbeat { .. } if message.term == raft.term() => self.notified &= !(1 << to),
             Body::Snapshot { .. } if message.term == raft.term() => {
-                self.told &= !(1 << to);
+                self.notified &= !(1 << to);
                 let installed = raft.base().position.index > before.base.index;
                 self.totals.add(Event::SnapshotInstalled, usize::from(installed));
                 self.totals.add(Event::SnapshotMatchedLog, usize::from(!installed && raft.commit() > before.commit));
@@ -270,9 +277,9 @@ impl Schedule {
             Body::NotMember { index } => {
                 let limited = raft.limit() != DiskLoss::None;
                 let quiet = raft.deadline().is_none() && raft.configuration().is_voter(raft.replica()) && !limited;
-                if quiet && self.told & (1 << to) == 0 {
-                    self.told |= 1 << to;
-                    self.totals.add(Event::ToldNotMember, 1);
+                if quiet && self.notified & (1 << to) == 0 {
+                    self.notified |= 1 << to;
+                    self.totals.add(Event::NotifiedOfRemoval, 1);
                     let trusted = before.leader.is_none_or(|leader| leader == message.from);
                     let later = index >= before.configuration_index && trusted;
                     assert!(later, "{to} accepted an outdated removal notice for index {index}: {before:?}");
@@ -284,9 +291,11 @@ impl Schedule {
             Body::PreVote { .. } => {
                 let stands_up =
                     before.role == Role::Follower && raft.deadline().is_some_and(|deadline| deadline <= now);
-                self.totals.add(Event::PriorityRefused, usize::from(stands_up));
+                self.totals.add(Event::PriorityRejected, usize::from(stands_up));
             }
-            Body::Vote { .. } => self.totals.add(Event::LoyalToLeader, usize::from(message.term > raft.term())),
+            Body::Vote { .. } => {
+                self.totals.add(Event::VoteIgnoredUnderLeader, usize::from(message.term > raft.term()))
+            }
             _ => {}
         }
     }
@@ -315,16 +324,21 @@ impl Schedule {
         let Some(before) = self.view(id) else { return };
         self.touch(id, |cluster| cluster.raft(id).expect("it is up").handle_deadline(now));
         let raft = self.cluster.replica(id).raft.as_ref().expect("it is up");
-        self.watch.looked(raft, now, &self.settings);
+        self.acknowledgements.quorum_checked(raft, now, &self.settings);
         if before.role == Role::Leader && raft.role() != Role::Leader {
-            let heard = self.watch.is_heard(id, now, self.settings.election_timeout_max, &before.configuration);
+            let heard = self.acknowledgements.has_quorum_contact(
+                id,
+                now,
+                self.settings.election_timeout_max,
+                &before.configuration,
+            );
             if heard {
                 self.promises.sits_out(id);
             }
-            self.totals.add(if heard { Event::SteppedDownStalled } else { Event::SteppedDownUnheard }, 1);
+            self.totals.add(if heard { Event::SteppedDownStalled } else { Event::SteppedDownWithoutQuorum }, 1);
         }
         let gives_up = before.transferee.is_some() && raft.role() == Role::Leader && raft.transferee().is_none();
-        self.totals.add(Event::TransferGivenUp, usize::from(gives_up));
+        self.totals.add(Event::TransferAborted, usize::from(gives_up));
         let campaigns = raft.role() == Role::PreCandidate && before.role == Role::Follower;
         self.totals.add(Event::RemovedCampaigned, usize::from(campaigns && self.was_removed(id)));
         self.turn(id);
@@ -341,10 +355,10 @@ impl Schedule {
         let sent = self.cluster.network.len();
         self.touch(id, |cluster| cluster.turn(id));
         for packet in self.cluster.network.split_off(sent) {
-            self.watch.sent(&packet);
+            self.acknowledgements.sent(&packet);
             self.promises.sent(&packet);
             let lost = matches!(packet.message().body, Body::AppendRejected { lost: true, .. });
-            self.totals.add(Event::LostTold, usize::from(lost));
+            self.totals.add(Event::LossReported, usize::from(lost));
             self.totals.add(Event::SnapshotSent, usize::from(matches!(packet.message().body, Body::Snapshot { .. })));
             if let Body::TimeoutNow { last } = packet.message().body {
                 // The target may have lost the entries again, in a later term or through a disk fault.
@@ -359,17 +373,17 @@ impl Schedule {
                 self.lost(&packet);
             }
         }
-        self.hear_failures();
+        self.report_failed_snapshots();
         if let Some(raft) = self.raft(id) {
             let votes = raft.configuration().is_voter(raft.replica()) && raft.limit() == DiskLoss::None;
-            let told = self.told & (1 << id) != 0;
-            assert!(!votes || told || raft.deadline().is_some(), "{id} is a voter without an election deadline");
+            let notified = self.notified & (1 << id) != 0;
+            assert!(!votes || notified || raft.deadline().is_some(), "{id} is a voter without an election deadline");
         }
     }
 
     /// Treats the messages to replicas that have not been created as lost.
-    pub(crate) fn hear_failures(&mut self) {
-        for packet in std::mem::take(&mut self.cluster.unheard) {
+    pub(crate) fn report_failed_snapshots(&mut self) {
+        for packet in std::mem::take(&mut self.cluster.undeliverable) {
             self.lost(&packet);
         }
     }
@@ -381,7 +395,7 @@ impl Schedule {
         if let (Some(before), Some(after)) = (before, self.view(id)) {
             Promises::changed(&before, &after, self.cluster.time(id));
             let whole = matches!(before.limit, DiskLoss::Bound(_)) && after.limit == DiskLoss::None;
-            let by = if after.base == before.base { Event::WholeByAppend } else { Event::WholeBySnapshot };
+            let by = if after.base == before.base { Event::RepairedByAppend } else { Event::RepairedBySnapshot };
             self.totals.add(by, usize::from(whole));
             let elected = before.role != Role::Leader && after.role == Role::Leader;
             self.totals.add(Event::Elected, usize::from(elected));
@@ -389,7 +403,7 @@ impl Schedule {
             self.totals.add(Event::ChangeReverted, usize::from(after.configuration_index < before.configuration_index));
             let left = before.configuration.is_joint() && !after.configuration.is_joint();
             self.totals.add(Event::JointLeft, usize::from(left && after.role == Role::Leader));
-            self.look_at_raised(&before, &after);
+            self.count_promotions(&before, &after);
             let steps_down = before.role == Role::Leader && after.role != Role::Leader && after.term == before.term;
             let removed = !after.configuration.is_voter(ReplicaId(id as u64));
             self.totals.add(Event::LeaderRemoved, usize::from(steps_down && removed));
@@ -399,13 +413,13 @@ impl Schedule {
 
     /// Counts a leader's promotion of a learner. Checks that the previous change was committed, and that the leader had committed
     /// an entry in its term.
-    fn look_at_raised(&mut self, before: &View, after: &View) {
+    fn count_promotions(&mut self, before: &View, after: &View) {
         let votes = |member: Member| after.configuration.keeps_vote(member.replica);
         let new = after.configuration_index > before.configuration_index && after.role == Role::Leader;
         let raised = new && before.configuration.promoting().any(votes);
         let settled = before.configuration_index <= after.commit && after.commit_term == Some(after.term);
         assert!(!raised || settled, "a learner got its vote too early: {before:?}, then {after:?}");
-        self.totals.add(Event::Raised, usize::from(raised));
+        self.totals.add(Event::AutoPromoted, usize::from(raised));
     }
 
     /// Whether the latest configuration on any replica shows that this replica was removed.

@@ -23,12 +23,12 @@ pub(crate) fn command(cluster: &mut Cluster, name: &str, words: &[&str]) -> Resu
             cluster.network.retain(|p| !lost(p));
         }
         "split" => {
-            cluster.apart = words
+            cluster.partitioned = words
                 .iter()
                 .map(|id| id.parse().map_err(|_| format!("{id} is no replica")))
                 .collect::<Result<_, _>>()?;
         }
-        "heal" => cluster.apart.clear(),
+        "heal" => cluster.partitioned.clear(),
         "rest" => rest(cluster, number(words, 0).unwrap_or(3)),
         "join" => cluster.join(number(words, 0)?),
         "wait" => {
@@ -229,7 +229,7 @@ fn elect(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
             settle(cluster);
         }
         for _ in 0..4 {
-            talk(cluster, id, &voters);
+            exchange_votes(cluster, id, &voters);
         }
         if cluster.leader() == Some(id) {
             if voters.is_empty() {
@@ -246,7 +246,7 @@ fn elect(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
 
 /// Runs one exchange between a candidate and some voters. Once the candidate is elected, its remaining messages in both
 /// directions are dropped, except for its appends.
-fn talk(cluster: &mut Cluster, id: usize, voters: &[usize]) {
+fn exchange_votes(cluster: &mut Cluster, id: usize, voters: &[usize]) {
     for voter in voters {
         for (from, to) in [(id, *voter), (*voter, id)] {
             if cluster.leader() == Some(id) {

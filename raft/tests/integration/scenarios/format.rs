@@ -64,7 +64,7 @@ pub(crate) fn membership(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Prints the result of a read if it has completed, and returns whether it has.
-pub(crate) fn read_ended(
+pub(crate) fn print_read_result(
     cluster: &Cluster,
     id: usize,
     name: &str,

@@ -46,7 +46,7 @@ mod commands;
 mod format;
 mod runner;
 
-use runner::Stage;
+use runner::Runner;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -77,7 +77,7 @@ fn scenarios_produce_their_expected_output() {
 /// Each of these bugs must change the output of its scenario. This test must run alone in its process; see `scripts/bugs.sh`.
 #[cfg(raftyard_planted)]
 #[test]
-fn planted_bugs_of_groups_are_found_by_scenarios() {
+fn planted_bugs_are_found_by_scenarios() {
     use raftyard_raft::planted::{Bug, plant};
     let scenarios = [
         (Bug::OldTermCounts, "123_a_vote_of_an_earlier_term.txt"),
@@ -104,7 +104,7 @@ fn difference(name: &str, written: &str, happened: &str) -> String {
 
 /// Runs a scenario, and returns its text with the actual output in place of the expected output.
 fn play(text: &str) -> Result<String, String> {
-    let mut stage = Stage::default();
+    let mut runner = Runner::default();
     let mut happened = String::new();
     let mut lines = text.lines().enumerate().peekable();
     let mut output = Vec::new();
@@ -115,7 +115,7 @@ fn play(text: &str) -> Result<String, String> {
             continue;
         }
         if line != "----" {
-            output.extend(stage.run(line).map_err(|error| format!("line {}: `{line}`: {error}", at + 1))?);
+            output.extend(runner.run(line).map_err(|error| format!("line {}: `{line}`: {error}", at + 1))?);
             continue;
         }
         while lines.peek().is_some_and(|(_, l)| !l.is_empty()) {

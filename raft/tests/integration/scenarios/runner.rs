@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// The setup and the state of one scenario.
 #[derive(Default)]
-pub(crate) struct Stage {
+pub(crate) struct Runner {
     disks: Vec<Option<Disk>>,
     settings: Settings,
     persist: Option<(usize, usize)>,
@@ -24,7 +24,7 @@ pub(crate) struct Stage {
     forgetful: Vec<usize>,
 }
 
-impl Stage {
+impl Runner {
     /// Runs one command and returns its output.
     pub(crate) fn run(&mut self, line: &str) -> Result<Vec<String>, String> {
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -75,7 +75,7 @@ impl Stage {
                 output.push(is);
             }
         }
-        self.reads.retain(|(id, name, ticket)| !format::read_ended(cluster, *id, name, ticket, &mut output));
+        self.reads.retain(|(id, name, ticket)| !format::print_read_result(cluster, *id, name, ticket, &mut output));
         if output.is_empty() && !quiet {
             output.push("nothing".to_owned());
         }

@@ -13,11 +13,11 @@ use crate::io::IoError;
 use crate::wal::files::{Files, ReadFor, Span};
 use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location};
 use crate::wal::operations::Operations;
-use crate::wal::reader::tells_of_medium;
+use crate::wal::reader::is_medium_error;
 use raftyard_raft::{Entry, GroupId, LogIndex};
-use read_errors::Refusals;
-pub(super) use records::What;
-use records::{Fetch, Wanted};
+use read_errors::ReadErrors;
+pub(super) use records::Target;
+use records::{Fetch, Query};
 use rustc_hash::FxHashMap;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, VecDeque};
@@ -73,22 +73,22 @@ pub(super) struct Fetches {
     /// The last number that was assigned to a fetch or a window.
     last_number: u64,
     /// Fetches of records that are not released yet.
-    deferred: Vec<Wanted>,
+    deferred: Vec<Query>,
     /// Fetches that wait until fewer fetches are in flight, ordered by the location of their first record. After
     /// startup, a core fetches for all of its groups. This order lets it read the log in one pass, regardless of the
     /// order of the requests.
-    waiting: BTreeMap<Turn, Wanted>,
+    waiting: BTreeMap<QueueKey, Query>,
     /// The key of the fetch that was last started from `waiting`.
-    last_turn: Turn,
+    last_key: QueueKey,
     /// The fetches in flight, by number.
-    under_way: FxHashMap<u64, Fetch>,
+    in_flight: FxHashMap<u64, Fetch>,
     windows: Windows,
-    refusals: Refusals,
+    read_errors: ReadErrors,
     done: VecDeque<Fetched>,
 }
 
 /// A segment, a byte offset in that segment, and the number of a fetch.
-type Turn = (u32, u32, u64);
+type QueueKey = (u32, u32, u64);
 
 /// The parts of the log that fetches borrow.
 pub(super) struct Source<'a> {
@@ -122,9 +122,9 @@ impl Source<'_> {
 
 impl Fetches {
     /// Starts a fetch. [`poll`](Self::poll) returns its result.
-    pub(super) fn want(&mut self, group: GroupId, what: What, source: &mut Source<'_>) -> FetchId {
+    pub(super) fn start(&mut self, group: GroupId, target: Target, source: &mut Source<'_>) -> FetchId {
         let id = FetchId(self.next_number());
-        self.begin(Wanted { id, group, what, again: false }, source);
+        self.start_query(Query { id, group, target, is_retry: false }, source);
         id
     }
 
@@ -135,61 +135,61 @@ impl Fetches {
 
     /// Starts queued fetches, and returns the next completed fetch.
     pub(super) fn poll(&mut self, source: &mut Source<'_>) -> Option<Fetched> {
-        while self.under_way.len() < FETCHES_MAX
+        while self.in_flight.len() < FETCHES_MAX
             && let Some(next) = self.next_waiting()
         {
-            self.begin(next, source);
+            self.start_query(next, source);
         }
-        if self.under_way.is_empty() {
+        if self.in_flight.is_empty() {
             self.windows.clear();
         }
         self.done.pop_front()
     }
 
-    fn next_waiting(&mut self) -> Option<Wanted> {
-        let next = self.waiting.range(self.last_turn..).next().or_else(|| self.waiting.first_key_value());
-        self.last_turn = *next?.0;
-        self.waiting.remove(&self.last_turn)
+    fn next_waiting(&mut self) -> Option<Query> {
+        let next = self.waiting.range(self.last_key..).next().or_else(|| self.waiting.first_key_value());
+        self.last_key = *next?.0;
+        self.waiting.remove(&self.last_key)
     }
 
-    fn begin(&mut self, wanted: Wanted, source: &mut Source<'_>) {
-        let Some((replica, mut runs)) = wanted.find(source.index) else {
-            let Wanted { id, group, .. } = wanted;
+    fn start_query(&mut self, query: Query, source: &mut Source<'_>) {
+        let Some((replica, mut runs)) = query.find(source.index) else {
+            let Query { id, group, .. } = query;
             self.done.push_back(Fetched { id, group, result: Err(FetchError::Gone) });
             return;
         };
         if runs.iter().any(|run| !source.is_released(run.location)) {
-            self.deferred.push(wanted);
+            self.deferred.push(query);
             return;
         }
-        if self.under_way.len() >= FETCHES_MAX {
+        if self.in_flight.len() >= FETCHES_MAX {
             let location = runs.first().map_or_else(Location::default, |run| run.location);
-            self.waiting.insert((location.segment, location.offset, wanted.id.0), wanted);
+            self.waiting.insert((location.segment, location.offset, query.id.0), query);
             return;
         }
-        if wanted.again {
+        if query.is_retry {
             runs.truncate(1);
         }
-        let number = wanted.id.0;
-        let fetch = Fetch::new(wanted, replica, runs);
+        let number = query.id.0;
+        let fetch = Fetch::new(query, replica, runs);
         let spans = fetch.spans();
-        self.under_way.insert(number, fetch);
+        self.in_flight.insert(number, fetch);
         for (read, span) in spans.into_iter().enumerate() {
             let request = Request { fetch: number, read, span };
-            if wanted.again { self.read_alone(request, source) } else { self.read(request, source) }
+            if query.is_retry { self.read_separately(request, source) } else { self.read(request, source) }
         }
     }
 
     /// Retries the deferred fetches after more batches were released.
     pub(super) fn handle_released(&mut self, source: &mut Source<'_>) {
-        for wanted in std::mem::take(&mut self.deferred) {
-            self.begin(wanted, source);
+        for query in std::mem::take(&mut self.deferred) {
+            self.start_query(query, source);
         }
     }
 
     /// Forgets the read errors of a segment that was freed.
     pub(super) fn forget_segment(&mut self, segment: u32) {
-        self.refusals.forget_segment(segment);
+        self.read_errors.forget_segment(segment);
     }
 
     /// Handles the completion of one read of a fetch.
@@ -200,43 +200,43 @@ impl Fetches {
         result: Result<AlignedBuf, IoError>,
         source: &mut Source<'_>,
     ) {
-        let fetch = self.under_way.get_mut(&number).expect("a fetch lives until its last read ended");
+        let fetch = self.in_flight.get_mut(&number).expect("a fetch lives until its last read ended");
         if !fetch.handle_read(read, result) {
             return;
         }
-        let (wanted, location) = (fetch.wanted, fetch.location());
+        let (query, location) = (fetch.query, fetch.location());
         let result = fetch.outcome(source.index);
-        self.under_way.remove(&number);
+        self.in_flight.remove(&number);
         let unread = match &result {
             Err(FetchError::Lost { .. }) => true,
-            Err(FetchError::Io(error)) => tells_of_medium(error),
+            Err(FetchError::Io(error)) => is_medium_error(error),
             _ => false,
         };
-        if unread && !wanted.again {
-            return self.begin(Wanted { again: true, ..wanted }, source);
+        if unread && !query.is_retry {
+            return self.start_query(Query { is_retry: true, ..query }, source);
         }
-        let result = self.count_refusals(&wanted, location, result);
+        let result = self.count_read_errors(&query, location, result);
         // If the record was relocated in the meantime, read it from its new location.
         let moved = matches!(result, Err(FetchError::Gone))
-            && wanted.find(source.index).is_some_and(|(_, runs)| runs.first().map(|run| run.location) != location);
+            && query.find(source.index).is_some_and(|(_, runs)| runs.first().map(|run| run.location) != location);
         if moved {
-            return self.begin(Wanted { again: false, ..wanted }, source);
+            return self.start_query(Query { is_retry: false, ..query }, source);
         }
-        self.done.push_back(Fetched { id: wanted.id, group: wanted.group, result });
+        self.done.push_back(Fetched { id: query.id, group: query.group, result });
     }
 
     /// Counts read errors, and reports a location as lost once it has failed too often.
-    fn count_refusals(
+    fn count_read_errors(
         &mut self,
-        wanted: &Wanted,
+        query: &Query,
         location: Option<Location>,
         result: Result<FetchedData, FetchError>,
     ) -> Result<FetchedData, FetchError> {
         let location = location.map(|location| (location.segment, location.offset)).unwrap_or_default();
         match &result {
-            Ok(_) => self.refusals.clear(location),
-            Err(FetchError::Io(error)) if self.refusals.count(location, error, wanted.id.0, self.last_number) => {
-                let first = if let What::Entries { first, .. } = wanted.what { first } else { LogIndex(0) };
+            Ok(_) => self.read_errors.clear(location),
+            Err(FetchError::Io(error)) if self.read_errors.count(location, error, query.id.0, self.last_number) => {
+                let first = if let Target::Entries { first, .. } = query.target { first } else { LogIndex(0) };
                 return Err(FetchError::Lost { first });
             }
             Err(_) => {}

@@ -2,28 +2,28 @@
 //! after repeated errors.
 
 use crate::io::IoError;
-use crate::wal::reader::tells_of_medium;
+use crate::wal::reader::is_medium_error;
 use raftyard_raft::planted::{Bug, planted};
 use rustc_hash::FxHashMap;
 
 /// A location is lost after this many failed reads. A core waits about 100 ms between attempts, so the disk may be
 /// unavailable for about two seconds.
-const REFUSALS_MAX: u32 = 20;
+const READ_ERRORS_MAX: u32 = 20;
 
 /// The number of failed reads of each location, keyed by segment and offset.
 #[derive(Debug, Default)]
-pub(super) struct Refusals {
-    locations: FxHashMap<(u32, u32), Refused>,
+pub(super) struct ReadErrors {
+    locations: FxHashMap<(u32, u32), Failures>,
 }
 
 #[derive(Debug, Default)]
-struct Refused {
+struct Failures {
     count: u32,
     /// Fetches up to this number had already been requested at the last counted failure.
     upto: u64,
 }
 
-impl Refusals {
+impl ReadErrors {
     /// Resets the count after the location was read successfully.
     pub(super) fn clear(&mut self, location: (u32, u32)) {
         if !self.locations.is_empty() {
@@ -38,14 +38,14 @@ impl Refusals {
     /// Notes that fetch number `fetch` could not read the location. `newest` is the number of the newest fetch. Returns
     /// whether the location now counts as lost.
     pub(super) fn count(&mut self, location: (u32, u32), error: &IoError, fetch: u64, newest: u64) -> bool {
-        if !tells_of_medium(error) {
+        if !is_medium_error(error) {
             return false;
         }
-        let refused = self.locations.entry(location).or_default();
+        let failures = self.locations.entry(location).or_default();
         // Failures of concurrent fetches count only once.
-        if fetch > refused.upto {
-            (refused.count, refused.upto) = (refused.count + 1, newest);
+        if fetch > failures.upto {
+            (failures.count, failures.upto) = (failures.count + 1, newest);
         }
-        refused.count >= REFUSALS_MAX || planted(Bug::RefusedIsLost)
+        failures.count >= READ_ERRORS_MAX || planted(Bug::RefusedIsLost)
     }
 }

@@ -19,27 +19,27 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// A caller's request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
+pub(super) struct Query {
     pub(super) id: FetchId,
     pub(super) group: GroupId,
-    pub(super) what: What,
+    pub(super) target: Target,
     /// Whether this is the second attempt, which reads only the first record. The first attempt failed or returned
     /// wrong data, possibly because of a bad sector in a nearby record or a misdirected read.
-    pub(super) again: bool,
+    pub(super) is_retry: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum What {
+pub(crate) enum Target {
     Entries { first: LogIndex, last: LogIndex, bytes_max: usize },
     Chunk { offset: u64 },
 }
 
-impl Wanted {
+impl Query {
     /// Returns the replica and the runs to read, or `None` if the log does not have the requested data.
     pub(super) fn find(&self, index: &Index) -> Option<(ReplicaId, Vec<Run>)> {
         let tracked = index.at(index.slot(self.group)?);
-        let runs: Vec<Run> = match self.what {
-            What::Entries { first, last, bytes_max } => {
+        let runs: Vec<Run> = match self.target {
+            Target::Entries { first, last, bytes_max } => {
                 let mut bytes = 0;
                 let runs = tracked.runs.between(first, last).take(RECORDS_MAX).take_while(|run| {
                     let taken = bytes == 0 || bytes + run.location.len as usize <= bytes_max;
@@ -48,7 +48,7 @@ impl Wanted {
                 });
                 runs.copied().collect()
             }
-            What::Chunk { offset } => {
+            Target::Chunk { offset } => {
                 let chunk = tracked.snapshot()?.chunks.iter().find(|(at, _)| *at == offset);
                 chunk
                     .map(|(_, location)| Run { first: LogIndex(0), count: 0, location: *location })
@@ -56,9 +56,9 @@ impl Wanted {
                     .collect()
             }
         };
-        let begins = match self.what {
-            What::Entries { first, .. } => runs.first().is_some_and(|run| run.first <= first),
-            What::Chunk { .. } => !runs.is_empty(),
+        let begins = match self.target {
+            Target::Entries { first, .. } => runs.first().is_some_and(|run| run.first <= first),
+            Target::Chunk { .. } => !runs.is_empty(),
         };
         begins.then_some((tracked.replica, runs))
     }
@@ -67,7 +67,7 @@ impl Wanted {
 /// A fetch in flight.
 #[derive(Debug)]
 pub(super) struct Fetch {
-    pub(super) wanted: Wanted,
+    pub(super) query: Query,
     replica: ReplicaId,
     runs: Vec<Run>,
     reads: Vec<Read>,
@@ -82,7 +82,7 @@ struct Read {
 
 impl Fetch {
     /// Plans the reads for as many of the runs as `READS_MAX` reads can cover.
-    pub(super) fn new(wanted: Wanted, replica: ReplicaId, mut runs: Vec<Run>) -> Fetch {
+    pub(super) fn new(query: Query, replica: ReplicaId, mut runs: Vec<Run>) -> Fetch {
         let mut reads: Vec<Read> = Vec::new();
         let mut kept = 0;
         for run in &runs {
@@ -90,7 +90,7 @@ impl Fetch {
             let (offset, len) = run.location.blocks();
             let count = reads.len();
             match reads.last_mut() {
-                Some(Read { span, .. }) if span.segment == segment && takes(span, offset, len) => {
+                Some(Read { span, .. }) if span.segment == segment && can_extend(span, offset, len) => {
                     span.len = span.len.max(offset + len - span.offset);
                 }
                 _ if count == READS_MAX => break,
@@ -99,7 +99,7 @@ impl Fetch {
             kept += 1;
         }
         runs.truncate(kept);
-        Fetch { wanted, replica, runs, reads, failed: None }
+        Fetch { query, replica, runs, reads, failed: None }
     }
 
     /// Returns the byte ranges to read.
@@ -124,14 +124,14 @@ impl Fetch {
     /// Returns the result once all reads have completed. It has the entries that were readable and that are still in
     /// the log.
     pub(super) fn outcome(&self, index: &Index) -> Result<FetchedData, FetchError> {
-        let slot = index.slot(self.wanted.group).ok_or(FetchError::Gone)?;
+        let slot = index.slot(self.query.group).ok_or(FetchError::Gone)?;
         let tracked = index.at(slot);
         if tracked.replica != self.replica {
             return Err(FetchError::Gone);
         }
-        let (first, last, bytes_max) = match self.wanted.what {
-            What::Entries { first, last, bytes_max } => (first, last, bytes_max),
-            What::Chunk { offset } => return self.chunk(offset),
+        let (first, last, bytes_max) = match self.query.target {
+            Target::Entries { first, last, bytes_max } => (first, last, bytes_max),
+            Target::Chunk { offset } => return self.chunk(offset),
         };
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
@@ -181,7 +181,7 @@ impl Fetch {
     fn entries_of(&self, run: &Run) -> Option<GroupRecord<'_>> {
         match decode_any(self.bytes(run.location)?).ok()? {
             Record::Group(record) | Record::Relocated(record) => {
-                let whose = (record.group, record.replica) == (self.wanted.group, self.replica);
+                let whose = (record.group, record.replica) == (self.query.group, self.replica);
                 let held = !record.entries.is_empty()
                     && record.entries.first() <= run.first
                     && record.entries.last() >= run.last();
@@ -201,7 +201,7 @@ impl Fetch {
         let location = self.runs.first().expect("a chunk has one location").location;
         match self.bytes(location).map(decode_any) {
             Some(Ok(Record::Chunk(Chunk { group, replica, offset: at, data, .. })))
-                if (group, replica, at) == (self.wanted.group, self.replica, offset) =>
+                if (group, replica, at) == (self.query.group, self.replica, offset) =>
             {
                 Ok(FetchedData::Chunk(data.to_vec()))
             }
@@ -211,7 +211,7 @@ impl Fetch {
 }
 
 /// Returns whether `span` can be extended to cover the given blocks of its segment.
-fn takes(span: &Span, offset: u64, len: u64) -> bool {
+fn can_extend(span: &Span, offset: u64, len: u64) -> bool {
     let end = span.offset + span.len;
     offset >= span.offset && offset <= end + GAP_BYTES_MAX && offset + len - span.offset <= READ_BYTES_MAX
 }

@@ -64,7 +64,7 @@ impl Windows {
         self.windows.retain(|window| window.content.is_none());
     }
 
-    fn make_room(&mut self) -> bool {
+    fn ensure_space(&mut self) -> bool {
         if self.windows.len() < WINDOWS_MAX {
             return true;
         }
@@ -81,14 +81,14 @@ impl Fetches {
             return match window.copy(&span) {
                 Some(bytes) => self.handle_read(fetch, read, Ok(bytes), source),
                 None if window.content.is_none() => window.waiting.push(request),
-                None => self.read_alone(request, source),
+                None => self.read_separately(request, source),
             };
         }
         let offset = span.offset / WINDOW_BYTES * WINDOW_BYTES;
         let end = source.released_upto(span.segment).min(offset + WINDOW_BYTES);
-        let crowded = self.under_way.len() >= FETCHES_MIN;
-        if !crowded || span.offset + span.len > end || !self.windows.make_room() {
-            return self.read_alone(request, source);
+        let crowded = self.in_flight.len() >= FETCHES_MIN;
+        if !crowded || span.offset + span.len > end || !self.windows.ensure_space() {
+            return self.read_separately(request, source);
         }
         let number = self.next_number();
         let span = Span { segment: span.segment, offset, len: end - offset };
@@ -98,7 +98,7 @@ impl Fetches {
         }
     }
 
-    pub(super) fn read_alone(&mut self, request: Request, source: &mut Source<'_>) {
+    pub(super) fn read_separately(&mut self, request: Request, source: &mut Source<'_>) {
         let Request { fetch, read, span } = request;
         if let Err(error) = source.read(ReadFor::Fetch { fetch, read }, span) {
             self.handle_read(fetch, read, Err(error), source);
@@ -124,7 +124,7 @@ impl Fetches {
             let window = self.windows.windows.iter().find(|window| window.number == number);
             match window.and_then(|window| window.copy(&request.span)) {
                 Some(bytes) => self.handle_read(request.fetch, request.read, Ok(bytes), source),
-                None => self.read_alone(request, source),
+                None => self.read_separately(request, source),
             }
         }
     }

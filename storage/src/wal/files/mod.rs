@@ -48,7 +48,7 @@ pub(crate) fn opening_reserve_bytes(config: &WalConfig) -> u64 {
 }
 
 /// Returns the length to try next after the disk had no space for `bytes` bytes.
-pub(crate) fn less_opening_reserve(bytes: u64) -> u64 {
+pub(crate) fn smaller_opening_reserve(bytes: u64) -> u64 {
     (bytes / 2).next_multiple_of(BLOCK_BYTES as u64).max(*OPENING_RESERVE_BYTES.start())
 }
 

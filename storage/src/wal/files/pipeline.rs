@@ -4,12 +4,14 @@
 //! descriptors does not fail the log. Without space, the partial file is removed. Without a descriptor, the step waits.
 
 use super::preparation::Preparation;
-use super::{Files, OPENING_RESERVE, RESERVE_NUMBERS, lacks_descriptors, less_opening_reserve, opening_reserve_bytes};
+use super::{
+    Files, OPENING_RESERVE, RESERVE_NUMBERS, lacks_descriptors, opening_reserve_bytes, smaller_opening_reserve,
+};
 use crate::format::segment::SegmentHeader;
 use crate::io::{FileId, FileName, FilePath, IoError, IoOp, IoOutput, IoResult, SegmentNumber};
 use crate::seed::salt;
 use crate::wal::config::WalConfig;
-use crate::wal::error::{WalFailure, is_no_room};
+use crate::wal::error::{WalFailure, is_out_of_space};
 use crate::wal::operations::{Operations, Purpose};
 
 /// The files that are being prepared ahead of time.
@@ -27,9 +29,9 @@ pub(crate) struct Pipeline {
     awaited: bool,
     /// Whether the last attempt to create the next segment ran out of space, or startup had to shorten the active
     /// segment for lack of space. The log then stays within the active segment until the next segment is ready.
-    refused: bool,
+    next_unavailable: bool,
     /// Whether an attempt to replenish the reserve has run out of space since the reserve was last complete.
-    reserve_refused: bool,
+    reserve_failed: bool,
     /// Whether the disk-full warning has been logged. Retries do not repeat the warning.
     warned: bool,
     /// The number of bytes written in batches since the last attempt to create a segment-sized reserve file.
@@ -41,16 +43,16 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Creates an idle pipeline. `refused` means that the active segment was shortened for lack of space.
-    pub(crate) fn new(config: &WalConfig, seed: u64, refused: bool, allocates_gaps: bool) -> Pipeline {
+    /// Creates an idle pipeline. `next_unavailable` means that the active segment was shortened for lack of space.
+    pub(crate) fn new(config: &WalConfig, seed: u64, next_unavailable: bool, allocates_gaps: bool) -> Pipeline {
         Pipeline {
             seed,
             zero_chunk_bytes: (!allocates_gaps).then_some(config.zero_chunk_bytes),
             next: Preparation::reserve(config.wal, SegmentNumber(0), config.segment_bytes, config.segment_bytes),
             reserve: None,
             awaited: false,
-            refused,
-            reserve_refused: false,
+            next_unavailable,
+            reserve_failed: false,
             warned: false,
             written: 0,
             opening_reserve_bytes: opening_reserve_bytes(config),
@@ -83,8 +85,8 @@ impl Pipeline {
     }
 
     /// Returns whether the next segment ran out of space and its file has been removed.
-    pub(crate) fn is_over(&self) -> bool {
-        self.next.is_over()
+    pub(crate) fn is_finished(&self) -> bool {
+        self.next.is_finished()
     }
 
     /// Starts preparing the next segment.
@@ -96,12 +98,12 @@ impl Pipeline {
     /// the log stays within the active segment until the file exists. Otherwise, the log could fill the active segment
     /// before it learns of the failure, and have no space left for the records that free space.
     pub(crate) fn handle_reserve_empty(&mut self) {
-        self.refused |= self.reserve_refused;
+        self.next_unavailable |= self.reserve_failed;
     }
 
     /// Notes that the next segment has become the active segment.
     pub(crate) fn handle_taken(&mut self) {
-        (self.awaited, self.refused) = (false, false);
+        (self.awaited, self.next_unavailable) = (false, false);
     }
 
     /// Whether a batch waits for the next segment.
@@ -115,26 +117,26 @@ impl Pipeline {
 
     /// Returns whether the next segment is unavailable for lack of disk space.
     #[inline]
-    pub(crate) fn is_refused(&self) -> bool {
-        self.refused && self.next.ready().is_none()
+    pub(crate) fn is_next_unavailable(&self) -> bool {
+        self.next_unavailable && self.next.ready().is_none()
     }
 
     /// Returns whether the next segment or a reserve file ran out of disk space.
     #[inline]
-    pub(crate) fn found_no_room(&self, config: &WalConfig, files: &Files) -> bool {
-        let no_reserve = self.found_no_room_for_reserve() && self.lacks_reserve(config, files);
-        no_reserve || self.next.found_no_room()
+    pub(crate) fn ran_out_of_space(&self, config: &WalConfig, files: &Files) -> bool {
+        let no_reserve = self.reserve_ran_out_of_space() && self.lacks_reserve(config, files);
+        no_reserve || self.next.ran_out_of_space()
     }
 
     #[inline]
-    fn found_no_room_for_reserve(&self) -> bool {
-        self.reserve.as_ref().is_some_and(Preparation::found_no_room)
+    fn reserve_ran_out_of_space(&self) -> bool {
+        self.reserve.as_ref().is_some_and(Preparation::ran_out_of_space)
     }
 
     /// Retries the files that ran out of space. If the next segment [is over](Self::is_over), the caller must start it
     /// again.
     pub(crate) fn retry(&mut self) {
-        self.reserve.take_if(|reserve| reserve.is_over());
+        self.reserve.take_if(|reserve| reserve.is_finished());
         self.reserve.iter_mut().for_each(|reserve| reserve.wait(false));
         self.next.wait(false);
     }
@@ -146,15 +148,16 @@ impl Pipeline {
 
     /// Issues the next step for each file that has no operation in flight.
     pub(crate) fn advance(&mut self, config: &WalConfig, files: &Files, closing: bool, io: &mut Operations) {
-        self.reserve_refused &= self.lacks_reserve(config, files);
+        self.reserve_failed &= self.lacks_reserve(config, files);
         // The opening reserve has priority for the last free space, because without it the next startup would find no
         // space.
-        self.refused |= self.lacks_opening_reserve(files) && self.found_no_room_for_reserve() && self.next.is_opening();
+        self.next_unavailable |=
+            self.lacks_opening_reserve(files) && self.reserve_ran_out_of_space() && self.next.is_opening();
         // The opening reserve is small, and is created before other files use up the space.
         let small = self.lacks_opening_reserve(files);
         let wanted = self.lacks_reserve(config, files) && !closing;
         if wanted && (small || self.next.ready().is_some()) && self.reserve.is_none() {
-            self.begin_reserve(config, files);
+            self.start_reserve(config, files);
         }
         let yields = small && self.reserve.is_some();
         // A closing log must not take space that it will not use. Its node may still have to write a manifest.
@@ -181,7 +184,7 @@ impl Pipeline {
     }
 
     /// Starts preparing the next reserve file. The opening reserve comes first.
-    fn begin_reserve(&mut self, config: &WalConfig, files: &Files) {
+    fn start_reserve(&mut self, config: &WalConfig, files: &Files) {
         let WalConfig { wal, segment_bytes, .. } = *config;
         let (number, bytes, first_bytes) = if self.lacks_opening_reserve(files) {
             (OPENING_RESERVE, self.opening_reserve_bytes, self.opening_reserve_bytes)
@@ -192,7 +195,7 @@ impl Pipeline {
         self.reserve = Some(Preparation::reserve(wal, number, bytes, first_bytes).zero_filled(self.zero_chunk_bytes));
     }
 
-    fn made_for(&mut self, purpose: Purpose) -> &mut Preparation {
+    fn preparation_for(&mut self, purpose: Purpose) -> &mut Preparation {
         match (purpose, &mut self.reserve) {
             (Purpose::Reserve, Some(reserve)) => reserve,
             _ => &mut self.next,
@@ -202,7 +205,7 @@ impl Pipeline {
     /// Returns whether a step failed only because the process is out of file descriptors. Such a step is retried. If no
     /// other file can be closed to free a descriptor, the caller first calls [`wait`](Self::wait).
     pub(crate) fn lacks_descriptor(&mut self, purpose: Purpose, error: &IoError) -> bool {
-        lacks_descriptors(error) && self.made_for(purpose).is_opening()
+        lacks_descriptors(error) && self.preparation_for(purpose).is_opening()
     }
 
     /// Handles the result of a step. A returned error is fatal for the log.
@@ -215,27 +218,27 @@ impl Pipeline {
         io: &mut Operations,
     ) -> Result<(), WalFailure> {
         let result = match result {
-            Ok(IoOutput::NoRoom(_)) => Err(WalFailure::no_room(self.next.path()).error),
+            Ok(IoOutput::NoRoom(_)) => Err(WalFailure::no_space(self.next.path()).error),
             result => result,
         };
         let reserve = purpose == Purpose::Reserve;
-        let made = self.made_for(purpose);
+        let made = self.preparation_for(purpose);
         match result {
             Ok(output) => made.handle(&output),
             Err(error) => {
                 let file = made.path();
-                let no_room = is_no_room(error) || made.found_no_room();
-                if !(no_room && made.handle_no_room()) {
+                let no_space = is_out_of_space(error) || made.ran_out_of_space();
+                if !(no_space && made.handle_out_of_space()) {
                     return Err(WalFailure { file, error });
                 }
                 if !std::mem::replace(&mut self.warned, true) {
                     tracing::warn!(%file, %error, "the disk has no space for another segment; free some space");
                 }
-                self.reserve_refused |= reserve;
+                self.reserve_failed |= reserve;
                 if !reserve {
-                    self.refused = true;
+                    self.next_unavailable = true;
                 } else if !files.has_opening_reserve() {
-                    self.opening_reserve_bytes = less_opening_reserve(self.opening_reserve_bytes);
+                    self.opening_reserve_bytes = smaller_opening_reserve(self.opening_reserve_bytes);
                 }
             }
         }
@@ -261,11 +264,11 @@ impl Pipeline {
     /// Suspends the current step until [`retry`](Self::retry), because no descriptor is available and no other file
     /// could be closed.
     pub(crate) fn wait(&mut self, purpose: Purpose, error: IoError) {
-        let made = self.made_for(purpose);
+        let made = self.preparation_for(purpose);
         tracing::warn!(file = %made.path(), %error, "no file descriptor is available for another segment; raise the open file limit (ulimit -n)");
         made.wait(true);
         // Until then, the log behaves as if the disk were full.
-        self.refused |= purpose != Purpose::Reserve;
+        self.next_unavailable |= purpose != Purpose::Reserve;
     }
 }
 

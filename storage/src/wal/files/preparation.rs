@@ -78,9 +78,9 @@ enum PreparationStep {
 }
 
 impl Preparation {
-    /// Prepares a segment in a new file, and zero-fills all of it in chunks of `piece_bytes` bytes.
-    pub(crate) fn fresh(header: SegmentHeader, piece_bytes: u64) -> Preparation {
-        Preparation { fill: Fill::Zeroes(piece_bytes), ..Preparation::allocated(header) }
+    /// Prepares a segment in a new file, and zero-fills all of it in chunks of `chunk_bytes` bytes.
+    pub(crate) fn fresh(header: SegmentHeader, chunk_bytes: u64) -> Preparation {
+        Preparation { fill: Fill::Zeroes(chunk_bytes), ..Preparation::allocated(header) }
     }
 
     /// Prepares a segment in a new file whose blocks are allocated but not written.
@@ -194,7 +194,7 @@ impl Preparation {
     ///
     /// Nothing depends on the file before it is renamed, so it does not matter what a failed write or fsync left in it.
     /// A failed fsync of the directory is fatal, because it may have dropped other directory entries too.
-    pub(crate) fn handle_no_room(&mut self) -> bool {
+    pub(crate) fn handle_out_of_space(&mut self) -> bool {
         self.step = match self.step {
             PreparationStep::Create | PreparationStep::Open => PreparationStep::NoRoom,
             PreparationStep::Zero { file, .. }
@@ -221,13 +221,13 @@ impl Preparation {
 
     /// Returns whether the file ran out of disk space or is waiting for a descriptor.
     #[inline]
-    pub(crate) fn found_no_room(&self) -> bool {
+    pub(crate) fn ran_out_of_space(&self) -> bool {
         self.waits
             || matches!(self.step, PreparationStep::Close { .. } | PreparationStep::Remove | PreparationStep::NoRoom)
     }
 
     /// Returns whether the file ran out of disk space and has been removed.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         self.step == PreparationStep::NoRoom
     }
 

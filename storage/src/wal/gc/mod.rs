@@ -46,12 +46,12 @@ pub(super) struct GarbageCollection {
     rewritten: VecDeque<(u32, BatchSeq)>,
     /// Older segments that are no longer part of the log. Each is paired with the first batch that names a later first
     /// segment.
-    outside: VecDeque<(u32, BatchSeq)>,
+    retired: VecDeque<(u32, BatchSeq)>,
     /// The number of bytes that may currently be read.
     budget: u64,
     /// The size of the log's internal records in the active batch: rewritten records and checkpoints. They do not add
     /// to the budget, because an idle log would otherwise keep rewriting itself forever.
-    own: u64,
+    internal_bytes: u64,
     /// While the disk is full, the last segment of the current round and the amount of garbage when the round started.
     round: Option<(u32, u64)>,
     /// The garbage that the last round could not reclaim: overhead between records, and unused space in the active
@@ -99,21 +99,21 @@ pub(super) enum Next {
 
 impl GarbageCollection {
     /// Notes that the log added `bytes` bytes of internal records to the active batch.
-    pub(super) fn add_own(&mut self, bytes: u32) {
-        self.own += u64::from(bytes);
+    pub(super) fn add_internal_bytes(&mut self, bytes: u32) {
+        self.internal_bytes += u64::from(bytes);
     }
 
     /// Adds to the budget for a written batch of `bytes` bytes, of which `records` bytes are records.
     pub(super) fn handle_written(&mut self, bytes: u64, records: u64) {
-        let own = std::mem::take(&mut self.own);
-        let others = if own < records { bytes - own } else { 0 };
+        let internal_bytes = std::mem::take(&mut self.internal_bytes);
+        let others = if internal_bytes < records { bytes - internal_bytes } else { 0 };
         let earned = PACE * others;
         self.budget = (self.budget + earned).min(earned.max(BURST_BYTES));
     }
 
     /// Whether another batch would free a segment, even one without records.
     pub(super) fn awaits_batch(&self) -> bool {
-        !self.outside.is_empty()
+        !self.retired.is_empty()
     }
 
     /// Allows a failed read to be retried immediately.
@@ -123,7 +123,7 @@ impl GarbageCollection {
 
     /// Returns the newest segment that has been completely rewritten.
     fn newest_rewritten(&self) -> Option<u32> {
-        self.rewritten.back().or(self.outside.back()).map(|(segment, _)| *segment)
+        self.rewritten.back().or(self.retired.back()).map(|(segment, _)| *segment)
     }
 
     /// Returns the next group that has lost a live entry, and the index of the first lost entry.
@@ -135,7 +135,7 @@ impl GarbageCollection {
     pub(super) fn advance(&mut self, recorder: &mut Recorder<'_>, conditions: &Conditions<'_>) -> Progress {
         let mut relocation = Relocation::new(recorder, conditions);
         let next = self.rewrite_oldest(&mut relocation, conditions);
-        self.own += relocation.bytes;
+        self.internal_bytes += relocation.bytes;
         Progress { next, extra_segment_bytes: relocation.extra_segment_bytes }
     }
 
@@ -149,7 +149,7 @@ impl GarbageCollection {
         let rewrite = self.rewrite.as_mut().expect("a segment was chosen above");
         let segment = rewrite.segment();
         let urgent = conditions.is_disk_full && self.round.is_some();
-        while rewrite.can_go_on() && (urgent || self.budget > 0) {
+        while rewrite.can_continue() && (urgent || self.budget > 0) {
             if relocation.recorder().index().live_bytes(segment) == 0 {
                 rewrite.skip_rest();
                 break;
@@ -163,7 +163,7 @@ impl GarbageCollection {
                 Step::Wait => break,
             }
         }
-        if !rewrite.is_over() {
+        if !rewrite.is_finished() {
             return Next::Wait;
         }
         let recorder = relocation.recorder();
@@ -211,7 +211,7 @@ impl GarbageCollection {
             |place: Option<BatchPlace>| place.is_some_and(|place| place.segment > SegmentNumber(u64::from(oldest)));
         if !(checkpoints.complete().into_iter().all(is_later) || planted(Bug::CheckpointNotAwaited)) {
             // The segment can be freed after one or two more checkpoints.
-            let is_worthwhile = in_round || (too_long && checkpoints.is_worth_it(space.config.segment_bytes / 2));
+            let is_worthwhile = in_round || (too_long && checkpoints.is_worthwhile(space.config.segment_bytes / 2));
             return Err(if is_worthwhile { Next::Checkpoint } else { Next::Wait });
         }
         Ok(Rewrite::new(oldest, file.bytes))
@@ -262,7 +262,7 @@ impl GarbageCollection {
             && let Some(next) = files.after(segment)
         {
             self.rewritten.pop_front();
-            self.outside.push_back((segment, active));
+            self.retired.push_back((segment, active));
             first = Some(next);
         }
         first
@@ -274,7 +274,7 @@ impl GarbageCollection {
             (named.next() <= released || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
                 && files.get(*segment).is_none_or(|file| file.reads == 0)
         };
-        self.outside.pop_front_if(may_free).map(|(segment, _)| segment)
+        self.retired.pop_front_if(may_free).map(|(segment, _)| segment)
     }
 }
 

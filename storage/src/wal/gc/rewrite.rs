@@ -12,7 +12,7 @@ use crate::io::{BLOCK_BYTES, IoError};
 use crate::wal::config::WalConfig;
 use crate::wal::files::Span;
 use crate::wal::index::{Location, Run};
-use crate::wal::reader::tells_of_medium;
+use crate::wal::reader::is_medium_error;
 use raftyard_raft::planted::{Bug, planted};
 
 /// The number of bytes of a segment that are held in memory. A larger window allows more records to be merged. A batch
@@ -22,7 +22,7 @@ const WINDOW_BYTES: u64 = 4 << 20;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Unreadable data counts as lost after this many attempts. Between two attempts, a batch must have become durable,
 /// which shows that the disk is working.
-const REFUSALS_MAX: u32 = 8;
+const READ_ERRORS_MAX: u32 = 8;
 
 /// A segment that is being rewritten.
 #[derive(Debug)]
@@ -38,18 +38,18 @@ pub(super) struct Rewrite {
     window_end: u64,
     wanted: u64,
     /// The length of the chunk that is being read.
-    asked: u64,
+    chunk_len: u64,
     window: AlignedBuf,
     /// Whether a read is in flight.
     reading: bool,
     /// A read failed somewhere before this offset. Up to this offset, only the necessary blocks are read, so that a bad
     /// sector does not affect other batches.
-    careful_upto: u64,
+    blockwise_upto: u64,
     /// The number of records of the batch at `at` that have been processed.
     records_done: usize,
-    /// The number of failed reads at `at`. `refused_at` is the last released batch at the time of the latest failure.
-    refusals: u32,
-    refused_at: Option<BatchSeq>,
+    /// The number of failed reads at `at`. `failed_at` is the last released batch at the time of the latest failure.
+    read_errors: u32,
+    failed_at: Option<BatchSeq>,
     /// Whether this is the second pass, because the first pass did not find all live records.
     second: bool,
 }
@@ -75,13 +75,13 @@ impl Rewrite {
             window_offset: 0,
             window_end: 0,
             wanted: 0,
-            asked: 0,
+            chunk_len: 0,
             window: AlignedBuf::new(),
             reading: false,
-            careful_upto: 0,
+            blockwise_upto: 0,
             records_done: 0,
-            refusals: 0,
-            refused_at: None,
+            read_errors: 0,
+            failed_at: None,
             second: false,
         }
     }
@@ -100,12 +100,12 @@ impl Rewrite {
     }
 
     /// Returns whether more of the segment remains and no read is in flight.
-    pub(super) fn can_go_on(&self) -> bool {
+    pub(super) fn can_continue(&self) -> bool {
         !self.reading && self.at < self.bytes
     }
 
     /// Whether the segment was read to its end.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         !self.reading && self.at >= self.bytes
     }
 
@@ -116,7 +116,7 @@ impl Rewrite {
 
     /// Allows a failed read to be retried immediately.
     pub(super) fn retry(&mut self) {
-        self.refused_at = None;
+        self.failed_at = None;
     }
 
     fn bytes_at(&self, offset: u64, len: u64) -> Option<&[u8]> {
@@ -136,7 +136,7 @@ impl Rewrite {
 
     /// Rewrites the next batch of the segment, or some of its records.
     pub(super) fn step(&mut self, relocation: &mut Relocation<'_, '_>, released: BatchSeq, config: &WalConfig) -> Step {
-        if self.refused_at.is_some_and(|refused| released <= refused) {
+        if self.failed_at.is_some_and(|refused| released <= refused) {
             return Step::Wait;
         }
         let Some(header) = self.bytes_at(self.at, BLOCK) else {
@@ -187,13 +187,13 @@ impl Rewrite {
     /// Moves past `bytes` bytes of the segment.
     fn pass(&mut self, bytes: u64) -> Step {
         self.at += bytes;
-        (self.records_done, self.refusals) = (0, 0);
+        (self.records_done, self.read_errors) = (0, 0);
         Step::Scanned(bytes)
     }
 
     /// Starts a new window of at least `bytes` bytes at the current offset. Returns its first chunk.
     fn start_window(&mut self, bytes: u64, config: &WalConfig) -> Span {
-        let len = if self.at < self.careful_upto { bytes } else { bytes.max(WINDOW_BYTES) }.min(self.bytes - self.at);
+        let len = if self.at < self.blockwise_upto { bytes } else { bytes.max(WINDOW_BYTES) }.min(self.bytes - self.at);
         self.window.clear();
         (self.window_offset, self.window_end, self.wanted) = (self.at, self.at + len, bytes);
         self.next_chunk(config)
@@ -202,9 +202,9 @@ impl Rewrite {
     /// Returns the next chunk of the window, which the caller must read.
     fn next_chunk(&mut self, config: &WalConfig) -> Span {
         let offset = self.window_offset + self.window.len() as u64;
-        self.asked = config.zero_chunk_bytes.min(self.window_end - offset);
+        self.chunk_len = config.zero_chunk_bytes.min(self.window_end - offset);
         self.reading = true;
-        Span { segment: self.segment, offset, len: self.asked }
+        Span { segment: self.segment, offset, len: self.chunk_len }
     }
 
     pub(super) fn cancel_read(&mut self) {
@@ -223,7 +223,7 @@ impl Rewrite {
             Ok(chunk) => {
                 self.window.extend_from_slice(&chunk);
                 let have = self.window.len() as u64;
-                if chunk.len() as u64 == self.asked && self.window_offset + have < self.window_end {
+                if chunk.len() as u64 == self.chunk_len && self.window_offset + have < self.window_end {
                     return Some(self.next_chunk(config));
                 }
                 if have < self.wanted {
@@ -241,18 +241,18 @@ impl Rewrite {
             // The bytes that were already read are sufficient. The rest is read again when it is needed.
             return;
         }
-        if self.at >= self.careful_upto {
-            self.careful_upto = self.window_end;
+        if self.at >= self.blockwise_upto {
+            self.blockwise_upto = self.window_end;
             return;
         }
-        self.refusals += u32::from(tells_of_medium(&error));
-        if self.refusals < REFUSALS_MAX && !planted(Bug::RefusedIsLost) {
-            self.refused_at = Some(released);
+        self.read_errors += u32::from(is_medium_error(&error));
+        if self.read_errors < READ_ERRORS_MAX && !planted(Bug::RefusedIsLost) {
+            self.failed_at = Some(released);
             return;
         }
         // The live records of this batch are lost. Their replicas will be restricted, and will get the entries back
         // from their leaders.
         tracing::error!(segment = self.segment, offset = self.at, %error, "cannot read part of an old segment; if that part held records that were still needed, this node has lost them");
-        (self.at, self.refusals) = (self.at + BLOCK, 0);
+        (self.at, self.read_errors) = (self.at + BLOCK, 0);
     }
 }

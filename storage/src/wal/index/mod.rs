@@ -283,10 +283,10 @@ impl Index {
         *highest = replica.max(*highest);
     }
 
-    /// Replaces a group's state with a checkpoint item. `begun_in` is the segment and byte offset of the batch in which
+    /// Replaces a group's state with a checkpoint item. `started_in` is the segment and byte offset of the batch in which
     /// the item starts. The item may refer to records of that batch by their offsets within the batch.
-    pub(crate) fn replace(&mut self, item: GroupItem, begun_in: (u32, u32)) -> Slot {
-        let tracked = Tracked::of_item(item, begun_in, &mut self.live);
+    pub(crate) fn replace(&mut self, item: GroupItem, started_in: (u32, u32)) -> Slot {
+        let tracked = Tracked::of_item(item, started_in, &mut self.live);
         match self.slot(tracked.group) {
             Some(slot) => {
                 let before = self.slots[slot as usize].replace(tracked).expect("a slot in use");

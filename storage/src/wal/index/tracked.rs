@@ -82,9 +82,9 @@ impl Tracked {
         }
     }
 
-    /// Builds the state from a checkpoint item. `begun_in` is the segment and byte offset of the batch in which the
+    /// Builds the state from a checkpoint item. `started_in` is the segment and byte offset of the batch in which the
     /// item starts. The item may refer to records of that batch by their offsets within the batch.
-    pub(super) fn of_item(item: GroupItem, begun_in: (u32, u32), live: &mut Live) -> Tracked {
+    pub(super) fn of_item(item: GroupItem, started_in: (u32, u32), live: &mut Live) -> Tracked {
         let GroupItem { state, terms, runs, configurations, chunks, incoming, epoch, arriving } = item;
         let mut tracked = Tracked::new(state.group, state.replica, Arc::new(state.configuration.clone()));
         tracked.hard_state = state.hard_state;
@@ -95,7 +95,7 @@ impl Tracked {
         (tracked.epoch, tracked.arriving) = (epoch, arriving);
         let mut first = state.base.index.next();
         let resolve = |Stretch { segment, offset, len, .. }| match segment {
-            IN_ACTIVE_BATCH => Location { segment: begun_in.0, offset: begun_in.1.saturating_add(offset), len },
+            IN_ACTIVE_BATCH => Location { segment: started_in.0, offset: started_in.1.saturating_add(offset), len },
             _ => Location { segment, offset, len },
         };
         for run in runs {
@@ -152,7 +152,7 @@ impl Tracked {
     }
 
     /// Returns the highest index up to which the entries after the base are contiguous.
-    pub(crate) fn whole_upto(&self) -> LogIndex {
+    pub(crate) fn contiguous_upto(&self) -> LogIndex {
         self.runs.contiguous_after(self.base.index)
     }
 
@@ -270,9 +270,9 @@ impl Tracked {
         }
         self.runs.drop_to(base.index, |location| live.kill(location));
         let first = base.index.next();
-        let under_way = self.terms.partition_point(|position| position.index <= first);
-        if under_way > 0 {
-            self.terms.drain(..under_way - 1);
+        let in_flight = self.terms.partition_point(|position| position.index <= first);
+        if in_flight > 0 {
+            self.terms.drain(..in_flight - 1);
             self.terms[0].index = first;
         }
         if base.index >= self.last.index {

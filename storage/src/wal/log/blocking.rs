@@ -178,7 +178,7 @@ impl Wal {
     /// Records corrections. They are not durable until the log is flushed.
     fn correct(&mut self, disk: &mut dyn Disk, corrections: &[Correction]) -> Result<(), WalError> {
         for correction in corrections {
-            self.make_room(disk)?;
+            self.ensure_space(disk)?;
             match *correction {
                 Correction::MovedIn(group, replica) => _ = self.record_moved_in(group, replica),
                 Correction::MovedOut(group, Away { replica, epoch, to }) => {
@@ -214,7 +214,7 @@ impl Wal {
     }
 
     /// Flushes, and then waits until the next segment is ready, so that there is space for subsequent records.
-    pub(crate) fn flush_with_room(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
+    pub(crate) fn flush_and_prepare_segment(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         self.flush(disk)?;
         while self.segments.pipeline().ready().is_none() {
             self.segments.set_awaited(true);
@@ -225,7 +225,7 @@ impl Wal {
     }
 
     /// Flushes if the active batch cannot accept another record.
-    pub(crate) fn make_room(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
+    pub(crate) fn ensure_space(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         if self.has_room() { Ok(()) } else { self.flush(disk) }
     }
 
@@ -247,7 +247,7 @@ impl Wal {
     fn execute_next(&mut self, disk: &mut dyn Disk) -> Result<(), WalError> {
         let Some((id, op)) = self.poll_io() else {
             assert!(self.is_full(), "a blocked log has a pending operation unless the disk is full");
-            return Err(WalError::Failed(WalFailure::no_room(self.segments.pipeline().next_path())));
+            return Err(WalError::Failed(WalFailure::no_space(self.segments.pipeline().next_path())));
         };
         let result = disk.execute(op);
         self.handle_io(id, result);

@@ -9,7 +9,7 @@ use crate::io::{FilePath, IoId, IoOp, IoOutput, IoResult};
 use crate::wal::batch::{Recorder, padded};
 use crate::wal::checkpoint;
 use crate::wal::error::WalFailure;
-use crate::wal::fetch::{FetchId, Fetched, Fetches, Source, What};
+use crate::wal::fetch::{FetchId, Fetched, Fetches, Source, Target};
 use crate::wal::files::{ReadFor, Span};
 use crate::wal::gc::{self, Next};
 use crate::wal::operations::Purpose;
@@ -24,14 +24,14 @@ impl Wal {
     /// completion.
     pub fn submit(&mut self) {
         // While the batch is waiting for its place on the disk, the log adds no internal records to it.
-        let waits = self.writes.are_short_of_room() || self.segments.blocks(padded(self.batch.len()));
+        let waits = self.writes.are_out_of_space() || self.segments.blocks(padded(self.batch.len()));
         if self.failure.is_some() || self.writes.count() >= self.config.depth || waits {
-            return self.close_without_room();
+            return self.close_if_out_of_space();
         }
         if self.space(&self.config).internal_bytes_left(&self.batch) == 0 {
             self.checkpoints.abandon();
         }
-        self.go_on_closing();
+        self.advance_closing();
         if self.checkpoints.has_work(self.is_closing(), &self.config) {
             self.advance_checkpoint();
         }
@@ -39,7 +39,7 @@ impl Wal {
         if !self.batch.is_empty() {
             self.write(false);
         }
-        self.close_without_room();
+        self.close_if_out_of_space();
     }
 
     /// Returns whether the log should write an empty batch. Recovery can prove that a batch was durable only if another
@@ -107,7 +107,7 @@ impl Wal {
     /// Continues preparing the rest of the active segment, the next segment and the reserve.
     fn advance_preparations(&mut self) {
         // Batches that ran out of space have priority.
-        if self.failure.is_some() || self.writes.are_short_of_room() {
+        if self.failure.is_some() || self.writes.are_out_of_space() {
             return;
         }
         let (batch_bytes, is_closing) = (padded(self.batch.len()), self.is_closing());
@@ -181,11 +181,11 @@ impl Wal {
 
     /// Handles a write of a batch that ran out of disk space.
     fn handle_unwritten(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
-        if !self.writes.are_short_of_room() {
+        if !self.writes.are_out_of_space() {
             let file = self.segment();
             tracing::warn!(%file, "the disk has no space for a write to the log, although the segment file is preallocated; free some space");
         }
-        self.writes.handle_no_room(sequence, buffer);
+        self.writes.handle_out_of_space(sequence, buffer);
         if self.failure.is_some() {
             return self.writes.handle_failure();
         }
@@ -246,13 +246,13 @@ impl Wal {
     /// about `bytes_max` bytes. [`Wal::poll_fetched`] returns it.
     pub fn fetch(&mut self, group: GroupId, first: LogIndex, last: LogIndex, bytes_max: usize) -> FetchId {
         let (fetches, mut source) = self.fetches();
-        fetches.want(group, What::Entries { first, last, bytes_max }, &mut source)
+        fetches.start(group, Target::Entries { first, last, bytes_max }, &mut source)
     }
 
     /// Requests the chunk of a group's snapshot at byte `offset`.
     pub fn fetch_chunk(&mut self, group: GroupId, offset: u64) -> FetchId {
         let (fetches, mut source) = self.fetches();
-        fetches.want(group, What::Chunk { offset }, &mut source)
+        fetches.start(group, Target::Chunk { offset }, &mut source)
     }
 
     /// Returns the next completed fetch. Call it after every I/O completion, because it also starts queued fetches.
@@ -285,7 +285,7 @@ impl Wal {
             is_disk_full: self.is_full(),
         };
         let mut recorder = Recorder::new(&mut self.batch, &mut self.index, self.failure.is_some());
-        self.gc.add_own(self.checkpoints.advance(&mut recorder, conditions));
+        self.gc.add_internal_bytes(self.checkpoints.advance(&mut recorder, conditions));
     }
 
     /// Continues rewriting the oldest segments, if that is due.
@@ -350,8 +350,8 @@ impl Wal {
         self.closing != Closing::No
     }
 
-    fn go_on_closing(&mut self) {
-        let checkpointed = self.closing == Closing::Checkpoint && !self.checkpoints.is_under_way();
+    fn advance_closing(&mut self) {
+        let checkpointed = self.closing == Closing::Checkpoint && !self.checkpoints.is_pending();
         if checkpointed && self.is_idle() {
             let mark = self.batch.sequence();
             if self.write(true) {
@@ -362,7 +362,7 @@ impl Wal {
 
     /// Finishes a shutdown that would otherwise wait for disk space. The next startup then recovers as after a crash.
     /// This is safe because the unwritten records were never acknowledged.
-    fn close_without_room(&mut self) {
+    fn close_if_out_of_space(&mut self) {
         if self.is_closing() && self.awaits_room() {
             self.closing = Closing::Mark(self.writes.released());
         }

@@ -183,7 +183,7 @@ impl Wal {
     #[inline]
     #[must_use]
     pub fn is_cramped(&self) -> bool {
-        self.writes.are_short_of_room() || self.segments.pipeline().is_refused()
+        self.writes.are_out_of_space() || self.segments.pipeline().is_next_unavailable()
     }
 
     /// Returns whether the disk has no space for another segment. While it is full, record only what frees space or is
@@ -192,13 +192,13 @@ impl Wal {
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.segments.pipeline().found_no_room(&self.config, &self.files) || self.is_cramped()
+        self.segments.pipeline().ran_out_of_space(&self.config, &self.files) || self.is_cramped()
     }
 
     /// Returns whether a batch is waiting for disk space.
     #[must_use]
     pub fn awaits_room(&self) -> bool {
-        self.writes.are_short_of_room() || (self.segments.pipeline().is_awaited() && self.is_cramped())
+        self.writes.are_out_of_space() || (self.segments.pipeline().is_awaited() && self.is_cramped())
     }
 
     /// Returns the current limits of the active batch. The result borrows only `config`, so that the caller can add records

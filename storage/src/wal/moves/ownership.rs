@@ -29,7 +29,7 @@ pub struct Places {
     known: Vec<Known>,
     /// Whether the log lost batches without knowing which groups they touched. A copy may then look like a group that
     /// was created in this log.
-    doubtful: bool,
+    has_unexplained_loss: bool,
     /// The store ids of other nodes.
     peers: Vec<(NodeId, StoreId)>,
     /// The log's last durable batch.
@@ -87,7 +87,7 @@ pub struct Settled {
 
 impl Places {
     /// Returns the view of the log `wal`, whose last durable batch is `end`.
-    pub(crate) fn of(index: &Index, wal: WalId, doubtful: bool, end: BatchSeq) -> Places {
+    pub(crate) fn of(index: &Index, wal: WalId, has_unexplained_loss: bool, end: BatchSeq) -> Places {
         let replicas = index.groups().map(|tracked| {
             let at = tracked.arriving.map_or(At::Here, |from| At::Arriving(Some(from)));
             Known { group: tracked.group, replica: tracked.replica, epoch: tracked.epoch, at }
@@ -100,17 +100,17 @@ impl Places {
         let removed =
             removed.map(|(group, replica)| Known { group: *group, replica: *replica, epoch: 0, at: At::Removed });
         let peers = index.peers.iter().map(|(node, store)| (*node, *store)).collect();
-        Places { peers, doubtful, end, ..Places::new(wal, replicas.chain(away).chain(removed).collect()) }
+        Places { peers, has_unexplained_loss, end, ..Places::new(wal, replicas.chain(away).chain(removed).collect()) }
     }
 
     fn new(wal: WalId, mut known: Vec<Known>) -> Places {
         known.sort_unstable();
-        Places { wal, known, doubtful: false, peers: Vec::new(), end: BatchSeq(0) }
+        Places { wal, known, has_unexplained_loss: false, peers: Vec::new(), end: BatchSeq(0) }
     }
 
     /// Treats all copies as moved in. Called when the manifest states that all copies are complete
     /// ([`redistribute`](crate::redistribute)).
-    pub(crate) fn count_copies(&mut self) {
+    pub(crate) fn commit_copies(&mut self) {
         for known in self.known.iter_mut().filter(|known| matches!(known.at, At::Arriving(_))) {
             known.at = At::Here;
         }
@@ -139,7 +139,7 @@ impl Places {
 
 /// The information that the logs of a node have about one group.
 #[derive(Debug, Default)]
-struct Statements {
+struct Evidence {
     /// The best candidate for the owner so far, and whether that log is free of unexplained losses.
     holder: Option<(Placement, bool)>,
     removed: Option<ReplicaId>,
@@ -147,29 +147,32 @@ struct Statements {
     moved_to: Vec<Placement>,
 }
 
-impl Statements {
+impl Evidence {
     /// Considers a log that holds the replica. The highest replica id wins, then the highest epoch. In a tie, a log
     /// without unexplained losses wins.
-    fn hold(&mut self, placement: Placement, sure: bool) {
-        let rank = |(placement, sure): (Placement, bool)| (placement.replica, placement.epoch, sure);
-        if self.holder.is_none_or(|held| rank(held) < rank((placement, sure))) {
-            self.holder = Some((placement, sure));
+    fn hold(&mut self, placement: Placement, is_reliable: bool) {
+        let rank = |(placement, is_reliable): (Placement, bool)| (placement.replica, placement.epoch, is_reliable);
+        if self.holder.is_none_or(|held| rank(held) < rank((placement, is_reliable))) {
+            self.holder = Some((placement, is_reliable));
         }
     }
 
     fn outcome(self, group: GroupId, logs: &[Places]) -> Option<Outcome> {
         let removed = self.removed.filter(|_| !planted(Bug::RemovalForgotten));
-        let lives = |placement: &Placement| removed.is_none_or(|removed| removed < placement.replica);
-        if let Some(placement) = self.holder.map(|(placement, _)| placement).filter(lives) {
+        let is_live = |placement: &Placement| removed.is_none_or(|removed| removed < placement.replica);
+        if let Some(placement) = self.holder.map(|(placement, _)| placement).filter(is_live) {
             return Some(Outcome::At(placement));
         }
         let forgot = |placement: &Placement| match logs.iter().find(|log| log.wal == placement.wal) {
             Some(log) => !log.remembers(group, placement),
             // The group moved to a log that no longer exists. That log's groups were moved to the current logs, and one
             // of the current logs may have lost this group.
-            None => logs.iter().any(|log| log.doubtful) && !logs.iter().any(|log| log.knows_more(group, placement)),
+            None => {
+                logs.iter().any(|log| log.has_unexplained_loss)
+                    && !logs.iter().any(|log| log.knows_more(group, placement))
+            }
         };
-        let lost = self.moved_to.into_iter().filter(|placement| lives(placement) && forgot(placement));
+        let lost = self.moved_to.into_iter().filter(|placement| is_live(placement) && forgot(placement));
         let lost = lost.max_by_key(|placement| (placement.replica, placement.epoch, placement.wal));
         lost.map(Outcome::Lost).or(removed.map(Outcome::Removed))
     }
@@ -201,21 +204,21 @@ impl Settled {
         let all = || logs.iter().flat_map(|log| log.known.iter().map(move |known| (log, *known)));
         let never_moved = |known: &Known| known.at == At::Here && known.epoch == 0;
         let mut departures: Vec<(Known, WalId)> = Vec::new();
-        let mut groups: FxHashMap<GroupId, Statements> = FxHashMap::default();
+        let mut groups: FxHashMap<GroupId, Evidence> = FxHashMap::default();
         // After a loss, two logs can hold a group although neither has a record of the move. Each log's groups are
         // already sorted, which makes this sort fast.
         let mut here: Vec<GroupId> =
             all().filter(|(_, known)| never_moved(known)).map(|(_, known)| known.group).collect();
         here.sort();
         let twice = here.windows(2).filter(|pair| pair[0] == pair[1]);
-        groups.extend(twice.map(|pair| (pair[0], Statements::default())));
+        groups.extend(twice.map(|pair| (pair[0], Evidence::default())));
         for (log, known) in all().filter(|(_, known)| !never_moved(known)) {
             let Known { group, replica, epoch, at } = known;
-            let statements = groups.entry(group).or_default();
+            let evidence = groups.entry(group).or_default();
             match at {
-                At::Removed => statements.removed = statements.removed.max(Some(replica)),
+                At::Removed => evidence.removed = evidence.removed.max(Some(replica)),
                 At::Away(to) => {
-                    statements.moved_to.push(Placement { replica, epoch, wal: to });
+                    evidence.moved_to.push(Placement { replica, epoch, wal: to });
                     departures.push((known, log.wal));
                 }
                 At::Here | At::Arriving(_) => {}
@@ -224,10 +227,10 @@ impl Settled {
         departures.sort_unstable();
         // Most groups never moved and are in only one log. They have no entry in `groups` and are skipped.
         for (log, Known { group, replica, epoch, at }) in all() {
-            let Some(statements) = groups.get_mut(&group) else { continue };
-            let (wal, sure) = (log.wal, !log.doubtful);
+            let Some(evidence) = groups.get_mut(&group) else { continue };
+            let (wal, is_reliable) = (log.wal, !log.has_unexplained_loss);
             match at {
-                At::Here => statements.hold(Placement { replica, epoch, wal }, sure),
+                At::Here => evidence.hold(Placement { replica, epoch, wal }, is_reliable),
                 At::Arriving(from) => {
                     // If the source log recorded that the replica moved out to this log, the replica had moved in, and
                     // the moved-in record is lost.
@@ -235,9 +238,9 @@ impl Settled {
                     let departed = &departures[departures.partition_point(|(known, _)| *known < out)..];
                     let mut sources = departed.iter().take_while(|(known, _)| *known == out).map(|(_, source)| *source);
                     if sources.any(|source| from.is_none_or(|from| from == source)) || planted(Bug::CopyCounts) {
-                        statements.hold(Placement { replica, epoch, wal }, sure);
+                        evidence.hold(Placement { replica, epoch, wal }, is_reliable);
                     } else if let Some(from) = from {
-                        statements.moved_to.push(Placement { replica, epoch: epoch.saturating_sub(1), wal: from });
+                        evidence.moved_to.push(Placement { replica, epoch: epoch.saturating_sub(1), wal: from });
                     }
                 }
                 At::Away(_) | At::Removed => {}

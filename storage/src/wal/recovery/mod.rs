@@ -20,7 +20,7 @@ use raftyard_raft::{GroupId, NodeId, ReplicaId};
 use replay::Complete;
 use std::time::Duration;
 use walk::Walk;
-pub(crate) use walk::{Audit, Found, WINDOW_BYTES, look};
+pub(crate) use walk::{Audit, Found, WINDOW_BYTES, examine};
 
 /// The contents of a log, as found by recovery.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -246,8 +246,8 @@ fn finish(
         let number = SegmentNumber(u64::from(segment));
         number >= first && files.segments.contains(&number)
     };
-    let judged = walk.replay.judge(&walk.holes, exists);
-    let limited = judged.map_err(|fault| malformed(wal, chain, walk.stats.last, fault))?;
+    let assessed = walk.replay.assess_losses(&walk.holes, exists);
+    let limited = assessed.map_err(|fault| malformed(wal, chain, walk.stats.last, fault))?;
     let mut stats = walk.stats;
     (stats.clean, stats.checkpoint, stats.first_segment) = (walk.clean, checkpoint, first);
     let index = walk.replay.index;

@@ -57,7 +57,7 @@ impl Replay {
             }
             return Ok(());
         };
-        let begun_before = !cut.is_empty();
+        let started_before = !cut.is_empty();
         let bytes = [&cut, part.items].concat();
         let mut items = Vec::new();
         let rest = Item::read_all(&bytes, |item| items.push(item)).ok_or(RecordFault::Field)?;
@@ -65,10 +65,10 @@ impl Replay {
             return Err(RecordFault::Length);
         }
         let cut = rest.to_vec();
-        let still_cut = begun_before && items.is_empty();
+        let still_cut = started_before && items.is_empty();
         for (at, item) in items.into_iter().enumerate() {
-            if begun_before && at == 0 {
-                self.item_begun_before(sequence, cut_in, item, std::mem::take(&mut between))?;
+            if started_before && at == 0 {
+                self.apply_split_item(sequence, cut_in, item, std::mem::take(&mut between))?;
             } else {
                 self.item(sequence, here, item);
             }
@@ -80,11 +80,11 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a split item that started in the batch at `begun_in`, and then reapplies the later records of its group.
-    fn item_begun_before(
+    /// Applies a split item that started in the batch at `started_in`, and then reapplies the later records of its group.
+    fn apply_split_item(
         &mut self,
         sequence: BatchSeq,
-        begun_in: (u32, u32),
+        started_in: (u32, u32),
         item: Item,
         mut between: Vec<(GroupId, Between, Vec<u8>)>,
     ) -> Result<(), RecordFault> {
@@ -99,21 +99,21 @@ impl Replay {
             self.index.removed.remove(&group);
             self.index.away.remove(&group);
         }
-        self.item(sequence, begun_in, item);
+        self.item(sequence, started_in, item);
         for (_, Between { sequence, at, location }, bytes) in between {
             self.record(sequence, at, location, decode_one(at.version, &bytes)?)?;
         }
         Ok(())
     }
 
-    /// Applies an item. `begun_in` is the location of the batch in which the item starts. The item may refer to records
+    /// Applies an item. `started_in` is the location of the batch in which the item starts. The item may refer to records
     /// of that batch by their offsets within the batch.
-    fn item(&mut self, sequence: BatchSeq, begun_in: (u32, u32), item: Item) {
+    fn item(&mut self, sequence: BatchSeq, started_in: (u32, u32), item: Item) {
         match item {
             Item::Group(item) => {
                 self.holds_records = true;
                 let claim = item.state.claim();
-                let slot = self.index.replace(*item, begun_in);
+                let slot = self.index.replace(*item, started_in);
                 *self.proof_mut(slot) = Proof::whole(sequence, claim);
             }
             Item::Removed { group, replica } => {

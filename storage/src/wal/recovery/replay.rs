@@ -126,7 +126,7 @@ impl Replay {
     }
 
     /// Scans a batch for the end items of checkpoints and ignores all other records.
-    pub(crate) fn look(&mut self, at: BatchAt, batch: &Batch<'_>) -> Result<(), RecordFault> {
+    pub(crate) fn examine(&mut self, at: BatchAt, batch: &Batch<'_>) -> Result<(), RecordFault> {
         decode_all(at.version, batch.records, batch.header.record_count, |record, _, _| match record {
             Record::Checkpoint(part) if part.last => {
                 let each = |item| self.ended = ended(&item).or(self.ended);
@@ -192,7 +192,7 @@ impl Replay {
         if let Some(doubt) = self.proof(slot).doubt {
             // Some entries were already in doubt. The entries after them may come from a different log, so drop those
             // later entries.
-            self.index.truncate(slot, self.index.at(slot).whole_upto().min(doubt));
+            self.index.truncate(slot, self.index.at(slot).contiguous_upto().min(doubt));
         }
         self.proof_mut(slot).doubt = Some(LogIndex::MAX);
     }
@@ -398,7 +398,11 @@ impl Replay {
     /// groups whose restriction changed. `exists` returns whether a segment exists.
     ///
     /// If data is missing although no batch or segment was lost, the log is invalid and the result is an error.
-    pub(crate) fn judge(&mut self, holes: &[Hole], exists: impl Fn(u32) -> bool) -> Result<Vec<GroupId>, RecordFault> {
+    pub(crate) fn assess_losses(
+        &mut self,
+        holes: &[Hole],
+        exists: impl Fn(u32) -> bool,
+    ) -> Result<Vec<GroupId>, RecordFault> {
         let mut touched = Vec::new();
         for slot in 0..self.index.slots_end() {
             let Some(tracked) = self.index.get(slot) else { continue };
@@ -413,7 +417,7 @@ impl Replay {
             let unknown = holes.iter().any(|hole| proof.after < hole.first && !hole.explained);
             let gone = tracked.runs.iter().find(|run| !exists(run.location.segment)).map(|run| run.first);
             let end = gone.map_or(LogIndex::MAX, |gone| gone.previous());
-            let end = end.min(proof.doubt.unwrap_or(LogIndex::MAX)).min(tracked.whole_upto());
+            let end = end.min(proof.doubt.unwrap_or(LogIndex::MAX)).min(tracked.contiguous_upto());
             let no_machine = tracked.snapshot_lost(&exists);
             if end < tracked.last.index {
                 if holes.is_empty() && gone.is_none() && before == DiskLoss::None {

@@ -44,7 +44,7 @@ pub(super) struct Walk {
     /// Where the first missing batch should start, and the version of that segment.
     broken: Option<(FilePath, u64, u16)>,
     /// Where the last kept batch ends, and the version of that segment.
-    behind_kept: Option<(FilePath, u64, u16)>,
+    kept_end: Option<(FilePath, u64, u16)>,
     /// Whether a partly written batch was seen.
     torn: bool,
     /// The audit's findings, or `None` if this walk is not an audit.
@@ -58,12 +58,12 @@ pub(crate) struct Audit {
     /// the batch and the fault.
     pub(crate) records: Vec<(FilePath, u64, BatchSeq, RecordFault)>,
     /// The batches that directly follow a gap.
-    pub(crate) behind: Vec<Behind>,
+    pub(crate) after_gap: Vec<AfterGap>,
 }
 
 /// A batch that directly follows a gap.
 #[derive(Debug)]
-pub(crate) struct Behind {
+pub(crate) struct AfterGap {
     pub(crate) file: FilePath,
     /// The batch's byte offset in the file.
     pub(crate) offset: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Behind {
 }
 
 impl Audit {
-    fn batch(&mut self, link: &Link, offset: u64, batch: &Batch<'_>, behind_lost: bool) {
+    fn batch(&mut self, link: &Link, offset: u64, batch: &Batch<'_>, after_lost: bool) {
         let BatchHeader { sequence, record_count, .. } = batch.header;
         let (version, records) = (link.header.version, batch.records);
         let records_at = offset + batch.records_at as u64;
@@ -84,9 +84,9 @@ impl Audit {
             }
             Ok(())
         });
-        if behind_lost {
+        if after_lost {
             let touched = echo::decode_all(batch.echo).into_iter().flatten().map(|echo| echo.group).collect();
-            self.behind.push(Behind { file: link.path, offset, sequence, touched });
+            self.after_gap.push(AfterGap { file: link.path, offset, sequence, touched });
         }
     }
 }
@@ -142,10 +142,10 @@ impl Walk {
         // If startup truncated the log, it fsynced the kept batches before it wrote this header.
         self.note_durable(link.header.durable_upto)?;
         while offset + BLOCK <= end {
-            let (found, checked) = look(disk, reader, seed, offset, end)?;
+            let (found, checked) = examine(disk, reader, seed, offset, end)?;
             self.stats.checked_bytes += checked;
             match found {
-                Found::Whole(batch, bytes) => {
+                Found::Intact(batch, bytes) => {
                     self.batch(link, offset, &batch, bytes)?;
                     offset += bytes.len() as u64;
                     continue;
@@ -244,11 +244,11 @@ impl Walk {
         let segment = u32::try_from(link.header.number.0).map_err(|_| WalError::Exhausted { wal: link.header.wal })?;
         let at = BatchAt { version: link.header.version, segment, offset };
         let sequence = header.sequence;
-        let replayed = if self.searches { self.replay.look(at, batch) } else { self.replay.batch(at, batch) };
+        let replayed = if self.searches { self.replay.examine(at, batch) } else { self.replay.batch(at, batch) };
         replayed.map_err(|fault| WalError::Malformed { file: link.path, offset, sequence, fault })?;
         if let Some(audit) = &mut self.audit {
-            let behind_lost = self.holes.last().is_some_and(|hole| hole.last.next() == sequence);
-            audit.batch(link, offset, batch, behind_lost);
+            let after_lost = self.holes.last().is_some_and(|hole| hole.last.next() == sequence);
+            audit.batch(link, offset, batch, after_lost);
         }
         let bytes = (batch.records_at + batch.records.len()).next_multiple_of(BLOCK_BYTES) as u64;
         self.begun = true;
@@ -263,7 +263,7 @@ impl Walk {
         self.clean = header.clean;
         self.torn = false;
         let end = offset + bytes;
-        self.behind_kept = Some((link.path, end, link.header.version));
+        self.kept_end = Some((link.path, end, link.header.version));
         // Losing one batch without records is harmless. Failed startups could leave several opening batches in a row.
         let sealed = !header.opening && header.record_count == 0 && header.durable_upto.next() == sequence;
         self.end = Some(LogEnd {
@@ -289,7 +289,7 @@ impl Walk {
         if self.stats.last < durable {
             (end.sequence, end.lost) = (durable, true);
             self.clean = false;
-            let broken = broken.or(self.behind_kept).expect("the log has an end");
+            let broken = broken.or(self.kept_end).expect("the log has an end");
             self.lose(broken, durable, false)?;
         }
         Ok(())
@@ -301,14 +301,14 @@ pub(crate) enum Found<'a> {
     Nothing,
     /// A valid batch header whose batch is incomplete or corrupt.
     Torn,
-    Whole(Batch<'a>, &'a [u8]),
+    Intact(Batch<'a>, &'a [u8]),
     /// A batch with a valid checksum but with contents that no version writes.
     Malformed,
 }
 
 /// Examines the block at `offset` in a segment whose batches end at `end`. Also returns the number of bytes that were
 /// checksummed.
-pub(crate) fn look<'a>(
+pub(crate) fn examine<'a>(
     disk: &mut dyn Disk,
     reader: &'a mut SegmentReader,
     seed: ChecksumSeed,
@@ -324,7 +324,7 @@ pub(crate) fn look<'a>(
     let Some(claimed) = claimed else { return Ok((Found::Nothing, 0)) };
     let bytes = reader.bytes(disk, offset, claimed)?;
     let found = match batch::decode(bytes, seed, offset) {
-        Ok(batch) => Found::Whole(batch, bytes),
+        Ok(batch) => Found::Intact(batch, bytes),
         Err(BatchFault::Invalid) => Found::Torn,
         Err(BatchFault::Malformed) => Found::Malformed,
     };

@@ -14,7 +14,7 @@ use crate::format::{BatchSeq, FORMAT_VERSION, Writer};
 use crate::io::{FileId, FilePath, IoOp, IoResult, SegmentNumber};
 use crate::wal::batch::padded;
 use crate::wal::config::WalConfig;
-use crate::wal::error::{WalFailure, is_no_room};
+use crate::wal::error::{WalFailure, is_out_of_space};
 use crate::wal::files::{Files, Handle, Pipeline, Preparation, path, short};
 use crate::wal::operations::{Operations, Purpose};
 pub(super) use active::ActiveSegment;
@@ -186,7 +186,7 @@ impl Segments {
     /// gradually, so that a log with few writes uses little space. Each is long enough for the largest batch that a
     /// core may build.
     fn grown_bytes(&self, batch_bytes: u64, config: &WalConfig) -> u64 {
-        let asked = config.batch_bytes_asked().map_or(u64::MAX, padded).max(batch_bytes);
+        let asked = config.core_batch_bytes_max().map_or(u64::MAX, padded).max(batch_bytes);
         (GROWTH_MAX * self.active.segment_bytes).max(BATCHES_OFFSET.saturating_add(asked)).min(config.segment_bytes)
     }
 
@@ -194,7 +194,7 @@ impl Segments {
     /// file is available, or if the configured length is enough instead of a larger length.
     pub(super) fn should_prepare_again(&self, batch_bytes: u64, config: &WalConfig, files: &Files) -> bool {
         let usual = config.segment_bytes;
-        self.pipeline.is_over()
+        self.pipeline.is_finished()
             && (files.free_count() > 0 || self.pipeline.next_segment().1 > usual)
             && self.next_segment_bytes(batch_bytes, config) == usual
     }
@@ -203,7 +203,7 @@ impl Segments {
     /// [`prepare_next`](Self::prepare_next).
     pub(super) fn retry(&mut self) -> bool {
         self.pipeline.retry();
-        self.pipeline.is_over()
+        self.pipeline.is_finished()
     }
 
     /// Issues the next steps in preparing the next segment and the reserve.
@@ -254,7 +254,7 @@ impl Segments {
     pub(super) fn handle_zeroed(&mut self, result: IoResult, config: &WalConfig) -> Result<(), WalFailure> {
         self.zeroing.handle_completed(result.is_ok());
         match result {
-            Err(error) if !is_no_room(error) => {
+            Err(error) if !is_out_of_space(error) => {
                 Err(WalFailure { file: FilePath::segment(config.wal, self.active.number), error })
             }
             _ => Ok(()),

@@ -24,7 +24,7 @@ use crate::seed::salt;
 use crate::wal::batch::ActiveBatch;
 use crate::wal::checkpoint::Checkpoints;
 use crate::wal::config::WalConfig;
-use crate::wal::error::{Place, WalError, is_no_room};
+use crate::wal::error::{Place, WalError, is_out_of_space};
 use crate::wal::files::{Files, Handle, OPENING_RESERVE, Preparation, opening_reserve_bytes};
 use crate::wal::index::Index;
 use crate::wal::reader::{execute, open_file};
@@ -38,7 +38,7 @@ const OPENING_ZERO_CHUNK_BYTES: u64 = 1 << 20;
 /// The length of the segment that startup creates, unless space is scarce or the configured length is smaller.
 const OPENING_BYTES_MAX: u64 = 4 << 20;
 /// The minimum space after the opening batch. It holds the votes and promises of replicas until disk space is freed.
-const OPENING_ROOM_BYTES: u64 = 32 << 10;
+const OPENING_SPACE_BYTES: u64 = 32 << 10;
 
 /// A freshly opened log.
 pub(crate) struct Opened {
@@ -148,12 +148,12 @@ fn begin(
 ) -> Result<(SegmentHeader, FileId), WalError> {
     let header = opening_header(config, reading, seed)?;
     let opening_batch = (BATCH_HEADER_BYTES + echoes * ECHO_BYTES).next_multiple_of(BLOCK_BYTES) as u64;
-    let least = BATCHES_OFFSET + opening_batch + OPENING_ROOM_BYTES;
+    let least = BATCHES_OFFSET + opening_batch + OPENING_SPACE_BYTES;
     let reserve = reading.files.iter().find(|(name, _)| *name == FileName::Spare(OPENING_RESERVE));
     // After a power failure the file may have any length.
     let reserve = reserve.map_or(0, |(_, bytes)| bytes.next_multiple_of(2 * BLOCK_BYTES as u64));
-    let mut no_room = None;
-    for stage in [Removable::Always, Removable::Reserve, Removable::BehindTheEnd] {
+    let mut no_space = None;
+    for stage in [Removable::Always, Removable::Reserve, Removable::AfterTheEnd] {
         stage.remove(disk, config, reading)?;
         // Leave space for the next startup, both on an almost full disk and when using the reserve. Half of the reserve
         // is enough to rewrite a few records and free segments.
@@ -161,7 +161,7 @@ fn begin(
         let wanted = match (stage, scarce) {
             (Removable::Always, Some(free)) => (reserve.min(free) / 2).next_multiple_of(BLOCK_BYTES as u64),
             (Removable::Always, None) => OPENING_BYTES_MAX,
-            (Removable::Reserve | Removable::BehindTheEnd, _) => reserve / 2,
+            (Removable::Reserve | Removable::AfterTheEnd, _) => reserve / 2,
         };
         // The last kept batch may have touched more groups than the current settings allow.
         let usual = config.segment_bytes.max(least);
@@ -169,13 +169,13 @@ fn begin(
         while segment_bytes >= least {
             match make_segment(disk, SegmentHeader { segment_bytes, ..header })? {
                 Ok(made) => return Ok(made),
-                Err(error) => no_room = Some(error),
+                Err(error) => no_space = Some(error),
             }
             segment_bytes = (segment_bytes / 4).next_multiple_of(BLOCK_BYTES as u64);
         }
     }
     let place = Place::File(FilePath::segment(config.wal, header.number));
-    Err(WalError::Io { place, error: no_room.expect("a segment is longer than a batch, so one was tried") })
+    Err(WalError::Io { place, error: no_space.expect("a segment is longer than a batch, so one was tried") })
 }
 
 /// Returns the header of the new segment. Its number is higher than that of every segment file, including files that
@@ -210,7 +210,7 @@ enum Removable {
     /// Segments after the end of the log, which contain none of its batches. Their headers may be the only evidence of
     /// which batches were durable. They are therefore removed only as a last resort, and never if batches were lost at
     /// the end of the log.
-    BehindTheEnd,
+    AfterTheEnd,
 }
 
 impl Removable {
@@ -220,7 +220,7 @@ impl Removable {
                 (Removable::Always, FileName::Spare(number)) => *number != OPENING_RESERVE,
                 (Removable::Always, FileName::Segment(number)) => *number < reading.first,
                 (Removable::Reserve, FileName::Spare(number)) => *number == OPENING_RESERVE,
-                (Removable::BehindTheEnd, FileName::Segment(number)) => {
+                (Removable::AfterTheEnd, FileName::Segment(number)) => {
                     reading.end.is_some_and(|end| !end.lost && *number > end.segment)
                 }
                 _ => false,
@@ -242,15 +242,15 @@ fn make_segment(
 ) -> Result<Result<(SegmentHeader, FileId), IoError>, WalError> {
     let mut preparation = Preparation::fresh(header, OPENING_ZERO_CHUNK_BYTES);
     let place = Place::File(preparation.path());
-    let mut no_room = None;
+    let mut no_space = None;
     while let Some(op) = preparation.op() {
         match disk.execute(op) {
             Ok(output) => preparation.handle(&output),
-            Err(error) if is_no_room(error) && preparation.handle_no_room() => no_room = Some(error),
+            Err(error) if is_out_of_space(error) && preparation.handle_out_of_space() => no_space = Some(error),
             Err(error) => return Err(WalError::Io { place, error }),
         }
     }
-    match (preparation.ready(), no_room) {
+    match (preparation.ready(), no_space) {
         (Some((_, file)), _) => Ok(Ok((header, file))),
         (None, error) => Ok(Err(error.expect("a preparation either succeeds or runs out of space"))),
     }

@@ -15,9 +15,9 @@ use crate::format::BatchSeq;
 use crate::format::segment::BATCHES_OFFSET;
 use crate::io::{BLOCK_BYTES, Disk, FileId, FileName, FilePath, IoError, IoOp, WriteMode};
 use crate::wal::config::WalConfig;
-use crate::wal::error::{Place, WalError, is_no_room};
+use crate::wal::error::{Place, WalError, is_out_of_space};
 use crate::wal::reader::{EIO, SegmentReader, execute, open_file};
-use crate::wal::recovery::{Found, Link, Reading, look, read_header};
+use crate::wal::recovery::{Found, Link, Reading, examine, read_header};
 
 /// The batches at the end of a log that no later batch proves durable.
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl Tail {
             let (file, _) = open_file(disk, batch.path)?;
             let written = match write(disk, file, batch.offset, &batch.bytes) {
                 // A copy-on-write filesystem needs free space for an overwrite. It needs less for one block at a time.
-                Err(error) if is_no_room(error) => (batch.offset..)
+                Err(error) if is_out_of_space(error) => (batch.offset..)
                     .step_by(BLOCK_BYTES)
                     .zip(batch.bytes.chunks(BLOCK_BYTES))
                     .try_for_each(|(offset, block)| write(disk, file, offset, block)),
@@ -91,7 +91,8 @@ impl Tail {
     ) -> Result<bool, WalError> {
         let block = BLOCK_BYTES as u64;
         for offset in (BATCHES_OFFSET / block..end / block).rev().map(|number| number * block) {
-            let (Found::Whole(batch, bytes), _) = look(disk, reader, link.header.checksum_seed(), offset, end)? else {
+            let (Found::Intact(batch, bytes), _) = examine(disk, reader, link.header.checksum_seed(), offset, end)?
+            else {
                 continue;
             };
             let sequence = batch.header.sequence;

@@ -9,7 +9,7 @@ use crate::format::segment::{BATCHES_OFFSET, BatchPlace, SegmentHeader};
 use crate::io::{BLOCK_BYTES, Disk, FilePath, SegmentNumber, WalId};
 use crate::wal::error::WalError;
 use crate::wal::reader::SegmentReader;
-use crate::wal::recovery::{Found, Link, WINDOW_BYTES, look, read_header};
+use crate::wal::recovery::{Found, Link, WINDOW_BYTES, examine, read_header};
 use std::ops::ControlFlow;
 
 /// Selects what is dumped.
@@ -81,15 +81,15 @@ pub fn dump(
         return segment(disk, &link, end, filter.from, each).map(drop);
     }
     for file in survey(disk, wal, None, None)? {
-        let gone_on = match (&file.link, &file.trouble) {
+        let continues = match (&file.link, &file.trouble) {
             (Some(link), _) if file.counts() => match segment(disk, link, file.end(), filter.from, each) {
-                Ok(gone_on) => gone_on,
+                Ok(continues) => continues,
                 Err(error) => each(Dumped::Unreadable(&error)),
             },
             (_, Some(trouble)) => each(Dumped::Unreadable(trouble)),
             _ => ControlFlow::Continue(()),
         };
-        if gone_on.is_break() {
+        if continues.is_break() {
             break;
         }
     }
@@ -104,18 +104,18 @@ fn segment(
     each: &mut dyn FnMut(Dumped<'_>) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, WalError> {
     let mut reader = SegmentReader::open(disk, link.path, WINDOW_BYTES)?;
-    let mut gone_on = each(Dumped::Segment { file: link.path, header: &link.header });
+    let mut continues = each(Dumped::Segment { file: link.path, header: &link.header });
     let seed = link.header.checksum_seed();
     let (mut offset, mut behind) = (BATCHES_OFFSET, BATCHES_OFFSET);
-    while gone_on.is_continue() && offset + BLOCK_BYTES as u64 <= end {
-        match look(disk, &mut reader, seed, offset, end) {
-            Ok((Found::Whole(found, bytes), _)) => {
+    while continues.is_continue() && offset + BLOCK_BYTES as u64 <= end {
+        match examine(disk, &mut reader, seed, offset, end) {
+            Ok((Found::Intact(found, bytes), _)) => {
                 let wanted = found.header.sequence >= from;
                 if wanted && offset > behind {
-                    gone_on = each(Dumped::Gap { offset: behind, bytes: offset - behind });
+                    continues = each(Dumped::Gap { offset: behind, bytes: offset - behind });
                 }
-                if wanted && gone_on.is_continue() {
-                    gone_on = batch(link, offset, &found, bytes.len() as u64, each);
+                if wanted && continues.is_continue() {
+                    continues = batch(link, offset, &found, bytes.len() as u64, each);
                 }
                 offset += bytes.len() as u64;
                 behind = offset;
@@ -128,7 +128,7 @@ fn segment(
         }
     }
     reader.close(disk)?;
-    Ok(gone_on)
+    Ok(continues)
 }
 
 fn batch(
@@ -147,14 +147,14 @@ fn batch(
         }
     }
     let records_at = offset + batch.records_at as u64;
-    let mut gone_on = ControlFlow::Continue(());
+    let mut continues = ControlFlow::Continue(());
     let decoded = decode_all(link.header.version, batch.records, batch.header.record_count, |record, at, len| {
-        if gone_on.is_continue() {
-            gone_on = each(Dumped::Record { offset: records_at + at as u64, len: len as u64, record: &record });
+        if continues.is_continue() {
+            continues = each(Dumped::Record { offset: records_at + at as u64, len: len as u64, record: &record });
         }
         Ok(())
     });
-    gone_on?;
+    continues?;
     decoded
         .or_else(|fault| match each(Dumped::Malformed(fault)) {
             ControlFlow::Continue(()) => Ok(()),

@@ -7,7 +7,7 @@ use crate::io::{BLOCK_BYTES, Disk, FileName, FilePath, WalId};
 use crate::wal::error::WalError;
 use crate::wal::index::RecoveredGroup;
 use crate::wal::reader::SegmentReader;
-use crate::wal::recovery::{Found, Reading, Recovered, WINDOW_BYTES, look, read};
+use crate::wal::recovery::{Found, Reading, Recovered, WINDOW_BYTES, examine, read};
 
 /// A summary of a log.
 #[derive(Clone, Debug)]
@@ -133,8 +133,8 @@ fn count(disk: &mut dyn Disk, surveyed: &Surveyed, summary: &mut SegmentSummary)
     let (mut offset, end) = (BATCHES_OFFSET, surveyed.end());
     let mut counted = Ok(());
     while offset + BLOCK_BYTES as u64 <= end {
-        match look(disk, &mut reader, seed, offset, end) {
-            Ok((Found::Whole(batch, bytes), _)) => {
+        match examine(disk, &mut reader, seed, offset, end) {
+            Ok((Found::Intact(batch, bytes), _)) => {
                 let sequence = batch.header.sequence;
                 // There may be intact batches after the end of the log, if the writes of a crashed process completed
                 // out of order.

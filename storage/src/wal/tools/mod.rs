@@ -24,22 +24,22 @@ use crate::wal::error::{Place, WalError};
 /// The maximum number of times that a concurrently changing log is read again.
 const ATTEMPTS_MAX: usize = 10;
 
-/// Calls `attempt` until it finds no corruption or two consecutive attempts can be compared. `complaints` may remove
+/// Calls `attempt` until it finds no corruption or two consecutive attempts can be compared. `retain_findings` may remove
 /// the findings that the previous attempt does not share, and returns whether any findings remain.
 fn read_until_stable<T>(
     mut attempt: impl FnMut() -> Result<T, WalError>,
-    complaints: impl Fn(&mut T, Option<&T>) -> bool,
+    retain_findings: impl Fn(&mut T, Option<&T>) -> bool,
 ) -> Result<T, WalError> {
     let mut before = attempt();
     for again in 0..ATTEMPTS_MAX {
-        if before.as_mut().is_ok_and(|found| !complaints(found, None)) {
+        if before.as_mut().is_ok_and(|found| !retain_findings(found, None)) {
             return before;
         }
         let mut now = attempt();
         let same = match (&before, &mut now) {
             (Ok(before), Ok(now)) => {
                 // Corruption that both attempts found is real.
-                complaints(now, Some(before));
+                retain_findings(now, Some(before));
                 true
             }
             (Err(before), Err(now)) => before == now,
@@ -54,7 +54,7 @@ fn read_until_stable<T>(
 }
 
 /// Returns whether the error is caused by the tool or its environment, and not by corruption of the log.
-fn is_no_damage(error: &WalError) -> bool {
+fn is_not_corruption(error: &WalError) -> bool {
     matches!(
         error,
         WalError::UnknownVersion { .. } | WalError::Config(_) | WalError::Io { place: Place::Directory(_), .. }

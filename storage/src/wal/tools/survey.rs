@@ -120,7 +120,7 @@ fn segments(
                 ended = expected.is_none();
                 surveyed.push(Surveyed { file, bytes, state, link: Some(link), trouble: None });
             }
-            Err(error) if super::is_no_damage(&error) => return Err(error),
+            Err(error) if super::is_not_corruption(&error) => return Err(error),
             Err(error) => {
                 expected = None;
                 surveyed.push(Surveyed { trouble: Some(error), ..without_header(state) });

@@ -40,9 +40,9 @@ fn verify_once(disk: &mut dyn Disk, wal: WalId, each: &mut dyn FnMut(VerifyStep)
     each(VerifyStep { phase: "recovery", done: 0, total: 1 });
     let reading = match read(disk, wal).and_then(|reading| presence(wal, reading)) {
         Ok(reading) => Some(reading),
-        Err(error) if super::is_no_damage(&error) => return Err(error),
+        Err(error) if super::is_not_corruption(&error) => return Err(error),
         Err(error) => {
-            let (file, offset) = place_of(&error, wal);
+            let (file, offset) = location_of(&error, wal);
             findings.push(Finding::new(file, offset, Fault::Refused(error)));
             None
         }
@@ -102,7 +102,7 @@ fn presence(wal: WalId, reading: Reading) -> Result<Reading, WalError> {
 }
 
 /// The file and offset of an error.
-fn place_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
+fn location_of(error: &WalError, wal: WalId) -> (FilePath, u64) {
     use crate::wal::error::Place;
     match error {
         WalError::Damaged { file, offset, .. }
@@ -137,8 +137,8 @@ fn headers(disk: &mut dyn Disk, surveyed: &[Surveyed], findings: &mut Vec<Findin
 
 /// Reports a corrupt file, unless another finding already has the same error.
 fn report_file(file: FilePath, offset: u64, error: WalError, findings: &mut Vec<Finding>) {
-    let told = |known: &Finding| matches!(&known.fault, Fault::Refused(told) | Fault::File(told) if *told == error);
-    if !findings.iter().any(told) {
+    let reported = |known: &Finding| matches!(&known.fault, Fault::Refused(reported) | Fault::File(reported) if *reported == error);
+    if !findings.iter().any(reported) {
         findings.push(Finding::new(file, offset, Fault::File(error)));
     }
 }
@@ -157,7 +157,7 @@ fn first_blocks(disk: &mut dyn Disk, path: FilePath) -> Option<AlignedBuf> {
 /// Reports lost batches, records with a wrong checksum, and files that could not be read to their end.
 fn batches(audited: &Audited, reading: Option<&Reading>, findings: &mut Vec<Finding>) {
     for (file, error) in &audited.failed {
-        let (_, offset) = place_of(error, file_wal(*file));
+        let (_, offset) = location_of(error, file_wal(*file));
         report_file(*file, offset, error.clone(), findings);
     }
     for (file, offset, sequence, fault) in &audited.findings.records {
@@ -172,7 +172,7 @@ fn batches(audited: &Audited, reading: Option<&Reading>, findings: &mut Vec<Find
             |known| !matches!(known.fault, Fault::Refused(WalError::Damaged { sequence, .. }) if sequence == first),
         );
         let mut finding = Finding::new(file, offset, Fault::Batches { first, last, explained: is_explained });
-        if let Some(reading) = reading.filter(|reading| sees(reading, hole)) {
+        if let Some(reading) = reading.filter(|reading| startup_detects(reading, hole)) {
             for &group in &reading.limited {
                 let counts = touched.as_ref().map_or(!explained.contains(&group), |touched| touched.contains(&group));
                 if counts {
@@ -205,12 +205,13 @@ fn file_wal(file: FilePath) -> WalId {
 
 /// The groups that an explained hole touched.
 fn touched(audited: &Audited, hole: &Damage) -> Option<Vec<GroupId>> {
-    let behind = audited.findings.behind.iter().find(|behind| hole.explained && behind.sequence == hole.last.next());
-    behind.map(|behind| behind.touched.clone())
+    let after_gap =
+        audited.findings.after_gap.iter().find(|after_gap| hole.explained && after_gap.sequence == hole.last.next());
+    after_gap.map(|after_gap| after_gap.touched.clone())
 }
 
 /// Returns whether startup would detect these lost batches.
-fn sees(reading: &Reading, hole: &Damage) -> bool {
+fn startup_detects(reading: &Reading, hole: &Damage) -> bool {
     reading.recovered.damage.iter().any(|seen| seen.first <= hole.last && seen.last >= hole.first)
 }
 
@@ -230,8 +231,9 @@ fn attribute(lost: Unreadable, audit: &Audit, findings: &mut Vec<Finding>) {
     let Unreadable { file, offset, group, entries } = lost;
     let holds = |finding: &&mut Finding| match &finding.fault {
         Fault::Batches { last, .. } => {
-            let behind = audit.behind.iter().find(|behind| behind.sequence == last.next());
-            let end = behind.filter(|behind| behind.file == file).map_or(u64::MAX, |behind| behind.offset);
+            let after_gap = audit.after_gap.iter().find(|after_gap| after_gap.sequence == last.next());
+            let end =
+                after_gap.filter(|after_gap| after_gap.file == file).map_or(u64::MAX, |after_gap| after_gap.offset);
             finding.file == file && (finding.offset..end).contains(&offset)
         }
         Fault::Record { .. } => finding.file == file && finding.offset == offset,

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use verdict::judge;
+use verdict::check_recovery;
 
 /// Optimised builds run every case. Debug builds run a sample, so that the tests stay fast.
 const STRIDE: usize = if cfg!(debug_assertions) { 61 } else { 1 };
@@ -207,7 +207,11 @@ fn long() -> (Image, Vec<Change>) {
     let image = log.image();
     let kinds: BTreeSet<&str> = image.batches.iter().flat_map(|batch| batch.kinds.iter().copied()).collect();
     assert!(["relocated", "chunk", "checkpoint", "echo", "state"].iter().all(|kind| kinds.contains(kind)), "{kinds:?}");
-    assert!(image.whole.stats.first_segment.0 > 2 && image.whole.stats.checkpoint.is_some(), "{:?}", image.whole.stats);
+    assert!(
+        image.intact.stats.first_segment.0 > 2 && image.intact.stats.checkpoint.is_some(),
+        "{:?}",
+        image.intact.stats
+    );
     let earlier = image.earlier(&past);
     (image, earlier)
 }
@@ -241,7 +245,7 @@ fn run<C: Send + Sync>(name: &str, image: &Image, cases: &[C], changes: impl Fn(
                 let hit = image.hit(&changes);
                 let undo = change(&mut disk, &changes);
                 // Cases that lose the same batch give the same result, so load the entries only for a sample.
-                let verdict = judge(image, &mut disk, &hit, changes.len() > 1 || place % 64 == 0);
+                let verdict = check_recovery(image, &mut disk, &hit, changes.len() > 1 || place % 64 == 0);
                 change(&mut disk, &undo);
                 let verdict = match verdict {
                     Ok(verdict) => verdict,
@@ -430,7 +434,7 @@ fn truncated_segment_is_rejected_unless_recovery_does_not_need_it() {
         let mut cases = 0;
         for (file, header) in &image.headers {
             let mut disk = image.disk.clone();
-            let needed = image.whole.stats.checkpoint.is_none_or(|from| header.number >= from.segment);
+            let needed = image.intact.stats.checkpoint.is_none_or(|from| header.number >= from.segment);
             for len in (0..header.segment_bytes).rev().step_by(stride * STRIDE) {
                 disk.bytes(*file).truncate(len as usize);
                 cases += 1;
@@ -441,9 +445,9 @@ fn truncated_segment_is_rejected_unless_recovery_does_not_need_it() {
                     Ok(reading) => {
                         let found = reading.recovered;
                         assert!(
-                            !needed && found == image.whole,
+                            !needed && found == image.intact,
                             "{file} at {len}, {needed}: {found:?}, {:?}",
-                            image.whole
+                            image.intact
                         );
                     }
                     Err(error) => panic!("{file} at {len}: {error}"),
@@ -468,7 +472,7 @@ fn truncated_segment_is_rejected_unless_recovery_does_not_need_it() {
 
 /// Opens a corrupt log, writes to it, and recovers it again. Restrictions must persist, and truncated entries must not
 /// come back, even if the corrupt data becomes readable again.
-fn go_on(image: &Image, changes: &[Change]) -> Result<(), String> {
+fn resume(image: &Image, changes: &[Change]) -> Result<(), String> {
     let mut disk = image.disk.clone();
     let undo = change(&mut disk, changes);
     let Ok(reading) = read(&mut disk, fixture::WAL) else { return Ok(()) };
@@ -482,13 +486,13 @@ fn go_on(image: &Image, changes: &[Change]) -> Result<(), String> {
     if recovered != before {
         return Err(format!("read twice: {before:?}, {recovered:?}"));
     }
-    let told = before.damage.iter().all(|damage| damage.explained);
+    let reported = before.damage.iter().all(|damage| damage.explained);
     let once: BTreeSet<_> = image.states[..=before.stats.last.0 as usize]
         .iter()
         .flat_map(|state| state.groups.iter().map(|held| (held.group, held.replica)))
         .collect();
     for (group, replica) in once {
-        if told && wal.may_create(group, replica) {
+        if reported && wal.may_create(group, replica) {
             return Err(format!("replica {replica} of group {group} could be created again"));
         }
     }
@@ -556,7 +560,7 @@ fn restrictions_and_truncations_survive_restarts() {
                     lost.map(|b| image.without(b)).to_vec()
                 };
                 let lost = lost.map(|batch| batch.sequence.0);
-                go_on(&image, &changes).err().map(|error| format!("{lost:?}: {error}"))
+                resume(&image, &changes).err().map(|error| format!("{lost:?}: {error}"))
             })
             .collect();
         let some = broken.iter().take(3).map(String::as_str).collect::<Vec<_>>().join("\n");
@@ -575,7 +579,7 @@ fn each_planted_bug_is_found() {
             let hit = image.hit(changes);
             let mut disk = image.disk.clone();
             change(&mut disk, changes);
-            judge(image, &mut disk, &hit, true).is_err()
+            check_recovery(image, &mut disk, &hit, true).is_err()
         };
         assert_eq!(cases.iter().filter(broken).count(), 0, "without {bug:?}");
         plant(Some(bug));
@@ -590,9 +594,9 @@ fn each_planted_bug_is_found() {
     let flipped = image.batches.iter().map(|batch| flip(&image, batch.file, 8 * (batch.bytes.start + 100)));
     judged(Bug::TornTaken, &image, flipped.collect());
     judged(Bug::WholeCut, &in_flight(&[6600]), vec![Vec::new()]);
-    assert_eq!(go_on(&long().0, &[]), Ok(()));
+    assert_eq!(resume(&long().0, &[]), Ok(()));
     plant(Some(Bug::TombstoneDropped));
     let forgets = long().0;
     plant(None);
-    println!("TombstoneDropped: {}", go_on(&forgets, &[]).unwrap_err());
+    println!("TombstoneDropped: {}", resume(&forgets, &[]).unwrap_err());
 }

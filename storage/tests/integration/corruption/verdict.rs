@@ -10,9 +10,9 @@
 
 use raftyard_raft::{DiskLoss, Entry, LogIndex, LogPosition, Term};
 use raftyard_storage::wal::{BatchSeq, Loaded, Reading, Recovered, RecoveredGroup, WalError, read};
-use raftyard_testkit::wal::image::{Hit, Image};
+use raftyard_testkit::wal::image::{Image, Impact};
 use raftyard_testkit::wal::memory_disk::MemDisk;
-use raftyard_testkit::wal::{Held, State, Step, WAL};
+use raftyard_testkit::wal::{GroupState, State, Step, WAL};
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -27,7 +27,7 @@ pub(super) struct Verdict {
 /// The expected result of recovering a corrupt log.
 struct Expected<'a> {
     image: &'a Image,
-    hit: &'a Hit,
+    hit: &'a Impact,
     /// The last batch of the recovered log.
     last: BatchSeq,
     /// The lost batches that recovery must report.
@@ -37,11 +37,11 @@ struct Expected<'a> {
 }
 
 /// Reads a corrupt log and checks the result. With `load`, all entries are read too.
-pub(super) fn judge(image: &Image, disk: &mut MemDisk, hit: &Hit, load: bool) -> Result<Verdict, String> {
+pub(super) fn check_recovery(image: &Image, disk: &mut MemDisk, hit: &Impact, load: bool) -> Result<Verdict, String> {
     let reading = catch_unwind(AssertUnwindSafe(|| read(disk, WAL))).map_err(|_| "recovery panicked".to_string())?;
     let reading = match reading {
         Ok(reading) => reading,
-        Err(error) if hit.header && may_refuse(hit, &error) => {
+        Err(error) if hit.header && may_reject(hit, &error) => {
             return Ok(Verdict { refused: true, ..Verdict::default() });
         }
         Err(error) => return Err(format!("refused: {error}")),
@@ -55,7 +55,7 @@ pub(super) fn judge(image: &Image, disk: &mut MemDisk, hit: &Hit, load: bool) ->
 }
 
 /// Returns whether recovery is allowed to reject the log with this error.
-fn may_refuse(hit: &Hit, error: &WalError) -> bool {
+fn may_reject(hit: &Impact, error: &WalError) -> bool {
     match error {
         WalError::HeaderDamaged { .. } => hit.headers,
         // The header was replaced with an intact header of another segment.
@@ -75,7 +75,7 @@ impl FlattenRef for Option<Option<Loaded>> {
 }
 
 /// Loads all entries. Returns `None` if an entry is unreadable because it is in a lost batch.
-fn entries(image: &Image, disk: &mut MemDisk, hit: &Hit, reading: &Reading) -> Result<Option<Loaded>, String> {
+fn entries(image: &Image, disk: &mut MemDisk, hit: &Impact, reading: &Reading) -> Result<Option<Loaded>, String> {
     match catch_unwind(AssertUnwindSafe(|| reading.load(disk, WAL))).map_err(|_| "reading panicked".to_string())? {
         Ok(loaded) => Ok(Some(loaded)),
         Err(WalError::Unreadable { file, offset, index }) => {
@@ -88,12 +88,12 @@ fn entries(image: &Image, disk: &mut MemDisk, hit: &Hit, reading: &Reading) -> R
 }
 
 impl<'a> Expected<'a> {
-    fn new(image: &'a Image, hit: &'a Hit, recovered: &Recovered) -> Expected<'a> {
+    fn new(image: &'a Image, hit: &'a Impact, recovered: &Recovered) -> Expected<'a> {
         let from = recovered.stats.checkpoint.map_or(BatchSeq(0), |place| place.sequence);
         let intact = image.batches.iter().filter(|batch| !hit.lost.contains(&batch.sequence));
         let proofs = intact.map(|batch| batch.durable_upto);
         let durable = proofs.chain(image.headers.iter().map(|(_, header)| header.durable_upto)).max().unwrap();
-        let mut last = image.whole.stats.last;
+        let mut last = image.intact.stats.last;
         let mut holes = BTreeSet::new();
         for sequence in hit.lost.iter().copied().filter(|sequence| *sequence >= from) {
             if sequence > durable {
@@ -116,8 +116,8 @@ impl<'a> Expected<'a> {
         if recovered.stats.last != self.last {
             return Err(format!("the log ends at {}, not {}", recovered.stats.last, self.last));
         }
-        let told = recovered.damage.iter().any(|damage| !damage.explained);
-        if recovered.damage.is_empty() != (self.holes.is_empty() && !self.unexplained) || told != self.unexplained {
+        let reported = recovered.damage.iter().any(|damage| !damage.explained);
+        if recovered.damage.is_empty() != (self.holes.is_empty() && !self.unexplained) || reported != self.unexplained {
             return Err(format!("lost: {:?}, reported: {:?}", self.holes, recovered.damage));
         }
         let truth = &self.image.states[self.last.0 as usize];
@@ -132,7 +132,7 @@ impl<'a> Expected<'a> {
             let held = truth.groups.iter().find(|held| held.group == found.group);
             let checked = match held.filter(|held| held.replica == found.replica) {
                 Some(held) => self.group(held, found, entries),
-                None => self.stranger(found),
+                None => self.check_unknown_replica(found),
             };
             checked.map_err(|error| format!("group {} ({:?}): {error}; found {found:?}", found.group, found.limit))?;
         }
@@ -140,7 +140,7 @@ impl<'a> Expected<'a> {
     }
 
     /// Checks a recovered replica that the model does not have, because it was removed or never existed.
-    fn stranger(&self, found: &RecoveredGroup) -> Result<(), String> {
+    fn check_unknown_replica(&self, found: &RecoveredGroup) -> Result<(), String> {
         let was = |state: &State| state.groups.iter().any(|g| (g.group, g.replica) == (found.group, found.replica));
         if !self.image.states.iter().take(self.last.0 as usize + 1).any(was) {
             return Err("was never there".into());
@@ -148,7 +148,7 @@ impl<'a> Expected<'a> {
         if found.limit == DiskLoss::Amnesia && self.unexplained { Ok(()) } else { Err("was removed".into()) }
     }
 
-    fn group(&self, held: &Held, found: &RecoveredGroup, entries: Option<&[Entry]>) -> Result<(), String> {
+    fn group(&self, held: &GroupState, found: &RecoveredGroup, entries: Option<&[Entry]>) -> Result<(), String> {
         let touched = |sequence: &BatchSeq| self.image.batch(*sequence).unwrap().touched.contains(&held.group);
         let lost = self.unexplained || self.holes.iter().any(touched);
         if found.limit != held.limit && !lost {
@@ -192,7 +192,7 @@ impl<'a> Expected<'a> {
 
     /// Returns whether a recovered log is a prefix of the group's log after batch `at`.
     fn is_prefix(&self, at: usize, found: &RecoveredGroup, entries: Option<&[Entry]>) -> bool {
-        let same = |g: &&Held| (g.group, g.replica) == (found.group, found.replica);
+        let same = |g: &&GroupState| (g.group, g.replica) == (found.group, found.replica);
         let Some(full) = self.image.uncompacted[at].groups.iter().find(same) else { return false };
         let at = |index: LogIndex| {
             let place = index.0.checked_sub(full.base.index.0 + 1)?;

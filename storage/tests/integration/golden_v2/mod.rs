@@ -150,7 +150,7 @@ fn content(disk: &SimDisk, number: u64) -> Vec<u8> {
 }
 
 /// Replaces the writer version in a golden file with this program's version. All other data must stay the same.
-fn signed_by_this(golden: &[u8], writer_at: usize) -> Vec<u8> {
+fn with_current_writer(golden: &[u8], writer_at: usize) -> Vec<u8> {
     let this = Writer::this().0.map(u16::to_le_bytes).concat();
     let mut bytes = golden.to_vec();
     for block in bytes[..writer_block_end(writer_at)].chunks_mut(BLOCK_BYTES) {
@@ -198,9 +198,9 @@ fn scenario_matches_the_golden_files() {
     let segments: Vec<_> = files.into_iter().filter(|path| matches!(path.name, FileName::Segment(_))).collect();
     assert_eq!(segments, [2, 4].map(segment), "segment 1 is freed, and the next one is not ready");
     // To create the files for a new version, save these three values and review every byte.
-    assert!(content(&disk, 2) == signed_by_this(SEGMENT, SEGMENT_WRITER_AT), "v2-segment.bin");
-    assert!(content(&disk, 4) == signed_by_this(RESTART, SEGMENT_WRITER_AT), "v2-restart.bin");
-    assert!(manifest_written() == signed_by_this(MANIFEST, MANIFEST_WRITER_AT), "v2-manifest.bin");
+    assert!(content(&disk, 2) == with_current_writer(SEGMENT, SEGMENT_WRITER_AT), "v2-segment.bin");
+    assert!(content(&disk, 4) == with_current_writer(RESTART, SEGMENT_WRITER_AT), "v2-restart.bin");
+    assert!(manifest_written() == with_current_writer(MANIFEST, MANIFEST_WRITER_AT), "v2-manifest.bin");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Golden tests for the records of groups that move between the logs of a node.
 
 use super::field_offsets::{batches, number, records};
-use super::{SEGMENT_WRITER_AT, config, content, entry, log_of, settle, signed_by_this, stop};
+use super::{SEGMENT_WRITER_AT, config, content, entry, log_of, settle, stop, with_current_writer};
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
@@ -11,19 +11,19 @@ use raftyard_testkit::wal as fixture;
 const MOVES: &[u8] = include_bytes!("../../golden/v2-moves.bin");
 
 const LEFT: (GroupId, ReplicaId) = (GroupId(0xa), ReplicaId(1));
-const CAME: (GroupId, ReplicaId) = (GroupId(0xb), ReplicaId(2));
-const COMES: (GroupId, ReplicaId) = (GroupId(0xc), ReplicaId(3));
+const MOVED_IN: (GroupId, ReplicaId) = (GroupId(0xb), ReplicaId(2));
+const ARRIVING: (GroupId, ReplicaId) = (GroupId(0xc), ReplicaId(3));
 
 fn written() -> Vec<u8> {
     let mut disk = SimDisk::new();
     let (mut wal, _) = Wal::open(&mut disk, config(false, 0), 42).unwrap();
     wal.record_creation(LEFT.0, LEFT.1, &fixture::configuration());
-    wal.record_arrival(CAME.0, CAME.1, 4, WalId(0x102));
-    wal.record_group(CAME.0, CAME.1, None, (&[entry(4, 1, b"came")], &[]));
+    wal.record_arrival(MOVED_IN.0, MOVED_IN.1, 4, WalId(0x102));
+    wal.record_group(MOVED_IN.0, MOVED_IN.1, None, (&[entry(4, 1, b"came")], &[]));
     settle(&mut wal, &mut disk);
-    wal.record_moved_in(CAME.0, CAME.1);
+    wal.record_moved_in(MOVED_IN.0, MOVED_IN.1);
     wal.record_moved_out(LEFT.0, LEFT.1, 0x10, WalId(0x103));
-    wal.record_arrival(COMES.0, COMES.1, 6, WalId(0x104));
+    wal.record_arrival(ARRIVING.0, ARRIVING.1, 6, WalId(0x104));
     settle(&mut wal, &mut disk);
     stop(wal, &mut disk);
     content(&disk, 1)
@@ -31,17 +31,17 @@ fn written() -> Vec<u8> {
 
 #[test]
 fn move_records_match_the_golden_file() {
-    assert!(written() == signed_by_this(MOVES, SEGMENT_WRITER_AT));
+    assert!(written() == with_current_writer(MOVES, SEGMENT_WRITER_AT));
 }
 
 #[test]
 fn golden_move_records_are_recovered() {
     let (held, recovered) = fixture::state(&mut log_of(&[(1, MOVES)])).unwrap();
-    assert_eq!(held.groups.iter().map(|held| held.group).collect::<Vec<_>>(), [CAME.0]);
+    assert_eq!(held.groups.iter().map(|held| held.group).collect::<Vec<_>>(), [MOVED_IN.0]);
     assert_eq!(held.groups[0].entries, [entry(4, 1, b"came")]);
     let known = |(group, replica), epoch, whereabouts| MovedGroup { group, replica, epoch, whereabouts };
     let away = known(LEFT, 0x10, Whereabouts::Away(WalId(0x103)));
-    let expected = [away, known(CAME, 5, Whereabouts::Here), known(COMES, 7, Whereabouts::Arriving)];
+    let expected = [away, known(MOVED_IN, 5, Whereabouts::Here), known(ARRIVING, 7, Whereabouts::Arriving)];
     assert_eq!(recovered.moves, expected);
 }
 

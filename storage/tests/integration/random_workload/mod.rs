@@ -14,7 +14,7 @@ use raftyard_storage::io::{BLOCK_BYTES, Disk, IoError, IoId, IoOp, IoResult};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{BatchSeq, StateChange, StoreId, Wal, WalConfig};
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Held, Random, configuration, differing, entry};
+use raftyard_testkit::wal::{GroupState, Random, configuration, entry, first_difference};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -22,7 +22,7 @@ const STARTS: u64 = 7;
 const ENDED: u64 = u64::MAX;
 
 /// A snapshot that is being recorded.
-struct Saving {
+struct PendingSnapshot {
     group: GroupId,
     replica: ReplicaId,
     position: LogPosition,
@@ -30,7 +30,7 @@ struct Saving {
     recorded: usize,
 }
 
-struct Life {
+struct Run {
     disk: SimDisk,
     random: Random,
     groups: u64,
@@ -39,15 +39,15 @@ struct Life {
     after: BTreeMap<BatchSeq, Model>,
     released: BatchSeq,
     initialised: bool,
-    saving: Option<Saving>,
+    saving: Option<PendingSnapshot>,
     /// The number of operations until the next crash.
     left: u64,
-    seen: Seen,
+    seen: Coverage,
 }
 
 /// Counts the situations that the runs encountered, so that the test can check its own coverage.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct Coverage {
     starts: u64,
     checkpoints: u64,
     clean: u64,
@@ -59,7 +59,7 @@ struct Seen {
     longer: u64,
 }
 
-impl Disk for Life {
+impl Disk for Run {
     fn allocates_gaps(&self) -> bool {
         true
     }
@@ -79,10 +79,10 @@ impl Disk for Life {
     }
 }
 
-impl Life {
-    fn new(seed: u64) -> Life {
+impl Run {
+    fn new(seed: u64) -> Run {
         let mut random = Random(seed);
-        Life {
+        Run {
             disk: SimDisk::new(),
             groups: 2 + random.below(40),
             random,
@@ -92,7 +92,7 @@ impl Life {
             initialised: false,
             saving: None,
             left: 0,
-            seen: Seen::default(),
+            seen: Coverage::default(),
         }
     }
 
@@ -137,7 +137,7 @@ impl Life {
                     return Err(format!("lost: {:?}", recovered.damage));
                 }
                 self.initialised = true;
-                self.judge(&wal)?;
+                self.check_recovery(&wal)?;
                 self.work(&mut wal)?;
             }
         }
@@ -151,13 +151,13 @@ impl Life {
     }
 
     /// Checks that the recovered state matches the model after some batch, at or after the last released batch.
-    fn judge(&mut self, wal: &Wal) -> Result<(), String> {
+    fn check_recovery(&mut self, wal: &Wal) -> Result<(), String> {
         let (found, _) = fixture::state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
         let (released, _) = self.after.range(..=self.released).next_back().unwrap();
         let mut candidates = self.after.range(*released..).rev().map(|(_, model)| model);
         let Some(model) = candidates.find(|model| model.state() == found).cloned() else {
             let expected = self.after[released].state();
-            let difference = differing(&found.groups, &expected.groups);
+            let difference = first_difference(&found.groups, &expected.groups);
             return Err(format!("not what it was after batch {released} or later: {difference:?}"));
         };
         for (group, gone) in model.gone.iter().filter(|(group, _)| !model.groups.contains_key(group)) {
@@ -254,14 +254,14 @@ impl Life {
             9 | 10 if self.saving.is_none() && held.snapshot.as_ref().is_none_or(|(at, _)| *at != held.last()) => {
                 let bytes = vec![self.random.below(256) as u8; self.random.below(30_000) as usize + 1];
                 let (replica, position) = (held.replica, held.last());
-                self.saving = Some(Saving { group, replica, position, bytes, recorded: 0 });
+                self.saving = Some(PendingSnapshot { group, replica, position, bytes, recorded: 0 });
             }
             _ => self.write(wal, &held),
         }
     }
 
     /// Appends entries, or replaces the last entries of the log.
-    fn write(&mut self, wal: &mut Wal, held: &Held) {
+    fn write(&mut self, wal: &mut Wal, held: &GroupState) {
         let replaces = self.random.below(4) == 0;
         let newest = held.hard_state.term.0.max(held.last().term.0);
         // Replacement entries always have a higher term than the entries that they replace.
@@ -283,7 +283,7 @@ impl Life {
         self.model.write(held.group, hard_state, entries);
     }
 
-    fn compact(&mut self, wal: &mut Wal, held: &Held) {
+    fn compact(&mut self, wal: &mut Wal, held: &GroupState) {
         let base = held.entries[self.random.below(held.entries.len() as u64) as usize].position();
         let change = StateChange { base: Some((base, configuration(), LogIndex(0))), ..StateChange::default() };
         wal.record_state(held.group, held.replica, change);
@@ -291,7 +291,7 @@ impl Life {
     }
 
     /// Replaces the log with a snapshot from another node.
-    fn reset(&mut self, wal: &mut Wal, held: &Held) {
+    fn reset(&mut self, wal: &mut Wal, held: &GroupState) {
         let (index, term) = (held.last().index.0 + self.random.below(4), held.last().term.0 + 1);
         let base = LogPosition { index: LogIndex(index), term: Term(term) };
         let begins = Some((base, configuration(), LogIndex(0)));
@@ -300,7 +300,7 @@ impl Life {
     }
 
     /// Records that entries are unreadable, and raises the term so that their replacements are newer.
-    fn lose(&mut self, wal: &mut Wal, held: &Held) {
+    fn lose(&mut self, wal: &mut Wal, held: &GroupState) {
         let first = LogIndex(held.last().index.0.saturating_sub(self.random.below(6)));
         let newest = held.hard_state.term.0.max(held.last().term.0);
         let hard_state = Some(HardState { term: Term(newest + 1), vote: None });
@@ -312,7 +312,7 @@ impl Life {
 
     /// Records the next chunk of the snapshot, or makes the completed snapshot the group's snapshot.
     fn save(&mut self, wal: &mut Wal) {
-        let Saving { group, replica, position, bytes, recorded } = self.saving.take().unwrap();
+        let PendingSnapshot { group, replica, position, bytes, recorded } = self.saving.take().unwrap();
         let here = self.model.groups.get(&group).filter(|held| held.replica == replica);
         if here.is_none_or(|held| held.snapshot.as_ref().is_some_and(|(at, _)| *at == position)) {
             return;
@@ -322,22 +322,22 @@ impl Life {
             wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
             return self.model.keep_snapshot(group, position, bytes);
         }
-        let piece = self.one_of(&[100, 2_000]).min(wal.config().entry_bytes_max).min(bytes.len() - recorded);
-        wal.record_chunk(group, replica, position, recorded as u64, &bytes[recorded..recorded + piece]);
-        self.saving = Some(Saving { group, replica, position, bytes, recorded: recorded + piece });
+        let chunk = self.one_of(&[100, 2_000]).min(wal.config().entry_bytes_max).min(bytes.len() - recorded);
+        wal.record_chunk(group, replica, position, recorded as u64, &bytes[recorded..recorded + chunk]);
+        self.saving = Some(PendingSnapshot { group, replica, position, bytes, recorded: recorded + chunk });
     }
 }
 
-fn live(seed: u64) -> Result<Seen, String> {
-    let mut life = Life::new(seed);
+fn simulate(seed: u64) -> Result<Coverage, String> {
+    let mut run = Run::new(seed);
     let lived = catch_unwind(AssertUnwindSafe(|| {
         for start in 0..STARTS {
-            let operations = life.random.below(3000);
-            life.start(operations).map_err(|broken| format!("start {start}: {broken}"))?;
+            let operations = run.random.below(3000);
+            run.start(operations).map_err(|broken| format!("start {start}: {broken}"))?;
         }
-        life.start(ENDED - 1)
+        run.start(ENDED - 1)
     }));
-    lived.unwrap_or_else(|_| Err("panicked".into())).map(|()| life.seen)
+    lived.unwrap_or_else(|_| Err("panicked".into())).map(|()| run.seen)
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -350,10 +350,10 @@ fn log_matches_the_model_after_random_crashes() {
         Some(seed) => seed..seed + 1,
         None => 0..number("RAFTYARD_LIVES").unwrap_or(60),
     };
-    let mut all = Seen::default();
+    let mut all = Coverage::default();
     let mut broken = Vec::new();
     for seed in seeds {
-        match live(seed) {
+        match simulate(seed) {
             Ok(seen) => {
                 all.starts += seen.starts;
                 all.checkpoints += seen.checkpoints;
@@ -368,7 +368,7 @@ fn log_matches_the_model_after_random_crashes() {
     }
     println!("{all:?}");
     assert!(broken.is_empty(), "{} lives: {broken:#?}", broken.len());
-    let Seen { checkpoints, clean, given_up, tears, unasked, longer, .. } = all;
+    let Coverage { checkpoints, clean, given_up, tears, unasked, longer, .. } = all;
     let met = [checkpoints, clean, given_up, tears, unasked, longer];
     assert!(number("RAFTYARD_LIFE").is_some() || met.iter().all(|times| *times > 0), "{all:?}");
 }
@@ -390,7 +390,7 @@ fn each_planted_bug_is_found() {
     ];
     for &bug in BUGS {
         plant(Some(bug));
-        let found = (0..2000).find(|seed| live(*seed).is_err());
+        let found = (0..2000).find(|seed| simulate(*seed).is_err());
         plant(None);
         println!("{bug:?}: {found:?}");
         assert!(found.is_some(), "{bug:?} was not found");

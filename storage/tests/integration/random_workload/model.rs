@@ -2,14 +2,14 @@
 
 use raftyard_raft::{Configuration, DiskLoss, Entry, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
 use raftyard_storage::wal::StoreId;
-use raftyard_testkit::wal::{Held, State};
+use raftyard_testkit::wal::{GroupState, State};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 /// All groups of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Model {
-    pub groups: BTreeMap<GroupId, Rc<Held>>,
+    pub groups: BTreeMap<GroupId, Rc<GroupState>>,
     /// The last replica of each group that was removed.
     pub gone: BTreeMap<GroupId, ReplicaId>,
     pub peers: BTreeMap<NodeId, StoreId>,
@@ -26,12 +26,12 @@ impl Model {
         ReplicaId(self.gone.get(&group).map_or(0, |gone| gone.0) + 1)
     }
 
-    fn held(&mut self, group: GroupId) -> &mut Held {
+    fn held(&mut self, group: GroupId) -> &mut GroupState {
         Rc::make_mut(self.groups.get_mut(&group).unwrap())
     }
 
     pub(super) fn create(&mut self, group: GroupId, configuration: Configuration) {
-        let held = Held {
+        let held = GroupState {
             group,
             replica: self.next_replica(group),
             configuration,

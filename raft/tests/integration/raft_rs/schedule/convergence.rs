@@ -5,11 +5,11 @@ use crate::raft_rs::replica::ELECTION_TIMEOUT_NANOS;
 use raftyard_raft::LogIndex;
 
 /// Maximum number of fault-free rounds until all replicas must agree.
-const PEACE_ROUNDS_MAX: u32 = 400;
+const CONVERGENCE_ROUNDS_MAX: u32 = 400;
 
 impl Schedule {
     /// Starts all replicas and stops dropping messages. All replicas must agree on every committed entry and on one new command.
-    pub(super) fn peace(&mut self) {
+    pub(super) fn converge(&mut self) {
         self.step = u32::MAX;
         for id in self.group.ids() {
             if !self.group.replica(id).is_up() {
@@ -17,8 +17,8 @@ impl Schedule {
             }
         }
         let mut proposed = LogIndex::MAX;
-        for _ in 0..PEACE_ROUNDS_MAX {
-            self.calm_round();
+        for _ in 0..CONVERGENCE_ROUNDS_MAX {
+            self.fault_free_round();
             let settled = self.agreed_leader();
             if self.group.invariants.applied.iter().all(|applied| *applied >= proposed) {
                 self.agree();
@@ -35,7 +35,7 @@ impl Schedule {
         panic!("the group does not converge without faults");
     }
 
-    fn calm_round(&mut self) {
+    fn fault_free_round(&mut self) {
         self.group.now.0 += ELECTION_TIMEOUT_NANOS / 10;
         let now = self.group.now;
         for id in self.group.ids() {
@@ -47,7 +47,7 @@ impl Schedule {
     /// Checks that, in a converged group, a leader of either implementation can immediately hand over to any other replica.
     fn hand_over(&mut self) {
         // Let any earlier transfer finish.
-        (0..30).for_each(|_| self.calm_round());
+        (0..30).for_each(|_| self.fault_free_round());
         let Some(leader) = self.agreed_leader() else { panic!("a converged group has no leader") };
         let others: Vec<usize> = self.group.ids().filter(|id| *id != leader).collect();
         let (to, now) = (others[self.dice.below(others.len())], self.group.now);
